@@ -1,4 +1,12 @@
-"""Replays the open runs of a cluster with new code, before that is deployed."""
+"""Checks new code against the contents of a live cluster, before the code is deployed.
+
+Open runs are replayed. The stored values of keyed actors, schedules and variables are decoded with
+the new classes. A run that the new code cannot continue would be *parked*: it stays open, but makes
+no progress until the cause is fixed.
+
+A value can also decode and still be at risk, because its class has gained or lost a field.
+``_Notes`` collects these findings.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -47,7 +55,7 @@ from flowactor.workflow.starting.schedules import ScheduleView
 _OPEN: Final = tuple(status for status in RunStatus if status.is_open)
 _MESSAGES: Final = ("signal_received", "update_received", "reminded")
 _SHOWN: Final = 3
-"""Runs of one version and verdict that the text describes."""
+"""How many problems of one kind a report describes. The others are only counted."""
 
 
 @frozen
@@ -147,26 +155,29 @@ async def check_deployment(
     """
     sealer = sealer_of(keys)
     counts = (await client.select(type=types or None, status=_OPEN).page(0)).counts
-    sizes = Counter[str]()
+    open_counts = Counter[str]()
     missing = {}
     for name, _, count in counts:
-        sizes[name] += count
-    for name in list(sizes):
+        open_counts[name] += count
+    # The actors of a type that the app lacks are only counted. One run shows if it is an actor
+    # type.
+    for name in list(open_counts):
         newest = (await client.select(type=name, status=_OPEN).page(1)).runs
         if newest and newest[0].version == ACTOR_VERSION and not app.find(name, ACTOR_VERSION):
-            missing[name] = sizes.pop(name)
+            missing[name] = open_counts.pop(name)
     checked = 0
-    found = []
+    # The runs that the new code cannot continue, and all runs that are parked already.
+    notable = []
     notes = _Notes()
-    for name in sizes:
+    for name in open_counts:
         async for run in client.select(type=name, status=_OPEN):
             if result := await _check(app, client, run, sealer, strict, notes):
                 checked += 1
                 if result.verdict is not Verdict.OK or run.status is RunStatus.PARKED:
-                    found.append(evolve(result, status=run.status.value))
+                    notable.append(evolve(result, status=run.status.value))
             if progress is not None:
-                progress(checked, max(checked, sizes.total()))
-    parked = [result for result in found if result.status == RunStatus.PARKED.value]
+                progress(checked, max(checked, open_counts.total()))
+    parked = [result for result in notable if result.status == RunStatus.PARKED.value]
     schedules = await _schedules(client, types)
     variables = VariableFindings() if types else await check_variables(client)
     unreadable = _unreadable_schedules(app, schedules, notes)
@@ -177,16 +188,16 @@ async def check_deployment(
     losses = tuple(text for text in suspected if ADVICE in text or KEEP_OLD_CODE in text)
     unstable, warnings = notes.judged()
     return DeploymentReport(
-        checked,
-        tuple(result for result in found if result.status != RunStatus.PARKED.value),
-        tuple(result for result in parked if result.verdict is not Verdict.OK),
-        tuple(result for result in parked if result.verdict is Verdict.OK),
-        missing,
-        _stopped_schedules(app, schedules),
-        unreadable,
-        losses,
-        (*(text for text in suspected if text not in losses), *warnings, *variables.warnings),
-        tuple(unstable),
+        checked=checked,
+        would_park=tuple(result for result in notable if result.status != RunStatus.PARKED.value),
+        stay_parked=tuple(result for result in parked if result.verdict is not Verdict.OK),
+        could_resume=tuple(result for result in parked if result.verdict is Verdict.OK),
+        missing_actors=missing,
+        stopped_schedules=_stopped_schedules(app, schedules),
+        unreadable=unreadable,
+        ambiguous=losses,
+        warnings=(*(x for x in suspected if x not in losses), *warnings, *variables.warnings),
+        unstable=tuple(unstable),
     )
 
 
@@ -195,11 +206,12 @@ class _Notes:
     """The findings that do not make a value unreadable, each with the first place that has it.
 
     Attributes:
-        doubts: see ``changes.classes.doubt``.
-        replayed: the fields that runs lack. Each replay fills them in again.
+        doubts: messages about values that decode, but may have changed their meaning.
+        replayed: the new (class, field) pairs that the stored values of runs lack. Each replay
+            fills in their defaults again.
         filled: the fields that actors and schedules lack. They are filled in until they are
             written, or once for each run of the schedule.
-        losses: the fields that classes lack.
+        losses: messages about stored fields that the new classes no longer have.
         unnamed: by function, the warning about arguments that were stored without their names.
     """
 
@@ -226,7 +238,7 @@ class _Notes:
             )
 
     def note_losses(self, found: Differences, where: str) -> None:
-        """The run or actor ``where`` has read fields that their classes lack."""
+        """Note the stored fields of the run or actor ``where`` that the new classes lack."""
         for kept in found.kept.by_class.values():
             self.losses.setdefault(kept.loss, where)
 
@@ -235,9 +247,14 @@ class _Notes:
         unstable = list[str]()
         warnings = list[str]()
         for (cls, name), where in (self.filled | self.replayed).items():
-            if (verdict := has_unstable_default(cls, name)) is not False:
-                text = f"{where}: {unstable_default(cls, name, is_certain=bool(verdict))}"
-                (unstable if verdict and (cls, name) in self.replayed else warnings).append(text)
+            is_unstable = has_unstable_default(cls, name)  # None if that is not known
+            if is_unstable is False:
+                continue
+            text = f"{where}: {unstable_default(cls, name, is_certain=bool(is_unstable))}"
+            if is_unstable and (cls, name) in self.replayed:
+                unstable.append(text)
+            else:
+                warnings.append(text)
         for text, where in self.losses.items():
             warnings.append(f"{where} would be parked if it stored a copy: {text}")
         return unstable, [*warnings, *self.unnamed.values()]
@@ -246,14 +263,14 @@ class _Notes:
 async def _check(
     app: App, client: Client, run: RunView, sealer: Sealer, strict: bool, notes: _Notes
 ) -> Replayed | None:
-    """None if the run has ended meanwhile."""
+    """Check one run or actor against the new code. Return None if the run has ended meanwhile."""
     if run.version == ACTOR_VERSION:
         rows = await rows_of(client, run)
         waiting = () if run.reason == IDLE else await _inbox_of(client, run)
-        with notes.reading(run.workflow_id, is_replayed=False) as found:
+        with notes.reading(run.workflow_id, is_replayed=False) as differences:
             checked = check_actor(app, run, rows, waiting)
         if checked.verdict is Verdict.OK:
-            notes.note_losses(found, run.workflow_id)
+            notes.note_losses(differences, run.workflow_id)
         return checked
     try:
         history = await client.get_handle(run.workflow_id, run.run_id).export()
@@ -267,13 +284,13 @@ async def _check(
         if run.status is not RunStatus.PARKED:
             raise  # the new code is not at fault
         return Replayed("", Verdict.UNREADABLE, history.info, problem=str(error))
-    with notes.reading(run.workflow_id) as found:
+    with notes.reading(run.workflow_id) as differences:
         result = replay_histories(app, [history], strict=strict).results[0]
     # The history has fields that the new classes lack, which continue-as-new might lose.
-    if found.kept.by_class and result.verdict is Verdict.OK:
-        if problem := loss_at_continuation(app.get(run.workflow_type, run.version), found):
+    if differences.kept.by_class and result.verdict is Verdict.OK:
+        if problem := loss_at_continuation(app.get(run.workflow_type, run.version), differences):
             return evolve(result, verdict=Verdict.MISMATCH, problem=problem)
-        notes.note_losses(found, run.workflow_id)
+        notes.note_losses(differences, run.workflow_id)
     return result
 
 
@@ -289,11 +306,14 @@ def _staying(app: App, views: Iterable[ScheduleView]) -> Iterator[ScheduleView]:
     """The schedules that the app would neither replace nor remove."""
     revised = {schedule.name for schedule in app.schedules if schedule.follows_deploys}
     views = (x for x in views if not (x.schedule.follows_deploys or x.name in revised))
+    # The app replaces a stored schedule only with a higher release. -1 means "not declared".
     releases = {each.actor: each.release for each in app.declarations}
     return (x for x in views if releases.get(f"{SCHEDULE_TYPE}/{x.name}", -1) <= x.release)
 
 
 def _stopped_schedules(app: App, views: Iterable[ScheduleView]) -> dict[str, str]:
+    """Map each active schedule whose workflow the app lacks to the name of that workflow."""
+    # Version 0 asks for the newest version, so any version of the type will do.
     startable = {*app.registered, *((name, 0) for name, _ in app.registered)}
     stopped = {}
     for view in _staying(app, views):
@@ -304,6 +324,7 @@ def _stopped_schedules(app: App, views: Iterable[ScheduleView]) -> dict[str, str
 
 
 def _unreadable_schedules(app: App, views: Iterable[ScheduleView], notes: _Notes) -> dict[str, str]:
+    """Map each schedule whose stored arguments the new code cannot decode to the error."""
     unreadable = {}
     for view in _staying(app, views):
         call = view.schedule.call
@@ -317,7 +338,7 @@ def _unreadable_schedules(app: App, views: Iterable[ScheduleView], notes: _Notes
         except UnreadableValue as error:
             unreadable[name] = str(error)
         except InvalidInput as error:
-            if only_value(call.arguments) != without_context(call.arguments):  # it is not hidden
+            if _is_visible(call.arguments):
                 unreadable[name] = str(error)
     return unreadable
 
@@ -347,14 +368,14 @@ def check_actor(
     calls = [(each.name, each.arguments) for each in reminders]
     calls += [(each.detail.partition(" ")[0], each.payload) for each in waiting]
     try:
-        with noting_differences() as found:
+        with noting_differences() as differences:
             read_all(definition, info, StateRows(lambda _: whole, whole))
             for name, arguments in calls:
                 if handler := handlers.get(name):
                     handler.signature.decode(arguments)
     except InvalidInput as error:
         return Replayed("", Verdict.MISMATCH, info, problem=str(error))
-    problem = next(iter(found.kept.losses(frozen=True).values()), "")
+    problem = next(iter(differences.kept.losses(frozen=True).values()), "")
     return Replayed("", Verdict.MISMATCH if problem else Verdict.OK, info, problem=problem)
 
 
@@ -369,9 +390,15 @@ async def _inbox_of(client: Client, run: RunView) -> list[EventView]:
     except NotFound:
         return []
     waiting = [event for event in events if event.kind in _MESSAGES][-count:]
-    # ``only_value`` strips the context and the class descriptions. A payload without descriptions
-    # is treated as hidden from this client.
-    return [each for each in waiting if only_value(each.payload) != without_context(each.payload)]
+    return [each for each in waiting if _is_visible(each.payload)]
+
+
+def _is_visible(payload: bytes) -> bool:
+    """True if a payload has class descriptions. Otherwise it is treated as hidden from this client.
+
+    Both functions below strip the context, and ``only_value`` also strips the descriptions.
+    """
+    return only_value(payload) != without_context(payload)
 
 
 async def rows_of(client: Client, run: RunView) -> Sequence[tuple[bytes, bytes]]:

@@ -146,10 +146,8 @@ class Report:
     @property
     def hint(self) -> str:
         """A possible cause of mismatches other than the code; empty if there is none."""
-        is_random = any(result.verdict is Verdict.MISMATCH for result in self.results) and bool(
-            sys.flags.hash_randomization
-        )
-        return _HASH_SEED_HINT if is_random else ""
+        has_mismatch = any(result.verdict is Verdict.MISMATCH for result in self.results)
+        return _HASH_SEED_HINT if has_mismatch and sys.flags.hash_randomization else ""
 
     def check(self) -> None:
         """Raise an error unless all histories agree with the code.
@@ -251,6 +249,7 @@ def histories_in(path: Path) -> Iterator[tuple[str, ExportedHistory | MalformedD
 def _replay(
     app: App, source: str, history: ExportedHistory, sealer: Sealer, *, strict: bool
 ) -> Replayed:
+    """Decrypt one history, and replay it with the app's code for its type and version."""
     import_everything()
     info = history.info
     result = Replayed(source, Verdict.OK, info, history.status)
@@ -269,7 +268,7 @@ def _replay(
     try:
         divergence = find_divergence(interpreter, past)
         if divergence is None and history.status == "open" and (unread := unread_events(rows)):
-            # The code has yet to read these events. What it does with them does not matter here.
+            # These events wait in the run's inbox. Check only that the code can accept them.
             now_ns = past[-1].now_ns if past else info.started_ns
             with suppress(UndecidedCall):  # a retry that waits for an operator
                 interpreter.activate(now_ns, unread)
@@ -290,6 +289,7 @@ def _replay(
 
 
 def _judge(divergence: Divergence) -> tuple[Verdict, str]:
+    """Return the verdict and its explanation for code that has departed from its history."""
     escape = _escape(divergence.mismatch.produced)
     if escape is not None:
         return Verdict.ESCAPE, str(escape)
@@ -306,6 +306,7 @@ def _escape(command: Command | None) -> DeterminismViolation | None:
 
 
 def _violation(error: BaseException | None) -> DeterminismViolation | None:
+    """Find a ``DeterminismViolation`` in an error, its causes, or the members of a group."""
     if error is None or isinstance(error, DeterminismViolation):
         return error
     inner = error.exceptions if isinstance(error, BaseExceptionGroup) else ()

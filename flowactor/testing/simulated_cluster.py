@@ -99,10 +99,10 @@ class SimulatedCluster:
         self._checkers: Final = checkers
         self._calendar: Final = calendar
         self._sockets: Final = sockets
-        self._clients: Final[dict[int, Client]] = {}
-        self._faults: Final[list[Fault]] = []
+        self._clients: Final[dict[int, Client]] = {}  # from ``client_of``, by node
+        self._faults: Final[list[Fault]] = []  # the faults that are in effect now
         self.fakes: Final = ExitStack()
-        self._over = False
+        self._over = False  # the test has ended, so scheduled faults no longer begin
 
     def __repr__(self) -> str:
         return f"<SimulatedCluster of {len(self.nodes)} nodes at {self.now:.3f} s>"
@@ -137,10 +137,11 @@ class SimulatedCluster:
         """
         if isinstance(run, ActorHandle):
             run = run.id
-        handle = (run, "") if isinstance(run, str) else (run.id, run.run_id)
-        found = None if (machine := self._newest()) is None else machine.find(*handle)
+        workflow_id, run_id = (run, "") if isinstance(run, str) else (run.id, run.run_id)
+        machine = self._newest()
+        found = None if machine is None else machine.find(workflow_id, run_id)
         if found is None:
-            raise NotFound(f"there is no run {handle[0]}")
+            raise NotFound(f"there is no run {workflow_id}")
         return found.owner
 
     def busy_workers(self) -> dict[str, list[str]]:
@@ -148,6 +149,7 @@ class SimulatedCluster:
         return {} if self._cluster.fleet is None else self._cluster.fleet.running()
 
     def _newest(self) -> Machine | None:
+        """Return the state machine of the serving node that has applied the most entries."""
         groups = [node.group for node in self._cluster.serving().values()]
         newest = max(groups, key=lambda group: group.applied, default=None)
         return None if newest is None else newest.machine
@@ -187,7 +189,7 @@ class SimulatedCluster:
         due_ns = self._calendar.now_ns + round(total * NANOSECONDS)
         left_out_ns = self._calendar.left_out_ns
         await sleep_until(due_ns, self._calendar, self._cluster)
-        if self._calendar.left_out_ns != left_out_ns:
+        if self._calendar.left_out_ns != left_out_ns:  # the clocks have jumped
             for client in (self.client, *self._clients.values()):
                 client._sender.forget_session()  # noqa: SLF001  # expired, by the cluster's clocks
 
@@ -201,6 +203,7 @@ class SimulatedCluster:
         return self.leader
 
     async def _until(self, come: Callable[[], bool], otherwise: str) -> None:
+        """Poll until ``come()`` is true, or fail in the end with the message ``otherwise``."""
         await trio.lowlevel.checkpoint()
         end = trio.current_time() + PATIENCE_SECONDS
         while not come():
@@ -322,9 +325,9 @@ class SimulatedCluster:
         Raises:
             ConfigurationError: a node does not exist.
         """
-        told = tuple(tuple(sorted(side)) for side in sides)
-        self._check_nodes({node for side in told for node in side})
-        self._begin(Partition(told, self._moment))
+        sorted_sides = tuple(tuple(sorted(side)) for side in sides)
+        self._check_nodes({node for side in sorted_sides for node in side})
+        self._begin(Partition(sorted_sides, self._moment))
 
     def isolate(self, node: int | str) -> None:
         """Disconnect a node from all other nodes, or a worker from all nodes."""
@@ -362,6 +365,7 @@ class SimulatedCluster:
         return round(self.now, 3)
 
     def _begin(self, fault: Fault) -> None:
+        """Put a fault into effect. In the trace, a final 1 marks its start and 0 its end."""
         if self._over:
             return
         self._checkers.write(0, Kind.FAULT, kind_of(fault), source_of(fault), 1)
@@ -378,6 +382,9 @@ class SimulatedCluster:
             self._cluster.end(fault)
 
     def _check_nodes(self, nodes: Iterable[int | str], *, down: bool | None = None) -> None:
+        """Raise unless all these nodes or workers exist. If ``down`` is True they must also be
+        down, and if it is False they must not be.
+        """
         for node in nodes:
             what = "worker" if isinstance(node, str) else "node"
             if isinstance(node, str) and (wrong := unknown_worker(node, self.workers)):

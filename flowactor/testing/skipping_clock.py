@@ -83,7 +83,12 @@ class _AheadClock(SystemClock):
 
 
 class _TestNodes:
-    """The ``Redirection`` of one block of ``skipping_time``."""
+    """The ``Redirection`` of one block of ``skipping_time``.
+
+    Attributes:
+        polls: the calls of the app's polling schedules, which each skip starts once instead.
+        has_started: a node has run in this block, although it may have stopped since.
+    """
 
     def __init__(self, folder: Path, ending: ExitStack) -> None:
         self.clock: Final = _AheadClock()
@@ -92,10 +97,14 @@ class _TestNodes:
         self.has_started = False
         self._folder: Final = folder
         self._ending: Final = ending
+        # The temporary directory for each real one, so that a restarted node finds its data.
         self._directories: Final[dict[Path, Path]] = {}
 
     def settings(self, app: App, config: NodeConfig) -> tuple[App, NodeConfig]:
-        """Log time never goes back, so a skip would spoil the real data directory permanently."""
+        """Return the app and the configuration for an isolated node with a temporary directory.
+
+        Log time never goes back, so a skip would spoil the real data directory permanently.
+        """
         unused = self._folder / str(len(self._directories) + 1)
         self.polls = [schedule.call for schedule in app.schedules if schedule.is_polling]
         return _for_tests(app), evolve(
@@ -152,8 +161,9 @@ class _ToTestNode(WebSocketTransport):
 
     async def dial(self, address: str) -> WebSocketConnection:
         if (found := self._nodes.holder()) is not None:
-            found[1].workers.prefers_workers = True  # a worker has its own lifespan
-            return await super().dial(found[1].address)
+            _, node = found
+            node.workers.prefers_workers = True  # a worker has its own lifespan
+            return await super().dial(node.address)
         error = Unavailable if self._nodes.has_started else Refused
         raise error(
             f"{address} is replaced by the test's own node during skipping_time(), but no node is"
@@ -162,7 +172,9 @@ class _ToTestNode(WebSocketTransport):
 
 
 def _for_tests(app: App) -> App:
-    """Scheduled backups would add the test's data to the real backups, and prune those. A polling
+    """Return the app without its backup schedule and its polling schedules.
+
+    Scheduled backups would add the test's data to the real backups, and prune those. A polling
     schedule would interrupt a skip every few seconds.
     """
     kept = [each for each in app.schedules if each.call.name != BACKUP_TYPE and not each.is_polling]
@@ -209,7 +221,8 @@ class SkippingClock:
         if (found := self._holder()) is None:
             self._nodes.clock.ahead_ns += span_ns
         else:
-            await found[0].call(self._skip, found[1], span_ns)
+            portal, node = found
+            await portal.call(self._skip, node, span_ns)
 
     def skip_blocking(
         self,
@@ -236,7 +249,8 @@ class SkippingClock:
         if (found := self._holder()) is None:
             self._nodes.clock.ahead_ns += span_ns
         else:
-            found[0].call_blocking(self._skip, found[1], span_ns)
+            portal, node = found
+            portal.call_blocking(self._skip, node, span_ns)
 
     def _span_ns(
         self, seconds: float | timedelta, minutes: float, hours: float, days: float
@@ -268,7 +282,7 @@ class SkippingClock:
         return nodes.holder()
 
     async def _skip(self, node: Assembly, left_ns: int) -> None:
-        """Runs in the event loop of the node."""
+        """Advance the clocks by ``left_ns``, timer by timer, in the node's event loop."""
         await self._until_idle(node)
         for poll in self._nodes.polls:
             await node.client.start(poll)
@@ -283,18 +297,19 @@ class SkippingClock:
             await self._until_idle(node)
 
     async def _until_idle(self, node: Assembly) -> None:
-        quiet = 0
-        seen = list[int]()
+        """Wait until several polls in a row find no work in progress and no new log entries."""
+        idle_polls = 0
+        applied = list[int]()
         groups = node.replicas.groups
         with trio.move_on_after(self._busy_seconds):
-            while quiet < IDLE_POLLS:
+            while idle_polls < IDLE_POLLS:
                 await trio.sleep(POLL_SECONDS)
                 groups = node.replicas.groups
-                before = seen
-                seen = [group.applied for group in groups.values()]
+                before = applied
+                applied = [group.applied for group in groups.values()]
                 runtimes = [node.runtimes[key] for key in groups]
-                is_idle = runtimes and seen == before and all(map(_is_idle, runtimes))
-                quiet = quiet + 1 if is_idle else 0
+                is_idle = runtimes and applied == before and all(map(_is_idle, runtimes))
+                idle_polls = idle_polls + 1 if is_idle else 0
             return
         running = [
             f"step {step.command.name} of {run.workflow_id}"
@@ -316,7 +331,9 @@ def _until_due_ns(group: ExecutionGroup) -> int:
 
 
 def _is_idle(runtime: GroupRuntime) -> bool:
-    """A node that has just started must first declare its code and its schedules."""
+    """True if a group has nothing to do now. A node that has just started is not idle until it has
+    declared its code and its schedules.
+    """
     group = runtime.group
     is_ready = group.is_leader and not runtime.leases.is_busy
     return is_ready and not is_busy(group) and _until_due_ns(group) > 0

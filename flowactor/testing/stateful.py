@@ -85,12 +85,16 @@ class SimulatedMachine(RuleBasedStateMachine):
             self._acts.append(moved)
             return True
         if isinstance(moved, Change):
+            # Raise for a change that is invalid in itself. The joins say which machines exist.
             joins = [change for change in self._changes if isinstance(change, Join)]
             check_changes([*joins, moved], (), self.nodes)
-            if fits := self._is_possible(self._faults, [*self._changes, moved]):
+            fits = self._is_possible(self._faults, [*self._changes, moved])
+            if fits:
                 self._changes.append(moved)
-        elif fits := self._is_possible([*self._faults, moved], self._changes):
-            self._faults.append(moved)
+        else:
+            fits = self._is_possible([*self._faults, moved], self._changes)
+            if fits:
+                self._faults.append(moved)
         return fits
 
     @property
@@ -135,7 +139,7 @@ class SimulatedMachine(RuleBasedStateMachine):
             changes=tuple(sorted(self._changes, key=lambda change: change.at)),
             seconds=max(self.now, latest) + 1.0,
             healing_seconds=self.healing_seconds,
-            invariants=(lambda world: self.check_world(world),),  # noqa: PLW0108  # as it is then
+            invariants=(lambda world: self.check_world(world),),  # noqa: PLW0108  # binds late
         )
 
     def teardown(self) -> None:

@@ -138,8 +138,10 @@ def step_attempt(
         details = payloads.encode_exact(last_heartbeat, None, "last_heartbeat")
     if isinstance(checkpoints, _Recorded):
         recorded = dict(checkpoints.payloads)
+        # Prefer the heartbeat as it was recorded. It carries a note of how many ``fa.compute``
+        # calls came before it, which the value that the test passes lacks.
         same = (each for each in reversed(checkpoints.heartbeats) if without_note(each) == details)
-        details = next(same, details)  # it knows how many calls came before it
+        details = next(same, details)
     else:
         given = (checkpoints or {}).items()
         recorded = {key: payloads.encode_exact(value, None, key) for key, value in given}
@@ -166,33 +168,46 @@ def is_in_step_attempt() -> bool:
 
 
 def next_attempt() -> AbstractContextManager[None]:
-    """For the crash test, before a call in such a block. The result surrounds its retry.
+    """Return a context manager in which the crash test retries a step inside ``step_attempt``.
 
-    The retry gets the last heartbeat and the checkpoints. The test sees only once what both
-    attempts report.
+    Call this before the attempt that will crash, because it notes where that attempt's reports
+    begin. The retry gets the last heartbeat and the checkpoints. If both attempts report the same
+    thing, the test sees it only once.
     """
     info: Any = current_step()
     reports = info.reporter
     checkpoints = Checkpoints()
     checkpoints._names.update(deepcopy(info.checkpoints._names))  # noqa: SLF001  # earlier calls
+    # In each list, the crashed attempt's reports will lie between ``starts`` and ``ends``.
     lists = reports.details, reports.values
     starts = [len(each) for each in lists]
-    usual = reports.last_details
+    details_before = reports.last_details
 
     @contextmanager
     def retrying() -> Iterator[None]:
         ends = [len(each) for each in lists]
-        reports.last_details = next(filter(None, reversed(reports.details[starts[0] :])), usual)
+        reports.last_details = next(
+            filter(None, reversed(reports.details[starts[0] :])), details_before
+        )
         object.__setattr__(info, "checkpoints", checkpoints)  # also for later calls in the block
         try:
             with described_by(evolve(info, attempt=info.attempt + 1)):
                 yield
         finally:
-            reports.last_details = usual
+            reports.last_details = details_before
             for items, start, end in zip(lists, starts, ends, strict=True):
-                # Drop each report of the retry that the crashed attempt has made too. ``remove``
-                # returns None, so one earlier report cancels exactly one repeat.
-                dead = items[start:end]
-                items[end:] = [x for x in items[end:] if x not in dead or dead.remove(x)]
+                items[end:] = _without_repeats(items[end:], items[start:end])
 
     return retrying()
+
+
+def _without_repeats(retried: list[T], crashed: list[T]) -> list[T]:
+    """Return the retry's new reports. Each report of the crashed attempt cancels one repeat."""
+    unmatched = list(crashed)
+    new = []
+    for report in retried:
+        if report in unmatched:
+            unmatched.remove(report)
+        else:
+            new.append(report)
+    return new

@@ -170,14 +170,16 @@ def _schedules(
     nodes: int, seconds: float, kinds: tuple[str, ...], max_size: int, workers: tuple[str, ...]
 ) -> st.SearchStrategy[tuple[Fault, ...]]:
     """Cached, because creating a strategy takes longer than drawing from it."""
-    each = [_fault(k, nodes, seconds) for k in kinds if nodes > 1 or k not in NETWORK_KINDS]
+    strategies = [_fault(k, nodes, seconds) for k in kinds if nodes > 1 or k not in NETWORK_KINDS]
     if workers:
         worker = _one(st.sampled_from(workers))
         span = _spans(seconds)
-        each += [_made(f.WORKER_KINDS[k], worker, span) for k in kinds if k in f.WORKER_KINDS]
-    if not each:
+        strategies += [_made(f.WORKER_KINDS[k], worker, span) for k in kinds if k in f.WORKER_KINDS]
+    if not strategies:
         return st.just(())
-    return st.lists(st.one_of(each), max_size=max_size).map(lambda drawn: playable(drawn, nodes))
+    return st.lists(st.one_of(strategies), max_size=max_size).map(
+        lambda drawn: playable(drawn, nodes)
+    )
 
 
 def playable(drawn: Iterable[Fault], nodes: int) -> tuple[Fault, ...]:
@@ -186,9 +188,9 @@ def playable(drawn: Iterable[Fault], nodes: int) -> tuple[Fault, ...]:
     """
     taken: list[Fault] = []
     for fault in sorted(drawn, key=lambda fault: fault.at):
-        spoilt = lost_nodes([*taken, fault])
-        spoils_too_much = bool(lost_nodes([fault])) and 2 * len(spoilt) >= nodes
-        if not spoils_too_much and not any(_contradict(fault, other) for other in taken):
+        damaged = lost_nodes([*taken, fault])
+        damages_too_many = bool(lost_nodes([fault])) and 2 * len(damaged) >= nodes
+        if not damages_too_many and not any(_contradict(fault, other) for other in taken):
             taken.append(fault)
     return tuple(taken)
 
@@ -205,6 +207,11 @@ def _contradict(one: Fault, other: Fault) -> bool:
 
 
 def _fault(kind: str, nodes: int, seconds: float) -> st.SearchStrategy[Fault]:
+    """Return the strategy for one kind of fault.
+
+    Each part draws a tuple of arguments, and ``_made`` concatenates them. For example, ``node``
+    draws ``(2,)`` and ``span`` draws ``(1.5, 4.0)``, which gives ``Crash(2, 1.5, 4.0)``.
+    """
     make: Callable[..., Fault] = KINDS[kind]
     node = _one(st.integers(1, nodes))
     span = _spans(seconds)
@@ -277,6 +284,7 @@ def _percents(least: int, most: int) -> st.SearchStrategy[float]:
 
 
 def _spans(seconds: float) -> st.SearchStrategy[Span]:
+    """Draw the start and end of a fault. One that would last to ``seconds`` gets no end."""
     lengths = st.one_of(st.none(), _seconds(seconds))
 
     def span(at: float, length: float | None) -> Span:
@@ -350,14 +358,14 @@ def scenarios(
     definition = app.get(workflow_name(workflow))
     given = arguments if isinstance(arguments, st.SearchStrategy) else st.just(arguments)
     given = given.map(lambda chosen: _fitting(definition, chosen))
-    each = clusters(sizes=(3,)) if shapes is None else shapes
+    cluster_shapes = clusters(sizes=(3,)) if shapes is None else shapes
     wanted = _wanted(kinds)
     checks, workers = tuple(invariants), tuple(worker_names(app, worker_app))
     check_real_steps(real_steps, setup, state)
 
     @st.composite
     def scenario(draw: st.DrawFn) -> Scenario:
-        shape = draw(each)
+        shape = draw(cluster_shapes)
         schedule = draw(
             fault_schedules(nodes=shape.nodes, seconds=seconds, kinds=wanted, workers=workers)
         )
@@ -404,6 +412,7 @@ def _run(
     arguments: tuple[Any, ...],
     seconds: float,
 ) -> list[Act]:
+    """Draw the start of one run, and a call of each signal and update that can be generated."""
     begin = draw(_seconds(seconds, 0.0))
     acts: list[Act] = [Start(begin, definition.name, workflow_id, arguments)]
     for name, handler in (*definition.signals.items(), *definition.updates.items()):

@@ -16,9 +16,11 @@ def parse_address(address: str) -> tuple[str, int]:
     if bracketed:
         host = host[1:-1]
     # isdecimal alone would accept digits of other scripts, which other tools reject.
-    number = int(port) if port.isascii() and port.isdecimal() and len(port) <= 5 else -1
+    is_number = port.isascii() and port.isdecimal() and len(port) <= 5
+    number = int(port) if is_number else -1
+    has_valid_port = bool(colon) and 0 <= number <= 65535
     needs_brackets = any(letter in ":[]" for letter in host)
-    if not colon or not 0 <= number <= 65535 or needs_brackets is not bracketed:
+    if not has_valid_port or needs_brackets != bracketed:
         raise ConfigurationError(
             f"{address!r} is not a valid address: write HOST:PORT, or [HOST]:PORT for IPv6, as in"
             " 127.0.0.1:7400 or [::1]:7400"

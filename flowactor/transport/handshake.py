@@ -97,16 +97,21 @@ def _explain_rejection(remote: str, group: BaseExceptionGroup[BaseException]) ->
 
 
 class _HeadStream(trio.abc.Stream):
-    """Exposes a stream up to the end of the HTTP head, then blocks, then reports its end."""
+    """Exposes a stream up to the end of the HTTP head, then blocks, then reports its end.
+
+    Attributes:
+        done: set when the handshake has succeeded, which lets trio-websocket's reader end.
+        give_up: cancels the handshake.
+    """
 
     def __init__(self, stream: trio.abc.Stream, *, is_client: bool) -> None:
         self.done = trio.Event()
         self.give_up = trio.CancelScope()
         self._stream = stream
         self._is_client = is_client
-        self._seen = bytearray()
-        self._end = -1
-        self._malformed = False
+        self._seen = bytearray()  # all bytes received so far
+        self._end = -1  # the offset in ``_seen`` after the head, or -1 until it is complete
+        self._malformed = False  # the handshake failed on bad data, rather than a disconnect
 
     @property
     def leftover(self) -> bytes:
@@ -148,10 +153,11 @@ class _HeadStream(trio.abc.Stream):
             return b""
         if not self._is_upgrade():
             return data  # everything including the body: trio-websocket raises an error with it
-        found = self._seen.find(HEAD_END, max(0, before - len(HEAD_END)))
-        if found < 0:
+        # The blank line may have begun in the previous read.
+        blank_line_at = self._seen.find(HEAD_END, max(0, before - len(HEAD_END)))
+        if blank_line_at < 0:
             return data
-        self._end = found + len(HEAD_END)
+        self._end = blank_line_at + len(HEAD_END)
         return bytes(self._seen[before : self._end])
 
     def _is_upgrade(self) -> bool:

@@ -41,7 +41,8 @@ ends after the replies.
 HELLO_TAG: Final = 300
 OLD_COPY: Final = "an old copy of its directory, which was at mark "
 """The start of ``HelloReply.gone`` for a hello with an outdated disk mark. The latest mark follows,
-and the sender compares it with its directory.
+and the sender compares it with its directory. A *disk mark* is a counter in a data directory that
+lets other nodes detect an old copy.
 """
 
 
@@ -77,6 +78,7 @@ class Hello:
 
 
 _SAID: Final = ";"
+"""Separates a challenge from the *facts* that are appended to it, as in ``3f9a;level=12``."""
 _PAIR: Final = re.compile(r"([a-z_]+)=([A-Za-z0-9.:_-]*)")
 
 
@@ -98,7 +100,9 @@ def facts_of(hello: Hello) -> dict[str, str]:
 
 
 def level_of(hello: Hello) -> int:
-    """The highest level that the sender of this hello supports."""
+    """The highest level (version of the replicated rules) that the sender of this hello supports.
+    It is 1 if the hello names no valid level.
+    """
     level = facts_of(hello).get("level", "")
     return int(level) if level.isascii() and level.isdecimal() and len(level) < 7 else 1
 
@@ -207,10 +211,16 @@ async def greet(
 async def _exchange(
     connection: Connection, mine: Hello, accept: Accept, gone: Gone, secret: bytes
 ) -> Hello:
+    """Exchange hellos and replies, and return the other side's hello if both sides accept.
+
+    ``verdict`` is this side's reply, and ``reply`` is the other side's. ``theirs`` is None if the
+    hello has another protocol version, and so cannot be decoded.
+    """
     my_bytes = records.encode(mine)
     await _send(connection, my_bytes)
     their_bytes = await connection.receive()
     theirs, verdict = _judge(their_bytes, mine, accept, gone)
+    # An acceptance and a report of removal are believed only with a proof. A refusal needs none.
     if verdict.gone or not verdict.refusal:
         verdict = attrs.evolve(verdict, proof=_proof(secret, my_bytes, their_bytes))
     await _send(connection, records.encode(verdict))
@@ -280,6 +290,7 @@ def _judge(data: bytes, mine: Hello, accept: Accept, gone: Gone) -> tuple[Hello 
     """Decode the other side's hello and return it with this side's verdict. The text is written for
     both sides.
     """
+    # A record is the tuple (tag, *fields). Check its tag and version before decoding the rest.
     plain = None if excess_in_frame(data) else records.decode_plain(data)
     if not isinstance(plain, tuple) or plain[:1] != (HELLO_TAG,):
         raise MalformedDataError("the first message is not a hello")
@@ -308,14 +319,15 @@ def _is_well_typed(hello: Hello) -> bool:
 
 
 def _find_difference(mine: Hello, theirs: Hello) -> str | None:
+    """Return why the two sides must not talk to each other, or None if they may."""
     if _clusters_differ(mine, theirs):
         return (
             f"clusters differ, {theirs.cluster!r} and {mine.cluster!r}: "
             "check the addresses, and that each node has its own data directory"
         )
-    if theirs.role not in (PEER, KNOCK, CLIENT) or (theirs.role == CLIENT) is not (
-        theirs.node == 0
-    ):
+    is_client = theirs.role == CLIENT
+    has_client_id = theirs.node == 0
+    if theirs.role not in (PEER, KNOCK, CLIENT) or is_client != has_client_id:
         return f"node {theirs.node} cannot be a {theirs.role!r}"
     if mine.secured is not theirs.secured:
         return "one side has a cluster secret and the other has none: give both the same"

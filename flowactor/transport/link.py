@@ -3,8 +3,9 @@
 Independent of consensus and actors. Queued messages survive a broken connection. Messages in a
 frame that was being sent are lost; senders that need an answer send them again.
 
-At the end of a turn, ``SendQueue.flush`` writes directly to the socket if it is free, and leaves
-the rest to the pump.
+The *pump* is the task that takes messages from the queue and sends them. As a shortcut, a sender
+can call ``SendQueue.flush`` after queuing its messages. That writes directly to the socket if it is
+free, and leaves the rest to the pump.
 """
 
 from collections import deque
@@ -66,7 +67,7 @@ class SendQueue:
         self._bytes_max: Final = bytes_max
         self._messages: Final[deque[bytes]] = deque()
         self._bytes = self._taken = self._dropped = 0
-        self._reader: trio.lowlevel.Task | None = None
+        self._reader: trio.lowlevel.Task | None = None  # the pump, while it waits for messages
         self._has_rest = False  # ``direct`` has sent only a part of a frame
         self.direct: SendsAtOnce | None = None
 
@@ -96,6 +97,7 @@ class SendQueue:
     def flush(self) -> None:
         """Send what is queued: at once if the connection is free, otherwise by the pump."""
         direct = self.direct
+        # Bypass the pump only while it is waiting, so that no message overtakes one that it holds.
         if self._messages and self._reader and direct is not None and direct.can_send_now:
             self._has_rest = not direct.send_now(records.join(self._next_frame()))
         if self._messages or self._has_rest:
@@ -111,7 +113,8 @@ class SendQueue:
         bytes, but at least one message. Only one task may call this at a time. If cancelled, no
         message is removed.
 
-        Only after a ``flush`` has left a part of a frame behind, there may be no message.
+        The list may be empty if ``flush`` has written only part of a frame. Sending the empty list
+        then pushes out the remainder.
         """
         if self._messages:
             await trio.lowlevel.checkpoint()
@@ -230,7 +233,7 @@ async def keep_connected(
             which another attempt cannot fix.
     """
     while True:
-        connected_at = float("inf")
+        connected_at = float("inf")  # so a failed dial never counts as a stable connection
         reason = "closed"
         try:
             connection = await dial()

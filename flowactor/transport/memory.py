@@ -66,6 +66,7 @@ class MemoryConnection:
             raise InvalidInput(f"a frame of {len(frame)} bytes, the limit is {FRAME_BYTES_MAX}")
         await trio.lowlevel.checkpoint()
         pipe = self._outgoing
+        # An empty pipe accepts any frame, or a frame larger than the window would wait forever.
         while pipe.end is None and pipe.frames and pipe.bytes_queued + len(frame) > WINDOW_BYTES:
             await pipe.changed.park()
         if self._closed or pipe.end is not None:
@@ -170,7 +171,7 @@ class MemoryTransport:
                 del listeners[address]
 
     async def _handle(self, handler: Handler, connection: MemoryConnection) -> None:
-        reason = "connection lost"
+        reason = "connection lost"  # this remains if the handler is cancelled
         try:
             await handler(connection)
             reason = ""

@@ -18,6 +18,9 @@ ARRAY: Final = 0x80
 its length.
 """
 COUNT_BYTES: Final = {24: 1, 25: 2, 26: 4, 27: 8}
+"""If the low five bits have one of these values, the count follows in that many bytes. A value
+below 24 is the count itself.
+"""
 
 
 def pack(messages: Sequence[bytes], bytes_target: int = FRAME_BYTES_TARGET) -> list[bytes]:
@@ -62,6 +65,7 @@ def unpack(frame: bytes, kinds: type | types.UnionType | tuple[type, ...]) -> li
 
 
 def _check_count(frame: bytes) -> None:
+    """Check that the frame is a CBOR array of plausible length. Each item needs at least a byte."""
     head = frame[0] if frame else 0
     info = head & 0x1F
     if head & 0xE0 != ARRAY or (info >= 24 and info not in COUNT_BYTES):

@@ -129,6 +129,7 @@ class _UnixListener(trio.abc.Listener[trio.SocketStream]):
             hide_from_forks(stream.socket)
             if FORKS.events == forks:
                 return stream
+            # The process has forked meanwhile, so the child may have inherited this socket.
             with stream.socket, suppress(OSError):  # the client connects again
                 stream.socket.shutdown(socket.SHUT_RDWR)
 
@@ -193,12 +194,13 @@ async def _connect(open_stream: Callable[[], Awaitable[trio.SocketStream]]) -> t
 async def _addresses(host: str, port: int) -> list[str]:
     """The numeric addresses to listen on, each once."""
     found = await _resolve(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    return list(dict.fromkeys(socket.getnameinfo(each[4], _NUMERIC)[0] for each in found))
+    names = (socket.getnameinfo(address, _NUMERIC) for _, _, _, _, address in found)
+    return list(dict.fromkeys(numeric_host for numeric_host, _ in names))
 
 
 def _limit_silence(sock: trio.socket.SocketType) -> None:
     """Set keep-alive and the user timeout, so that a dead peer is detected even on an idle
-    connection. Two nodes that do not depend on each other may have one.
+    connection, such as between two nodes that have nothing to tell each other.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     options = {

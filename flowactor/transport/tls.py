@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 HANDSHAKE: Final = b"\x16"
 """The first byte of a TLS connection. No HTTP request begins with it."""
 WARNING_SECONDS: Final = 86_400.0
-"""How often the coming end of a certificate is reported."""
+"""How often to warn that a certificate will expire soon."""
 
 
 class TlsStream(trio.abc.Stream):
@@ -47,6 +47,10 @@ class TlsStream(trio.abc.Stream):
 
     Unlike ``trio.SSLStream`` it needs no locks, because in TLS 1.3 receiving never waits for
     sending. It breaks in both directions when the other side is no longer trusted.
+
+    Args:
+        is_over: returns True if a peer's certificate must no longer be trusted.
+        received: bytes that the caller has already read from ``stream``.
 
     Attributes:
         certificate: the peer's certificate, after the handshake.
@@ -67,7 +71,7 @@ class TlsStream(trio.abc.Stream):
         received: bytes = b"",
     ) -> None:
         self.alert = ""
-        self._has_ended = False
+        self._has_ended = False  # the other side has shut TLS down
         self.wire: Final = stream
         self.read_wire: Callable[[int], Awaitable[bytes | bytearray]] = stream.receive_some
         self._incoming: Final = ssl.MemoryBIO()
@@ -161,7 +165,7 @@ class TlsStream(trio.abc.Stream):
         await self.wire.wait_send_all_might_not_block()
 
     async def aclose(self) -> None:
-        """Close the stream. WebSockets have an end of their own, so TLS says nothing more."""
+        """Close without a TLS shutdown, because WebSockets have their own close frame."""
         await self.wire.aclose()
 
 
@@ -216,10 +220,11 @@ class Tls:
         self.credentials: Final = credentials
         self.accepts_plain: Final = accepts_plain
         self._now_ns: Final = now_ns
+        # Two ordered sets: the unfinished inbound handshakes, oldest first, and all streams.
         self._handshakes: Final[dict[trio.CancelScope, None]] = {}
         self._streams: Final[WeakKeyDictionary[TlsStream, None]] = WeakKeyDictionary()
-        self._warned_ns = 0
-        self._is_watched = False
+        self._warned_ns = 0  # when the last warning about the certificate's expiry was given
+        self._is_watched = False  # ``keep_fresh`` reloads the files, so ``offer`` need not
 
     async def offer(self, stream: trio.abc.Stream, remote: str) -> TlsStream:
         """Perform the client's side of the handshake.
@@ -293,6 +298,9 @@ class Tls:
         return tls
 
     def _is_over(self, generation: int, certificate: Certificate) -> bool:
+        """True if a peer is no longer trusted. ``generation`` is the value from the start of its
+        connection, which differs from the current value once an authority has been removed.
+        """
         return (
             generation != self.credentials.generation
             or certificate.expires_ns <= self._now_ns()
@@ -305,14 +313,14 @@ class Tls:
         """
         self._is_watched = True
         reported = None
-        problem = ""
+        last_problem = ""
         while True:
             try:
                 await trio.to_thread.run_sync(self.credentials.refresh)
-                problem = ""
+                last_problem = ""
             except ConfigurationError as error:
-                if str(error) != problem:
-                    problem = str(error)
+                if str(error) != last_problem:
+                    last_problem = str(error)
                     observe(CertificateProblem(f"{error}; the last good files stay in use"))
             for stream in [each for each in self._streams if each.is_distrusted]:
                 del self._streams[stream]

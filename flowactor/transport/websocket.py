@@ -3,6 +3,10 @@
 trio-websocket performs the handshake (``handshake``); the frames are flowactor's own
 (``websocket_frames``). A connection has no task of its own: the caller of ``receive`` reads the
 stream, and the caller of ``send`` writes it.
+
+There are two ways to send. ``send`` waits for its turn and for the socket. ``send_now`` never
+waits: it writes what the socket accepts, and leaves the rest in ``_unsent``, which the next
+``send`` writes first.
 """
 
 import errno
@@ -51,6 +55,7 @@ Handler = Callable[[Connection], Awaitable[None]]
 CLOSED_HERE: Final = "closed by this side"
 INTERNAL_ERROR: Final = 1011
 REFUSED: Final = 1008
+"""Two status codes for close frames (RFC 6455, section 7.4)."""
 NO_ROOM: Final = (
     b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain\r\n"
     b"Content-Length: 33\r\nConnection: close\r\n\r\nthe limit of connections is met\r\n"
@@ -82,6 +87,7 @@ class WebSocketConnection:
     sent.
 
     Args:
+        leftover: the bytes that were read beyond the end of the handshake.
         random_masks: see ``WebSocketTransport``.
         large_frames: shared by the connections of a server, which take turns to unmask and decode
             large frames. All at once, they would block the event loop for seconds.
@@ -103,13 +109,15 @@ class WebSocketConnection:
         large_frames: trio.Lock | None = None,
     ) -> None:
         self.frames_per_pass = 1
-        self._frames_in_pass = 0
+        self._frames_in_pass = 0  # buffered frames returned since other tasks last ran
         self.on_progress: Callable[[], None] = lambda: None
         self._large_frames: Final = large_frames
         tls = stream if isinstance(stream, TlsStream) else None
         wire = stream if tls is None else tls.wire
         self.account: Final = None if tls is None else tls.certificate.account
         self._tls: Final = tls
+        # ``_stream`` lies below TLS, so data must be encrypted before it is written there.
+        # ``_bare`` is a faster way to use the same stream, or None if it has none.
         self._stream: Final = wire
         self._bare: Final = _bare_stream(wire)
         if tls is not None and self._bare is not None:
@@ -120,12 +128,13 @@ class WebSocketConnection:
         self._random_masks: Final = is_client and random_masks
         self._reader: Final = FrameReader(masked=not is_client, payload_bytes_max=FRAME_BYTES_MAX)
         self._reader.feed(leftover)
-        self._read_bytes = RECEIVE_BYTES_MIN
-        self._turns: Final = trio.lowlevel.ParkingLot()
-        self._reading = self._writing = self._closed = False
+        self._read_bytes = RECEIVE_BYTES_MIN  # the size of the next read, which adapts to traffic
+        self._turns: Final = trio.lowlevel.ParkingLot()  # the tasks that wait to write
+        self._reading = self._writing = False  # a task is reading or writing the stream
+        self._closed = False  # this side has begun to close the connection
         # The reasons why nothing more can be sent or received. They are separate because the other
         # side may have sent its reason for leaving before our send failed, and it can still be
-        # read.
+        # read. None means that this direction is still open.
         self._send_end: str | None = None
         self._receive_end: str | None = None
 
@@ -158,13 +167,15 @@ class WebSocketConnection:
 
     @property
     def can_send_now(self) -> bool:
-        """See ``link.SendsAtOnce``."""
+        """True if ``send_now`` may be called: the connection is open, and no write is pending."""
         is_busy = self._writing or self._unsent or self._turns
         has_ended = self._closed or self._send_end or self._receive_end
         return self._bare is not None and not is_busy and not has_ended
 
     def send_now(self, frame: bytes) -> bool:
-        """See ``link.SendsAtOnce``."""
+        """Send without waiting, and return whether the whole frame was written. See
+        ``link.SendsAtOnce``.
+        """
         assert self._bare is not None, "only TCP can send at once"
         data = framing.binary(frame, masked=self._masked, mask=self._new_mask())
         if self._tls is not None:
@@ -189,6 +200,7 @@ class WebSocketConnection:
         waited = False
         while self._receive_end is None:
             if self._large_frames is not None and self._reader.has_large_frame:
+                # Queue up, so that other tasks run between the large frames of all connections.
                 async with self._large_frames:
                     await trio.lowlevel.checkpoint()
             try:
@@ -197,6 +209,8 @@ class WebSocketConnection:
                 await self.close_with(violation.code, str(violation))
                 raise MalformedDataError(f"{self._remote}: {violation}") from violation
             if type(item) is bytes:
+                # Buffered frames need no wait, so yield now and then to let other tasks run. That
+                # must not be cancelled, or the frame in ``item`` would be lost.
                 self._frames_in_pass = 0 if waited else self._frames_in_pass + 1
                 if self._frames_in_pass >= self.frames_per_pass:
                     self._frames_in_pass = 0
@@ -247,16 +261,17 @@ class WebSocketConnection:
         except Unavailable:
             return
         self._send_end = CLOSED_HERE
-        legible = True
+        # After a protocol violation, further bytes are discarded without being parsed.
+        can_parse = True
         while self._receive_end is None and not self._reading:
             try:
-                item = self._reader.next() if legible else None
+                item = self._reader.next() if can_parse else None
             except ProtocolViolation:
-                legible = False
+                can_parse = False
                 item = None
             match item:
                 case None:
-                    await self._read_more(keep=legible)
+                    await self._read_more(keep=can_parse)
                 case Close():
                     return
                 case bytes() | Ping():
@@ -283,12 +298,16 @@ class WebSocketConnection:
             self._reader.feed(bytes(data))
 
     async def _write(self, data: bytes) -> None:
+        """Like ``_transmit``, but fail if the other side is known to have left."""
         await trio.lowlevel.checkpoint_if_cancelled()
         if self._receive_end is not None:
             raise self._gone(self._receive_end)
         await self._transmit(data)
 
     async def _transmit(self, data: bytes) -> None:
+        """Wait for this task's turn, and write an encoded frame. If the write fails or is
+        cancelled, nothing more can be sent, because the stream may end in the middle of a frame.
+        """
         while self._writing and self._send_end is None:
             await self._turns.park()
         if self._send_end is not None:
@@ -383,6 +402,7 @@ class WebSocketTransport:
             raise Unavailable(f"cannot connect to {address}: {_explain(error)}") from error
 
     async def _open(self, host: str, port: int, remote: str) -> WebSocketConnection:
+        """Connect with TLS if it is configured, and fall back to plain TCP if that is allowed."""
         tls = self._tls
         if tls is not None:
             try:
@@ -397,6 +417,7 @@ class WebSocketTransport:
     async def _upgrade(
         self, host: str, port: int, remote: str, tls: Tls | None
     ) -> WebSocketConnection:
+        """Open a stream, and perform the client's TLS and WebSocket handshakes on it."""
         stream = await self._network.open_stream(host, port)
         try:
             if tls is not None:
@@ -455,8 +476,8 @@ class WebSocketTransport:
             await trio.aclose_forcefully(stream)
 
     async def _serve_upgraded(self, handler: Handler, stream: trio.abc.Stream, remote: str) -> None:
-        """Serve a stream after the handshake of TLS, if there is one. Only now does it count: who
-        has no certificate takes no place.
+        """Serve a stream after its TLS handshake, if there is one. It counts towards the limit only
+        from here on, so that peers without a certificate cannot use up the connections.
         """
         self._connections += 1
         try:
@@ -484,6 +505,7 @@ class WebSocketTransport:
             await stream.send_all(NO_ROOM)
 
     async def _handle(self, handler: Handler, connection: WebSocketConnection) -> None:
+        """Run the handler, and close the connection with a status that says how it has ended."""
         try:
             await handler(connection)
         except Exception as error:

@@ -26,6 +26,7 @@ import attrs
 
 from flowactor.errors import MalformedDataError
 
+# The opcodes. ``_frame`` describes the layout of a frame.
 CONTINUATION: Final = 0
 TEXT: Final = 1
 BINARY: Final = 2
@@ -35,6 +36,8 @@ PONG: Final = 10
 
 FINAL: Final = 0x80
 MASKED: Final = 0x80
+_EXTENSION_BITS: Final = 0x70
+_OPCODE_BITS: Final = 0x0F
 ZERO_MASK: Final = bytes(4)
 CONTROL_BYTES_MAX: Final = 125
 _TABLES_FROM_BYTES: Final = 400
@@ -43,6 +46,7 @@ _LARGE_FRAME_BYTES: Final = 256 * 1024
 REASON_BYTES_MAX: Final = 120
 """123 bytes fit; ``ports.Connection`` promises this many."""
 
+# The status codes of close frames.
 NORMAL: Final = 1000
 PROTOCOL_ERROR: Final = 1002
 UNSUPPORTED: Final = 1003
@@ -125,6 +129,7 @@ class FrameReader:
         # end where reads end; only remainders are copied.
         self._buffer: bytes | bytearray = b""
         self._at = 0
+        # The payload so far of a fragmented message, or None between messages.
         self._fragments: bytearray | None = None
 
     def feed(self, data: bytes) -> None:
@@ -155,6 +160,7 @@ class FrameReader:
         at = self._at
         if len(buffer) - at < _LARGE_FRAME_BYTES or buffer[at + 1] != MASKED | 127:
             return False
+        # Such a frame has a header of 14 bytes: 2 fixed bytes, 8 for the length and 4 for the mask.
         length = int.from_bytes(buffer[at + 2 : at + 10])
         return len(buffer) >= at + 14 + length and buffer[at + 10 : at + 14] != ZERO_MASK
 
@@ -185,11 +191,12 @@ class FrameReader:
         first, second = buffer[at], buffer[at + 1]
         length = second & 0x7F
         begin = at + 2
-        if length >= 126:
+        if length >= 126:  # the real length follows, in 2 bytes for 126 and 8 bytes for 127
             begin = at + (4 if length == 126 else 10)
             if len(buffer) < begin:
                 return None
             length = int.from_bytes(buffer[at + 2 : begin])
+        # The usual frame, a whole binary message within the limit, needs no further checks.
         if (
             first != FINAL | BINARY
             or self._fragments is not None
@@ -216,8 +223,9 @@ class FrameReader:
 
     def _check(self, first: int, second: int, length: int) -> None:
         """Reject frames that are invalid according to their header."""
-        final, opcode = first & FINAL, first & 0x0F
-        if first & 0x70:
+        final = first & FINAL
+        opcode = first & _OPCODE_BITS
+        if first & _EXTENSION_BITS:
             raise ProtocolViolation(
                 PROTOCOL_ERROR, "a frame uses extensions, and none were agreed on"
             )
@@ -234,7 +242,9 @@ class FrameReader:
             raise ProtocolViolation(UNSUPPORTED, "a text message: only binary ones are understood")
         if opcode > BINARY:
             raise ProtocolViolation(PROTOCOL_ERROR, f"a frame of unknown kind {opcode}")
-        if (opcode == CONTINUATION) is (self._fragments is None):
+        is_continuation = opcode == CONTINUATION
+        expects_continuation = self._fragments is not None
+        if is_continuation != expects_continuation:
             raise ProtocolViolation(PROTOCOL_ERROR, "an unexpected fragment of a message")
         length += len(self._fragments or b"")
         if length > self.payload_bytes_max:
@@ -246,7 +256,7 @@ class FrameReader:
         """Handle a valid frame that is not an unfragmented message. Returns None if it completes
         nothing.
         """
-        opcode = first & 0x0F
+        opcode = first & _OPCODE_BITS
         if opcode == PING:
             return Ping(payload)
         if opcode == PONG:

@@ -114,6 +114,7 @@ def bind_dashboard(*args: Any, **options: Any) -> _Dashboard:
 def _bind_dashboard(
     app: App, config: NodeConfig, observe: Observer, closing: ExitStack
 ) -> _Dashboard:
+    # The imports below are slow, so a node without a dashboard must return before them.
     if config.web is None:
         return lambda *_: nullcontext()
     from flowactor.metrics.routes import routes
@@ -137,8 +138,8 @@ def _bind_dashboard(
         if has_mock_clock():
             raise ConfigurationError("a node in virtual time cannot serve a dashboard: unset web")
         visitors = NodeVisitors(serve, portal, observe, logins)
-        more = [mounted(Api(visitors, app, webhooks=config.webhooks))] if config.api else []
-        build = partial(build_site, visitors, (*routes(node), *more), prefix)
+        api_routes = [mounted(Api(visitors, app, webhooks=config.webhooks))] if config.api else []
+        build = partial(build_site, visitors, (*routes(node), *api_routes), prefix)
         return in_own_thread(partial(serving, build, listener, tls), "flowactor web")
 
     return serve_pages

@@ -1,6 +1,10 @@
 """The actions that visitors can apply to runs. To add an action, name it in ``ACTIONS``: the page
-of a run and the list of runs then offer it. Requests of ``machine.requests.control`` are there on
-their own.
+of a run and the list of runs then offer it.
+
+A *control* is an operator's request, such as ``PauseRun``. Each one in ``CONTROLS`` becomes an
+action automatically, and ``_TITLES``, ``_FITS``, ``_REACHES`` and ``_HARSH`` override its defaults.
+A *doubtful call* is a call of a retry that may repeat finished work. It parks the run until an
+operator makes a *decision*: ``ReuseCall`` or ``RerunCall``.
 """
 
 import re
@@ -65,12 +69,12 @@ class Action:
         title: the text of its button.
         help: what it does, in a sentence.
         do: does it to one run. Returns whether anything changed.
-        done, otherwise: what the page then says.
+        done, otherwise: the confirmations for a change, and for no change.
         fits: whether it makes sense for a run.
         fields: what must be filled in first.
         is_harsh: it cannot be undone.
         needs: the role that may do it.
-        statuses: the runs of a filter that it reaches.
+        statuses: when it is applied to a whole list, only runs with these statuses are affected.
     """
 
     name: str
@@ -144,7 +148,7 @@ async def _fork(handle: WorkflowHandle[Any], form: Form) -> bool:
     fork = await with_matching(
         matching_in(form), lambda how: handle.fork(before, matching=how, repair=repair)
     )
-    handle.run_id = fork.run_id
+    handle.run_id = fork.run_id  # so that the caller redirects to the new run
     return True
 
 
@@ -217,6 +221,7 @@ _DECISION: Final = (
 
 
 async def _control(control: type[RunControl], handle: WorkflowHandle[Any], form: Form) -> bool:
+    """Send a control to a run, with the form's values for the fields that the control has."""
     given: dict[str, object] = {"reason": form.get("reason", "")} if _takes_reason(control) else {}
     if "number" in attrs.fields_dict(control) and "message" in form:
         if not re.fullmatch("[0-9]{1,18}", form["message"]):
@@ -235,17 +240,17 @@ def _of_control(control: type[RunControl]) -> Action:
     name = control.command
     fields = _DECISION if "call" in attrs.fields_dict(control) else ()
     return Action(
-        name,
-        _TITLES.get(control, name.replace("-", " ").capitalize()),
-        " ".join((control.__doc__ or "").split()),
-        partial(_control, control),
-        control.done,
-        control.otherwise,
-        _FITS.get(control, lambda run: run.status.is_open),
-        (_REASON,) if _takes_reason(control) else fields,
-        control in _HARSH,
-        control.needs,
-        _REACHES.get(control, OPEN),
+        name=name,
+        title=_TITLES.get(control, name.replace("-", " ").capitalize()),
+        help=" ".join((control.__doc__ or "").split()),
+        do=partial(_control, control),
+        done=control.done,
+        otherwise=control.otherwise,
+        fits=_FITS.get(control, lambda run: run.status.is_open),
+        fields=(_REASON,) if _takes_reason(control) else fields,
+        is_harsh=control in _HARSH,
+        needs=control.needs,
+        statuses=_REACHES.get(control, OPEN),
     )
 
 
@@ -258,7 +263,11 @@ ACTIONS: Final = (
 
 
 def for_run(action: Action, run: RunView) -> Action:
-    """A decision names the call that the page shows, in case the run has moved on to another."""
+    """Adapt an action to the page of one run.
+
+    A decision is filled in with the doubtful call that the page shows, so that it cannot apply to
+    another call if the run moves on before the visitor clicks.
+    """
     if action.fields != _DECISION:
         return action
     call, *others = action.fields

@@ -1,4 +1,9 @@
-"""The axis of a timeline. Idle time is squeezed, so that a wait of days does not hide the work."""
+"""The axis of a timeline. Idle time is squeezed, so that a wait of days does not hide the work.
+
+For example, a run works for 5 seconds, sleeps for a day, and works for 5 more. The day becomes a
+*break* that is drawn as if it had lasted 1.2 seconds. The *place* of a time is its distance from
+the start after this squeezing, in nanoseconds, and its *position* is that place in percent.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterable
@@ -8,13 +13,14 @@ from typing import Final
 from attrs import frozen
 
 _IDLE_SHARE: Final = 0.12
-"""The longest idle time that is drawn at its true length, as a part of all working time."""
+"""The length at which a break is drawn, as a fraction of all working time."""
 _WIDE: Final = 4
 """A wait that is shorter than this many times that length is drawn as it is."""
 _BREAKS_MAX: Final = 8
 """With more long waits, as in a loop that sleeps, all of them are drawn as they are."""
 _TICKS_MAX: Final = 8
 _TICK_DISTANCE: Final = 9.0
+"""The least distance between two labels, in percent."""
 _STEPS: Final = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21_600, 43_200)
 """Distances of ticks in seconds. Below a second they are decimal, and above a day whole days."""
 _SECOND: Final = 1_000_000_000
@@ -53,18 +59,22 @@ class PercentAxis:
         busy = _merged([(start_ns, start_ns), *work, (end_ns, end_ns)])
         working = sum(end - start for start, end in busy)
         idle_max = working * _IDLE_SHARE or end_ns - start_ns
-        waits = (after[0] - before[1] for before, after in pairwise(busy))
+        waits = (next_start - end for (_, end), (next_start, _) in pairwise(busy))
         if sum(wait > idle_max * _WIDE for wait in waits) > _BREAKS_MAX:
             idle_max = end_ns - start_ns
-        points = [(start_ns, 0.0)]
+        # (time, place) at both ends of each busy period. Times in between are interpolated.
+        place = 0.0
+        points = [(start_ns, place)]
         squeezed = []
         for (start, end), (next_start, _) in pairwise([*busy, (end_ns, end_ns)]):
-            points.append((end, points[-1][1] + (end - start)))  # a float cannot hold ``end``
+            place += end - start  # subtract first, because a float cannot hold ``end`` exactly
+            points.append((end, place))
             idle = next_start - end
             drawn = idle_max if idle > idle_max * _WIDE else idle
             if drawn < idle:
                 squeezed.append((end, next_start))
-            points.append((next_start, points[-1][1] + drawn))
+            place += drawn
+            points.append((next_start, place))
         self._times: Final = [time for time, _ in points]
         self._places: Final = [place for _, place in points]
         self._length: Final = self._places[-1] or 1.0
@@ -87,7 +97,7 @@ class PercentAxis:
         return round(100 * place / self._length, 3)
 
     def time_at(self, percent: float) -> int:
-        """The time at a place: the inverse of ``position``."""
+        """The time at a position in percent: the inverse of ``position``."""
         place = percent * self._length / 100
         after = min(bisect_right(self._places, place), len(self._places) - 1)
         first, last = self._places[after - 1], self._places[after]
@@ -104,12 +114,14 @@ class PercentAxis:
             if last > first and first in self._squeezed:
                 zero = last  # after days of waiting, all ticks would read the same
                 continue
-            for offset in range(-(-(first - zero) // step) * step, last - zero + 1, step):
+            for offset in range(_rounded_up(first - zero, step), last - zero + 1, step):
                 left = self.position(zero + offset)
-                labels = (abs(each.left + each.width / 2 - left) for each in self.breaks)
-                is_free = min(labels, default=100.0) >= _TICK_DISTANCE
-                is_far = not ticks or left - ticks[-1].left >= _TICK_DISTANCE
-                if is_free and is_far:
+                distances_to_breaks = (
+                    abs(each.left + each.width / 2 - left) for each in self.breaks
+                )
+                clears_breaks = min(distances_to_breaks, default=100.0) >= _TICK_DISTANCE
+                clears_last_tick = not ticks or left - ticks[-1].left >= _TICK_DISTANCE
+                if clears_breaks and clears_last_tick:
                     ticks.append(AxisTick(left, offset, zero != self._start))
         return ticks
 
@@ -137,4 +149,9 @@ def _round_step(length_ns: float) -> int:
         if seconds * _SECOND >= length_ns:
             return seconds * _SECOND
     day = 86_400 * _SECOND
-    return -(-int(length_ns) // day) * day
+    return _rounded_up(int(length_ns), day)
+
+
+def _rounded_up(number: int, step: int) -> int:
+    """Round up to a multiple of ``step``, without the imprecision of floats."""
+    return -(-number // step) * step

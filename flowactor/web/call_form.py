@@ -114,19 +114,26 @@ class CallForm:
         return None
 
     async def _converted(self) -> Arguments:
+        """Return the arguments to send. If their types are known, a node validates and encodes
+        them, and its complaints are added to the form.
+        """
         if self.mode == _UNTYPED:
             return self.text.strip() or ("null" if isinstance(self.call, PromiseCall) else "[]")
         if self.arguments is not None:
             self.text = exact_json(self.arguments.value)
-        found = await self.load(self.text.strip() or "{}")
-        assert found is not None, "the request names a call"
+        converted = await self.load(self.text.strip() or "{}")
+        assert converted is not None, "the request names a call"
         if self.arguments is not None:
-            self.arguments.show_problems(found.problems)
+            self.arguments.show_problems(converted.problems)
         else:
-            self.text_errors = [f"{a[1:]}: {b}" if a else b for a, b in found.problems]
-        return found.payload
+            self.text_errors = [
+                f"{path[1:]}: {problem}" if path else problem
+                for path, problem in converted.problems
+            ]
+        return converted.payload
 
     def _show(self, error: FlowactorError) -> None:
+        """Put the error of a failed call on the form."""
         if isinstance(error, AlreadyExists) and isinstance(self.call, StartCall):
             self.options.show_problems([(".id", str(error))])
             return
@@ -158,6 +165,7 @@ async def open_form(
     form = CallForm(visit, call, fields, once, mode, text, unknown=unknown)
     if not unknown and mode != _UNTYPED:
         await _add_arguments(form)
+    # A new form can fall back to untyped JSON. A form that was filled in with types cannot.
     if form.unknown and not sent.get("mode"):
         form.mode = _UNTYPED
     is_stalled = form.unknown and form.mode != _UNTYPED
@@ -178,6 +186,7 @@ async def open_form(
 
 
 async def _add_arguments(form: CallForm) -> None:
+    """Load the call's type and build its fields, or note in ``form.unknown`` why that failed."""
     try:
         found = await form.load()
     except FlowactorError as error:

@@ -1,5 +1,8 @@
 """The calls that a visitor can make through a form: a start, a signal, an update, a query, or the
 answer to a promise. Each can be sent with converted arguments, or as JSON if its type is unknown.
+
+A ``Run`` is a pair of a workflow id and a run id. In a redirect, ``did`` selects the confirmation
+on the run's page: ``start:1`` means that the call took effect, and ``start:`` that it had none.
 """
 
 from collections.abc import Mapping
@@ -69,7 +72,9 @@ class StartCall:
                 raise
             # The same form was sent twice, and a default such as ``uuid4`` has changed the input.
             return visit.redirect("/run", id=workflow_id, did="start:1")
-        did = f"start:{'1' if started.created or not options.get('id') else ''}"
+        # A run with a generated id can only have been started by this form.
+        is_started_here = started.created or not options.get("id")
+        did = "start:1" if is_started_here else "start:"
         return visit.redirect("/run", id=workflow_id, run=started.run_id, did=did)
 
 
@@ -91,7 +96,7 @@ class HandlerCall:
     ) -> Response | CallResult:
         run = self.run
         name = options.get("name", self.name)
-        if "key" in options:
+        if "key" in options:  # the key of an actor, unrelated to the idempotency ``key``
             run = (visit.client.get_actor(self.workflow_type, options["key"]).id, "")
         if self.kind is HandlerKind.SIGNAL:
             with suppress(Refused):  # below level 6, a signal cannot have an id
@@ -118,7 +123,8 @@ async def _signal(
         await visit.client.get_handle(*run).signal_json(name, arguments, id=key)
     else:
         await EncodedCalls(visit.client).signal(run, name, attach_context(arguments), key)
-    return visit.redirect("/run", id=run[0], run=run[1], did=f"{SIGNAL.name}:1")
+    workflow_id, run_id = run
+    return visit.redirect("/run", id=workflow_id, run=run_id, did=f"{SIGNAL.name}:1")
 
 
 @frozen
@@ -144,4 +150,5 @@ class PromiseCall:
     def answered(self, visit: Visit, *, changed: bool) -> Response:
         """Go back to the page of the run."""
         did = f"promise:{'1' if changed else ''}"
-        return visit.redirect("/run", id=self.run[0], run=self.run[1], did=did)
+        workflow_id, run_id = self.run
+        return visit.redirect("/run", id=workflow_id, run=run_id, did=did)

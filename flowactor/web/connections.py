@@ -28,7 +28,7 @@ _log: Final = logging.getLogger("flowactor.web")
 
 _HANDSHAKE_SECONDS: Final = 10.0
 _SEND_SECONDS: Final = 10.0
-"""A browser that takes no part of an answer for so long loses its connection."""
+"""A browser that stops reading a response for this long loses its connection."""
 _SEND_BYTES: Final = 64 * 1024
 _EVENTS: Final = (b"content-type", b"text/event-stream")
 
@@ -41,6 +41,8 @@ class Connections:
         self._config: Final = config
         self._tls: Final = tls
         self._context: Final = WorkerContext(None)
+        # The open connections, oldest first, each with the scope that ends it. Throughout this
+        # class, ``plain`` is the TCP stream below any TLS, and identifies a connection.
         self._open: Final[dict[trio.SocketStream, trio.CancelScope]] = {}
         self._busy: Final[set[trio.SocketStream]] = set()
 
@@ -58,6 +60,9 @@ class Connections:
             _log.debug("a connection failed", exc_info=True)
 
     async def _speak(self, plain: trio.SocketStream, stream: trio.abc.Stream) -> None:
+        """Let Hypercorn serve a connection. At the limit, first close the oldest idle connection,
+        or the oldest of all if none is idle.
+        """
         app: Any = _certified(self._site, stream) if isinstance(stream, TlsStream) else self._site
         connection: Any = _Connection(stream, plain.socket)
         if len(self._open) >= WEB_CONNECTIONS_MAX:
@@ -72,7 +77,9 @@ class Connections:
             self._open.pop(plain, None)
 
     def _noting_work(self, site: ASGIApp, plain: trio.SocketStream) -> ASGIApp:
-        """A connection is busy from the end of a request until the end of its response."""
+        """Wrap the app so that it keeps ``_busy`` up to date. A connection is busy from the end of
+        a request until the end of its response.
+        """
 
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
             async def receiving() -> Message:
@@ -156,6 +163,8 @@ def _closing(site: ASGIApp) -> ASGIApp:
 
 
 def _certified(site: ASGIApp, stream: TlsStream) -> ASGIApp:
+    """Wrap the app so that each request carries the account in the client's certificate."""
+
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         known = {"scheme": "https", CERTIFIED: stream.certificate.account}
         await site({**scope, **known}, receive, send)

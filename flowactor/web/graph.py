@@ -89,6 +89,7 @@ def without_repetitions(nodes: Sequence[Mapping[str, Any]]) -> list[Mapping[str,
             continue
         name = _step_of(item.members[0])
         renamed |= {member["name"]: name for member in item.members}
+        # The group shows the first of these states that any member has.
         states = ("failed", "running", "stopped", "waiting")
         state = next((each for each in states if each in item.counts), "done")
         after = [source for member in item.members for source in member["after"]]
@@ -96,6 +97,7 @@ def without_repetitions(nodes: Sequence[Mapping[str, Any]]) -> list[Mapping[str,
 
     def sources(node: Mapping[str, Any]) -> list[str]:
         names = dict.fromkeys(renamed.get(name, name) for name in node["after"])
+        # Dependencies within a group would become an edge from the group to itself.
         return [name for name in names if name != node["name"] or name not in renamed]
 
     return [{**node, "after": sources(node)} for node in joined]
@@ -112,13 +114,14 @@ def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> Drawing:
         before = [columns[name] for name in node["after"] if name in columns]
         columns[node["name"]] = 1 + max(before, default=-1)
     shapes: dict[str, PlacedShape] = {}
-    used: dict[int, list[float]] = {}
+    taken_ys: dict[int, list[float]] = {}
     for node in nodes:
         column = columns[node["name"]]
         sources = [shapes[name].y for name in node["after"] if name in shapes]
-        row = _free_row(used.setdefault(column, []), sum(sources) / len(sources) if sources else 0)
+        wanted_y = sum(sources) / len(sources) if sources else 0  # level with its sources
+        y = _free_row(taken_ys.setdefault(column, []), wanted_y)
         x = _MARGIN + column * _COLUMN
-        shapes[node["name"]] = PlacedShape(node["name"], node["state"], node["note"], x, row)
+        shapes[node["name"]] = PlacedShape(node["name"], node["state"], node["note"], x, y)
     top = min(shape.y for shape in shapes.values()) - _MARGIN
     for shape in shapes.values():
         shape.y -= top
@@ -164,6 +167,7 @@ def _path(source: PlacedShape, target: PlacedShape, shapes: Iterable[PlacedShape
     if x0 < x1 and not crossed:
         middle = (x0 + x1) / 2
         return f"M{x0} {y0}C{middle} {y0} {middle} {y1} {x1} {y1}"
+    # A detour: curve down to ``low``, run horizontally, and curve up to the target.
     low = max([each.y + _HEIGHT for each in crossed] + [bottom]) + _BEND
     into = x0 + _GAP
     out = x1 - _GAP

@@ -40,7 +40,11 @@ _FOREIGN_HOST: Final = (
 
 
 class Guard:
-    """Middleware around all pages."""
+    """Middleware that adds the security headers to every response.
+
+    If ``must_be_local`` is true for a request, its ``Host`` must name this machine. That protects a
+    dashboard without a login from DNS rebinding.
+    """
 
     def __init__(self, app: ASGIApp, must_be_local: Callable[[Request], bool]) -> None:
         self._app: Final = app

@@ -68,6 +68,7 @@ class Histories:
             page = await _page_at(handle, place, PAGE_ITEMS_MAX)
             if place != reading.place:  # another request has read this page meanwhile
                 continue
+            # Continue-as-new has replaced the history that was read so far, so start again.
             if reading.rows.input is not None and _continues_as_new(page.events):
                 reading = _Reading()
                 self._readings.pop(key, None)
@@ -106,6 +107,7 @@ class Histories:
         return events
 
     def _remember(self, key: tuple[Account, str, int], reading: _Reading) -> None:
+        """Cache a history as the most recently used, and evict the oldest if necessary."""
         readings = self._readings
         readings.pop(key, None)
         readings[key] = reading
@@ -120,7 +122,8 @@ def _key(account: Account, run: RunView) -> tuple[Account, str, int]:
 
 
 async def _page_at(handle: WorkflowHandle[Any], place: tuple[int, int], limit: int) -> EventPage:
-    body = GetHistory(handle.id, handle.run_id, place[0], limit, offset=place[1])
+    after, offset = place
+    body = GetHistory(handle.id, handle.run_id, after, limit, offset=offset)
     return expect(await handle._sender.read(body), EventPage)  # noqa: SLF001
 
 

@@ -16,12 +16,16 @@ from attrs import define, field
 
 from flowactor.protocol.requests import EventView
 
-_ATTEMPT: Final = re.compile(r"(.+?) attempt (\d+)(?:: (.*))?", re.DOTALL)
-_ENDED: Final = re.compile(r"(.+?) after (\d+): (.*)", re.DOTALL)
-_OWNER: Final = re.compile(r"node (\d+), epoch (\d+)")
-_UPDATE: Final = re.compile(r"(.+?) \((.*?)\)(?:: (.*))?", re.DOTALL)
-_KEY: Final = re.compile(r"([-\d.]+/)?(.*?)(?:#\d+)?", re.DOTALL)
-_SAGA: Final = re.compile(r"(?:in branch ([-\d.]+))?(?:, )?(?:beside (\d+) .*)?")
+_ATTEMPT: Final = re.compile(
+    r"(?P<key>.+?) attempt (?P<attempt>\d+)(?:: (?P<error>.*))?", re.DOTALL
+)
+_ENDED: Final = re.compile(r"(?P<key>.+?) after (\d+): (?P<error>.*)", re.DOTALL)
+_OWNER: Final = re.compile(r"node (?P<node>\d+), epoch (\d+)")
+_UPDATE: Final = re.compile(r"(?P<name>.+?) \((?P<id>.*?)\)(?:: (?P<error>.*))?", re.DOTALL)
+_KEY: Final = re.compile(r"(?P<branch>[-\d.]+/)?(?P<name>.*?)(?:#\d+)?", re.DOTALL)
+_SAGA: Final = re.compile(
+    r"(?:in branch (?P<branch>[-\d.]+))?(?:, )?(?:beside (?P<earlier>\d+) .*)?"
+)
 _INSTANTS: Final = {"signal_received": "signal", "cancel_requested": "cancel"}
 _OUTLASTING: Final = frozenset({"child", "message"})
 """The end of the run does not cancel these."""
@@ -121,13 +125,16 @@ def split_key(key: str) -> tuple[str, str]:
     """The branch and the name in a key such as ``0.1/charge#2``."""
     found = _KEY.fullmatch(key)
     assert found is not None, "the pattern matches every string"
-    return found[1] or "", found[2]
+    return found["branch"] or "", found["name"]
 
 
 class DisplayRows:
     """The rows of a history so far. More events can be added at any time.
 
     Attributes:
+        start_ns, last_ns: the times of the first and the latest event.
+        closed_ns: when the run ended, or 0 while it is open.
+        owners: a row with a bar for each period in which one node executed the run.
         count: how many events it has read.
         input: the arguments of the run.
         variables: the latest payload of each variable.
@@ -141,11 +148,13 @@ class DisplayRows:
         self.input: bytes | None = None
         self.variables: Final[dict[str, bytes]] = {}
         self.logged: Final[dict[str, EventView]] = {}
-        self._latest: dict[tuple[str, str], Row] = {}
-        self._unanswered: dict[tuple[str, str, bool], deque[Row]] = {}
-        self._children: dict[str, list[Row]] = {}  # those without an outcome, by workflow id
-        self._sagas: dict[str, list[tuple[int, Row]]] = {}  # those that compensate now, by branch
-        self._kept_bytes = 0
+        self._latest: dict[tuple[str, str], Row] = {}  # the newest row for each (kind, name)
+        self._unanswered: dict[tuple[str, str, bool], deque[Row]] = {}  # see ``_ask``
+        self._children: dict[str, list[Row]] = {}  # children without an outcome, by workflow id
+        # By branch, the sagas that are compensating now. Each row comes with the number of earlier
+        # sub-branches, which run beside the compensation and are not part of it.
+        self._sagas: dict[str, list[tuple[int, Row]]] = {}
+        self._kept_bytes = 0  # the size of the payloads that the rows hold
 
     def status(self, row: Row) -> str:
         """The outcome of a row, or else what it is doing."""
@@ -188,9 +197,9 @@ class DisplayRows:
             case "compensation_started" | "compensation_ended":
                 self._saga(event)
             case "owner_changed" if found := _OWNER.fullmatch(detail):
-                for bar in self.owners.bars[-1:]:
-                    bar.end_ns = stamp
-                self.owners.bars.append(Bar("owner", stamp, node=int(found[1])))
+                if self.owners.bars:
+                    self.owners.bars[-1].end_ns = stamp
+                self.owners.bars.append(Bar("owner", stamp, node=int(found["node"])))
             case "input":  # a debounced run has an input for each call, and the last one counts
                 self.input = event.payload
             case "variable_set":
@@ -210,6 +219,9 @@ class DisplayRows:
         return row
 
     def _value(self, event: EventView, name: str = "") -> Value | None:
+        """Return the event's payload, if any. Its data is left out once the memory limit is
+        reached.
+        """
         if not (size := len(event.payload)):
             return None
         room = _SMALL_KEPT_BYTES if size <= _SMALL_BYTES_MAX else _LARGE_KEPT_BYTES
@@ -220,31 +232,34 @@ class DisplayRows:
     def _step(self, event: EventView) -> None:
         stamp = event.stamp_ns
         detail = event.detail
-        step = self._latest.get
+        find_row = self._latest.get
         match event.kind:
             case "step_scheduled":
                 first = Bar("running", stamp, node=event.node, attempt=1)
-                self._add(detail, "step", split_key(detail)[1], first).input = self._value(event)
-            case "step_completed" if row := step(("step", detail)):
+                _, name = split_key(detail)
+                self._add(detail, "step", name, first).input = self._value(event)
+            case "step_completed" if row := find_row(("step", detail)):
                 _finish(row, stamp, "done")
                 row.result = self._value(event)
             case "step_cancelled":
-                _finish(step(("step", detail)), stamp, "cancelled")
+                _finish(find_row(("step", detail)), stamp, "cancelled")
             case "step_failed" if found := _ENDED.fullmatch(detail):
-                _finish(step(("step", found[1])), stamp, "failed", found[3])
+                _finish(find_row(("step", found["key"])), stamp, "failed", found["error"])
             case "attempt_failed" | "attempt_started" if found := _ATTEMPT.fullmatch(detail):
-                if (row := step(("step", found[1]))) is None:
+                if (row := find_row(("step", found["key"]))) is None:
                     return
                 if event.kind == "attempt_failed":
-                    row.error = found[3] or "failed"
-                    _end_bar(row, stamp, "failed", found[3] or "")
+                    row.error = found["error"] or "failed"
+                    _end_bar(row, stamp, "failed", found["error"] or "")
                     row.bars.append(Bar("backoff", stamp))
                     self._keep_log(row.name, event)
                 else:
-                    if found[2] == "1":  # the step has waited in a queue until now
+                    if found["attempt"] == "1":  # the step has waited in a queue until now
                         row.bars[-1].kind = "queued"
+                    # Only an attempt that is still running becomes "lost". A wait simply ends.
                     _end_bar(row, stamp, "lost", "its node was lost")
-                    row.bars.append(Bar("running", stamp, node=event.node, attempt=int(found[2])))
+                    attempt = int(found["attempt"])
+                    row.bars.append(Bar("running", stamp, node=event.node, attempt=attempt))
 
     def _keep_log(self, step: str, event: EventView) -> None:
         if event.failure is not None:
@@ -273,7 +288,8 @@ class DisplayRows:
         If several children ask for one id, the first one runs and the later ones are refused.
         """
         for found in re.finditer(": ", event.detail):
-            if rows := self._children.get(name := event.detail[: found.start()]):
+            name = event.detail[: found.start()]
+            if rows := self._children.get(name):
                 if len(rows) == 1:
                     del self._children[name]
                 return rows.pop() if event.kind == "child_refused" else rows.pop(0)
@@ -282,18 +298,23 @@ class DisplayRows:
     def _saga(self, event: EventView) -> None:
         if (found := _SAGA.fullmatch(event.detail)) is None:
             return
-        branch = found[1] or ""
+        branch = found["branch"] or ""
         if event.kind == "compensation_started":
             name = f"{branch}/compensating".removeprefix("/")
             row = self._add(name, "saga", "compensating", Bar("saga", event.stamp_ns))
-            self._sagas.setdefault(branch, []).append((int(found[2] or 0), row))
+            self._sagas.setdefault(branch, []).append((int(found["earlier"] or 0), row))
         elif branch in self._sagas:
-            _finish(self._sagas[branch].pop()[1], event.stamp_ns, "done")
+            _, row = self._sagas[branch].pop()
+            _finish(row, event.stamp_ns, "done")
             if not self._sagas[branch]:
                 del self._sagas[branch]
 
     def _compensates(self, branch: str) -> bool:
-        """True for the task of a saga that compensates, and for branches that began inside it."""
+        """True for the task of a saga that compensates, and for branches that began inside it.
+
+        For example, if branch "0" compensates beside 2 earlier branches, "0.0" and "0.1" are not
+        part of the compensation, but "0.2" and "0.2.0" are.
+        """
         path = branch.split(".") if branch else []
         return branch in self._sagas or any(
             int(number) >= earlier
@@ -307,9 +328,9 @@ class DisplayRows:
         match event.kind.split("_"):
             case ["update", outcome] if found := _UPDATE.fullmatch(event.detail):
                 if outcome == "received":
-                    self._ask(event, ("update", found[2], True), found[1], found[1])
+                    self._ask(event, ("update", found["id"], True), found["name"], found["name"])
                 else:
-                    self._answer(event, ("update", found[2], True), found[3] or "")
+                    self._answer(event, ("update", found["id"], True), found["error"] or "")
             case ["promise", "created"]:
                 key, _, expects = event.detail.partition(" of ")
                 self._ask(event, ("promise", key, True), f"{expects} {key}", expects)
@@ -321,6 +342,7 @@ class DisplayRows:
             case ["message", "delivered"]:
                 self._answer(event, ("message", first, False), "")
             case ["message", "refused"]:
+                # The event does not say which kind was refused. Prefer a message without a reply.
                 has_reply = ("message", first, False) not in self._unanswered
                 self._answer(event, ("message", first, has_reply), rest)
             case ["reply", "received"]:
@@ -331,8 +353,9 @@ class DisplayRows:
 
         ``key`` is (the kind of call, its id or target, whether it expects a reply).
         """
-        bar = Bar("promise" if key[0] == "promise" else "running", event.stamp_ns)
-        row = self._add(name, key[0], subject, bar)
+        kind, _, _ = key
+        bar = Bar("promise" if kind == "promise" else "running", event.stamp_ns)
+        row = self._add(name, kind, subject, bar)
         row.input = self._value(event)
         self._unanswered.setdefault(key, deque()).append(row)
 
@@ -350,6 +373,7 @@ class DisplayRows:
 
 
 def _finish(row: Row | None, stamp_ns: int, outcome: str, error: str = "") -> None:
+    """Give a row its outcome and end its last bar, unless it is missing or already finished."""
     if row is not None and not row.outcome:
         row.outcome = outcome
         row.error = error
@@ -359,6 +383,7 @@ def _finish(row: Row | None, stamp_ns: int, outcome: str, error: str = "") -> No
 
 
 def _end_bar(row: Row, stamp_ns: int, kind: str, note: str) -> None:
+    """End the row's last bar if it is open. Only a running bar takes ``kind`` and ``note``."""
     bar = row.bars[-1]
     if not bar.end_ns:
         bar.end_ns = stamp_ns

@@ -79,10 +79,10 @@ class RunPageData:
         Other lists stay on their current pages, unless ``timeline`` selects a page of the timeline.
         """
         asked = self.visit.request.query_params
-        kept = {key: asked[key] for key in asked if key.startswith(PAGE_PREFIX)}
-        kept |= {_TIMELINE: str(timeline)} if timeline else {}
-        kept |= {"id": self.run.workflow_id, "run": self.run.run_id, name: str(number)}
-        return self.visit.url("/run", **kept)
+        query = {key: asked[key] for key in asked if key.startswith(PAGE_PREFIX)}
+        query |= {_TIMELINE: str(timeline)} if timeline else {}
+        query |= {"id": self.run.workflow_id, "run": self.run.run_id, name: str(number)}
+        return self.visit.url("/run", **query)
 
 
 async def read_run_page(
@@ -142,6 +142,7 @@ class _Wait:
 
 
 async def _waits(page: RunPageData) -> Values | None:
+    """The steps, timers and other things that an open run waits for, with repetitions grouped."""
     run = page.run
     if not run.status.is_open:
         return None
@@ -185,14 +186,16 @@ async def _family(page: RunPageData) -> Values | None:
     items = grouped(children, lambda row: ("family", row.subject), status)
     groups = [each for each in items if isinstance(each, Group)]
     in_groups = {row.name for group in groups for row in group.members}
-    others = tuple(child for child in run.family.children if child.workflow_id not in in_groups)
-    total = max(len(others), run.family.children_total - sum(len(g.members) for g in groups))
+    ungrouped = tuple(child for child in run.family.children if child.workflow_id not in in_groups)
+    total = max(len(ungrouped), run.family.children_total - sum(len(g.members) for g in groups))
     if groups:  # the view of the run has only some children, and may lack these
-        named = {child.workflow_id for child in others}
+        named = {child.workflow_id for child in ungrouped}
         singles = (row for row in items if not isinstance(row, Group) and row.name not in named)
-        others += tuple(ChildView(row.name, "", "", pending=False) for row in singles)
-    rest = evolve(run, family=evolve(run.family, children=others, children_total=total))
-    tree = await read_tree(client, rest, widest=GROUP_SIZE_MIN - 1)
+        ungrouped += tuple(ChildView(row.name, "", "", pending=False) for row in singles)
+    run_without_groups = evolve(
+        run, family=evolve(run.family, children=ungrouped, children_total=total)
+    )
+    tree = await read_tree(client, run_without_groups, widest=GROUP_SIZE_MIN - 1)
     if not (tree or groups or run.family.parent):
         return None
     # The history does not tell whether a child without an outcome is parked, or has ended since.
@@ -200,7 +203,7 @@ async def _family(page: RunPageData) -> Values | None:
     unknown = tuple(ChildView(row.name, "", "", pending=True) for row in shown if not row.outcome)
     members = await read_tree(client, evolve(run, family=FamilyView(children=unknown)), widest=0)
     runs = {each.child.workflow_id: each.run for each in members if each.run is not None}
-    rows = list(tree_rows(rest, tree))
+    rows = list(tree_rows(run_without_groups, tree))
     return {"rows": rows, "groups": groups, "runs": runs, "status": status, "repaired": repaired}
 
 
@@ -210,22 +213,23 @@ async def _repaired_children(page: RunPageData) -> dict[str, RunView]:
     A fork inherits the children of its origins, so those are searched too. The search is limited by
     start time, to exclude the children of unrelated runs with the same workflow id.
     """
-    found: dict[str, RunView] = {}
+    repaired: dict[str, RunView] = {}
     ended = (row for row in page.history.rows if row.outcome in ("failed", "cancelled"))
     if any(row.kind == "child" for row in ended):
         with anyio.move_on_after(RELATIVES_SECONDS), suppress(FlowactorError):
-            line = await with_origins(page.visit.client, page.run)
-            for parent in dict.fromkeys(run.workflow_id for run in line):
+            lineage = await with_origins(page.visit.client, page.run)
+            for parent in dict.fromkeys(run.workflow_id for run in lineage):
+                # The bound is exclusive and in microseconds, so 1000 ns are added to the end.
                 children = page.visit.client.select(
                     parent=parent,
                     repaired=True,
-                    started_since=from_ns(line[-1].started_ns),
+                    started_since=from_ns(lineage[-1].started_ns),
                     started_before=from_ns(page.run.closed_ns + 1000) if page.ended else None,
                 )
-                found |= {
+                repaired |= {
                     run.workflow_id: run for run in (await children.page(PAGE_ITEMS_MAX)).runs
                 }
-    return found
+    return repaired
 
 
 async def _awaited(page: RunPageData) -> Values | None:
@@ -250,7 +254,8 @@ async def _updates(page: RunPageData) -> Values | None:
 
 async def _streams(page: RunPageData) -> Values | None:
     newest: dict[str, str] = {}
-    for stream in page.run.calls.streams[:_STREAMS_SHOWN] if page.may_read_values else ():
+    readable = page.run.calls.streams[:_STREAMS_SHOWN] if page.may_read_values else ()
+    for stream in readable:
         after = max(stream.dropped, stream.last - _VALUES_SHOWN)
         reader = page.handle.stream_json(stream.name, after=after, follow=False)
         with suppress(NotFound, Forbidden, UnsealError):  # dropped just now, or encrypted
@@ -265,6 +270,7 @@ async def _failure(page: RunPageData) -> Values | None:
 
 
 async def _failed(page: RunPageData) -> Values | None:
+    """One page of the messages that a keyed actor has failed to handle."""
     if not page.run.failed_messages:
         return None
     after = page.visit.number("failed_after")
@@ -298,6 +304,7 @@ async def _variables(page: RunPageData) -> Values | None:
 
 
 async def _graph(page: RunPageData) -> Values | None:
+    """The drawing of a graph workflow, with links from its nodes to groups in the timeline."""
     if page.handlers is not None and ("query", "progress") not in page.handlers:
         return None  # a query would replay the whole history of a closed run
     graph = await graph_of(page.visit.site, page.handle, page.run)

@@ -88,13 +88,15 @@ class BelowPrefix:
         await answer(scope, receive, send)
 
     def _moved(self, scope: Scope) -> Scope:
+        """Return the scope with the prefix at the start of both ``root_path`` and ``path``."""
         reported = _values(Headers(scope=scope), _PREFIX_HEADER)
         prefix = self._prefix or "".join(checked_prefix(each, _PREFIX_HEADER) for each in reported)
         root = scope.get("root_path", "")
         path = scope["path"]
         if not prefix or _is_below(root, prefix):  # the server of a service may know it already
             return scope
-        if root or path in self._paths or not _is_below(path, prefix):
+        has_proxy_kept_prefix = not root and path not in self._paths and _is_below(path, prefix)
+        if not has_proxy_kept_prefix:
             path = prefix + path
         return {**scope, "root_path": prefix + root, "path": path}
 

@@ -105,6 +105,9 @@ class RunFilter:
         return evolve(self, status=status)
 
     def _terms(self, now: datetime) -> dict[str, Any]:
+        """Turn ``q`` into arguments of ``Client.select``. ``now`` anchors relative times, so
+        callers that only need the statuses pass ``_EPOCH``.
+        """
         return {"id_prefix": self.q} if self.is_prefix else parse_terms(self.q, now)
 
     def among(self, statuses: Collection[RunStatus]) -> list[RunStatus]:
@@ -121,13 +124,14 @@ class RunFilter:
         until_ns: int = 0,
         id_prefix: str = "",
     ) -> Selection:
-        """The runs that the visitor may see, have one of ``statuses``, and started up to then."""
+        """Select the matching runs that the visitor may see and that have one of ``statuses``. If
+        ``until_ns`` is not 0, runs that started after it are left out.
+        """
         now = _moment(visit.site.clock.now_ns())
         options: dict[str, Any] = self._terms(now) | {"status": self.among(statuses)}
-        if not options["status"] or (
-            self.type and self.type not in options.get("type", [self.type])
-        ):
-            return visit.client.select(started_before=_EPOCH)  # the conditions exclude each other
+        do_types_conflict = self.type and self.type not in options.get("type", [self.type])
+        if not options["status"] or do_types_conflict:
+            return visit.client.select(started_before=_EPOCH)  # a selection that matches nothing
         if self.type:
             options["type"] = self.type
         if self.key or id_prefix:
@@ -135,12 +139,15 @@ class RunFilter:
         if self.status == FAILING:
             options["failing"] = True
         if self.since:
-            since = now - PERIODS[self.since][1]
+            _, length = PERIODS[self.since]
+            since = now - length
             options["started_since"] = max(since, options.get("started_since", since))
         if until_ns:
-            until = _moment(until_ns + 1000)
+            until = _moment(until_ns + 1000)  # the bound is exclusive, so add a microsecond
             options["started_before"] = min(until, options.get("started_before", until))
-        return visit.client.select(**kinds.narrow(options, self.kind) if self.kind else options)
+        if self.kind:
+            options = kinds.narrow(options, self.kind)
+        return visit.client.select(**options)
 
     def describe(self, found: SelectedRuns, kind: str = "") -> str:
         """The choice in words: ``1,204 failed runs of Order``. ``kind`` stands for no status."""
@@ -160,12 +167,14 @@ class RunFilter:
 
 
 def _columns(visit: Visit) -> str:
-    """A form repeats the parameter, and a link has all names in one."""
+    """Return the requested columns, separated by commas. A form repeats the parameter for each
+    column, whereas a link has all names in one value.
+    """
     given = ",".join(visit.request.query_params.getlist("columns"))
     names = dict.fromkeys(given.replace(",", " ").split(), "")
     if len(names) > COLUMNS_MAX:
         raise InvalidInput(f"the list can show {COLUMNS_MAX} attributes, not {len(names)}")
-    encode_attributes(names)
+    encode_attributes(names)  # raises for an invalid name
     return ",".join(names)
 
 

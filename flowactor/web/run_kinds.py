@@ -34,6 +34,7 @@ class Kinds:
         """Ask the cluster."""
         cluster = await visit.client.cluster.view()
         actor = describe_version(ACTOR_VERSION)
+        # A node lists its types as "Order v2" or "Cart actor".
         known = [name.rpartition(" ") for node in cluster.nodes for name in node.workflows]
         known = [each for each in known if visit.may_see(each[0])]
         actors = frozenset(name for name, _, version in known if version == actor)
@@ -56,5 +57,6 @@ class Kinds:
             return dict(options)
         else:
             types = sorted(self.actors if kind == ACTORS else self.workflows)
-        nothing = {"started_before": datetime.fromtimestamp(0, UTC)}
-        return {**options, **({"type": types} if types else nothing)}
+        if types:
+            return {**options, "type": types}
+        return {**options, "started_before": datetime.fromtimestamp(0, UTC)}  # matches nothing

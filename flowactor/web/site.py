@@ -101,6 +101,7 @@ class _Answering:
         except Exception:
             _log.exception("the page %r failed", without_tokens(visit.here))
             raise
+        # Compile the templates of a run's page after this response, before a visitor needs them.
         if response.background is None and not RUN_PAGE_COMPILED.is_set():
             response.background = BackgroundTask(compile_run_page)
         if not token:
@@ -108,6 +109,11 @@ class _Answering:
         return response
 
     async def _checked(self, visit: Visit, token: str) -> Response:
+        """Check the login, the form and the role, and then call the page.
+
+        ``token`` is the CSRF token from the browser's cookie. A page whose ``needs`` is None is
+        public, like the login.
+        """
         request = visit.request
         needs = self._page.needs
         if visit.account is None and needs is not None:

@@ -31,11 +31,14 @@ _MARKUP: Final = re.compile(r"(<textarea[^>]*>[^<]*|<[^>]*>)")
 def duration(length_ns: float) -> str:
     """Rounded to two units at most: ``12 ms``, ``3.4 s``, ``5 min 12 s``, ``3 d 4 h``."""
     seconds = max(0.0, length_ns / _SECOND)
+    # The limits lie just below round numbers, so that 0.9996 s is not shown as "1000 ms".
     if seconds < 0.9995:
         return f"{seconds * 1000:.0f} ms"
     if seconds < 59.95:
         return f"{seconds:.1f} s" if seconds < 9.95 else f"{seconds:.0f} s"
     sizes = [*_UNITS, (1, "s")]
+    # Try (d, h), (h, min) and (min, s). Take the first pair whose large unit the duration reaches
+    # after rounding, so that 59 min 59.7 s becomes "1 h" and not "60 min".
     for at, ((large, unit), (small, next_unit)) in enumerate(pairwise(sizes)):
         precision = sizes[min(at + 2, len(sizes) - 1)][0]  # of the next smaller pair of units
         if round(seconds / precision) * precision >= large:
@@ -107,6 +110,7 @@ def shown(data: bytes, hint: Any = None, is_call: bool = False) -> Shown:
 
 
 def _json(data: bytes, hint: Any, is_call: bool) -> tuple[Any, str]:
+    """Return a payload as a JSON value, and the caption for ``Shown``."""
     value = payload(data)
     if hint is not None:
         return without_declared_types(value, hint), ""
@@ -160,7 +164,7 @@ def with_visible_controls(page: str) -> str:
     """
     if escaped_block(page) == page:
         return page
-    pieces = _MARKUP.split(page)
+    pieces = _MARKUP.split(page)  # text at the even indexes, and markup at the odd ones
     pieces[::2] = (escaped_block(text.replace("\r\n", "\n")) for text in pieces[::2])
     return "".join(pieces)
 

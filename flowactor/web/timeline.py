@@ -43,6 +43,7 @@ class RunTimeline:
 
     Attributes:
         rows: in the order of their beginning. The owners come first, if there was more than one.
+        status: a function that returns a row's outcome, or what the row is doing.
         legend: the kinds of bars that occur, with their meaning.
     """
 
@@ -89,6 +90,9 @@ class RunTimeline:
         return bars + self._joined(("failure", end_ns, end_ns) for end_ns in failed)
 
     def _spans(self, row: Row) -> list[tuple[str, int, int]]:
+        """Return (kind, start, end) for each bar. An open bar, whose ``end_ns`` is 0, extends to
+        the end of the timeline.
+        """
         is_cut_off = not row.outcome and self.status(row) == "cancelled"
         return [
             (
@@ -107,7 +111,7 @@ class RunTimeline:
     def _joined(self, spans: Iterable[tuple[str, int, int]]) -> list[Bar]:
         """Join the bars of each kind that would touch, which leaves a few hundred at most."""
         bars: list[Bar] = []
-        reach_ns = 0
+        reach_ns = 0  # a span that starts by this time would touch the previous bar on screen
         for kind, start, end in sorted(spans):
             if bars and bars[-1].kind == kind and start <= reach_ns:
                 if end <= bars[-1].end_ns:

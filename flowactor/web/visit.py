@@ -1,4 +1,8 @@
-"""``Visit``: what each page gets."""
+"""``Visit``: the argument of every function that serves a page of the dashboard.
+
+It has the request and the visitor, a client with the visitor's rights, and methods that build
+links and responses.
+"""
 
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
@@ -80,7 +84,9 @@ class Visit:
         return self.user.may(Role.READER, workflow_type)
 
     async def may_read_values(self) -> bool:
-        """False for a reader if the node has keys. Queries, streams and logs would be refused."""
+        """False if the visitor has only the reader role and the node has encryption keys. Queries,
+        streams and logs would then be refused.
+        """
         if self.user.role is not Role.READER:
             return True
         try:
@@ -128,7 +134,7 @@ class Visit:
         return int(text)
 
     def asked(self, name: str, default: str = "") -> str:
-        """A parameter of the address."""
+        """Return a parameter from the URL's query string."""
         return str(self.request.query_params.get(name, default))
 
     def url(self, path: str, **query: object) -> str:

@@ -54,7 +54,7 @@ class Visitors(Protocol):
         """A client with the rights of an account."""
 
     async def report(self, event: AccountActed | AccountRefused, /) -> None:
-        """Add to the audit log what no request to the cluster tells."""
+        """Add an event to the audit log that the cluster does not see, such as a login."""
 
 
 @frozen
@@ -77,7 +77,7 @@ class TrustedVisitors:
         return self.client
 
     async def report(self, _: AccountActed | AccountRefused, /) -> None:
-        """Uses the service's audit log."""
+        """Do nothing, because auditing is up to the surrounding service."""
 
 
 class NodeVisitors:

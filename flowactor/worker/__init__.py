@@ -161,10 +161,12 @@ class Worker:
         self._on_event: Final = on_event
         self._inherited: Final = InheritedContext()
         self._transport = transport or WebSocketTransport(tls=self._options.tls)
+        # The original settings, because a test may redirect the worker (``_choose_cluster``).
         self._given: Final = self._options, self._transport
         self._clock: Final = clock or SystemClock()
         self._entropy: Final = entropy or SystemEntropy()
         self._probe = BodyProbe()
+        # Both are None except during ``serve``. Other threads reach its loop through the portal.
         self._links: Links | None = None
         self._portal: LoopPortal | None = None
 
@@ -193,12 +195,13 @@ class Worker:
                 resources = None
                 app = self.app
                 context = self._inherited.for_block()
+                # If the steps run in the caller's event loop, their resources must be opened there.
                 if app.lifespan is not None and app.loop == sniffio.current_async_library():
                     resources = Resources()
                     with copying_changes_to(context):
                         resources.value = await opening.enter_async_context(app.lifespan())
                 served: AbstractAsyncContextManager[LoopPortal]
-                if has_mock_clock():
+                if has_mock_clock():  # a simulation must stay in one thread
                     served = self.serve(None, resources)
                 elif isinstance(self._transport, WebSocketTransport):
                     serve = partial(self.serve, current_loop(), resources)
@@ -272,7 +275,7 @@ class Worker:
                 calls = {step.name: partial(_call_of, app, self._steps) for step in self._steps}
                 bodies = Bodies(tasks, executor, calls, self._lease, lambda: client, observer)
                 bodies.probe = self._probe
-                if not has_mock_clock():  # a record has the real time
+                if not has_mock_clock():  # log records carry real time, which is not repeatable
                     closing.enter_context(forwarding_logs(bodies))
                 random = Random(self._entropy.seed())
                 seeds = self._options.addresses
@@ -306,7 +309,9 @@ class Worker:
 
     def _choose_cluster(self) -> None:
         """Use the given addresses, or the node that a test puts in their place."""
-        options, transport = self._options, self._transport = self._given
+        options, transport = self._given
+        self._options = options
+        self._transport = transport
         if (redirected := CLIENT_REDIRECTION.instead_of(transport)) is not None:
             self._options = evolve(options, addresses=options.addresses[:1], token="")
             self._transport = redirected
@@ -315,10 +320,12 @@ class Worker:
         self._links = self._portal = None
 
     def _join(self) -> Join:
+        """Return the first message for each node, which lists the worker's (label, step) pairs."""
         steps = tuple(dict.fromkeys((step.on, step.name) for step in self._steps if step.on))
         return Join(self.name, steps, self._slots, round(self._lease * 1000))
 
     def _open_sink(self, host: EventLoop | None, closing: ExitStack) -> EventSink:
+        """Create the sink that calls ``on_event``, in the ``host`` loop if there is one."""
         sink = EventSink(self._on_event, is_simulated=has_mock_clock())
         closing.callback(sink.close)
         if host is not None and host is not current_loop():
@@ -328,6 +335,7 @@ class Worker:
         return sink
 
     def _step_client(self, tasks: trio.Nursery, portal: LoopPortal) -> Client:
+        """Create the client that ``fa.step_client()`` returns in this worker's steps."""
         options = self._options
         levels = dict[str, int]()
         dial = dial_one_cluster(self._transport, levels, _token_fact(options))
@@ -343,7 +351,7 @@ class _ChannelOnDemand:
 
     def __init__(self, remote: RemoteChannel, tasks: trio.Nursery) -> None:
         self._remote: Final = remote
-        self._tasks: trio.Nursery | None = tasks
+        self._tasks: trio.Nursery | None = tasks  # None once the channel has been started
 
     async def request(self, request: Request) -> Answer:
         if self._tasks is not None:
@@ -367,10 +375,12 @@ def _call_of(app: App, steps: Iterable[Step[..., Any]], begin: Begin) -> StepCal
 
 
 def _token_fact(options: ConnectOptions) -> dict[str, str]:
+    """Return the token as a *fact*: a named value in the hello that opens a connection."""
     return {"token": options.token} if options.token else {}
 
 
 def _refusal_for(node: Hello) -> str | None:
+    """Return why a worker cannot use this node, or None if it can."""
     if level_of(node) >= WORKERS:
         return None
     return (

@@ -178,16 +178,18 @@ class Bodies:
         self._client: Final = client
         self._observer: Final = observer
         self._bodies: Final[dict[str, WorkerBody]] = {}  # the newest running body of each key
+        # An ordered set of all running bodies, including any that a newer body has replaced.
         self._running: Final[dict[WorkerBody, None]] = {}
+        # By key, each finished body and the Trio time at which it expires, oldest first.
         self._results: Final[OrderedDict[str, tuple[WorkerBody, float]]] = OrderedDict()
-        self._result_bytes = 0
+        self._result_bytes = 0  # the total ``_weight`` of the results
 
     def running(self, key: str) -> WorkerBody | None:
-        """The newest running body of a step. For any thread."""
+        """Return the newest running body of a step. Any thread may call this."""
         return self._bodies.get(key)
 
     def held(self) -> tuple[str, ...]:
-        """The keys for a beat."""
+        """Return the keys of the bodies and results that can be adopted, which each beat lists."""
         self._forget_results()
         return (*(key for key, body in self._bodies.items() if may_hold(body)), *self._results)
 
@@ -215,7 +217,9 @@ class Bodies:
             raise MalformedDataError("the node sent a step that this worker cannot execute")
         self.probe.assigned(begin)
         self._forget_results()
-        body = self._bodies.get(begin.key) or self._results.get(begin.key, (None, 0))[0]
+        body = self._bodies.get(begin.key)
+        if body is None and begin.key in self._results:
+            body, _ = self._results[begin.key]
         if body is not None and begin.attempt > 1 and may_hold(body):
             if taken is not None:
                 taken.release()
@@ -251,6 +255,7 @@ class Bodies:
             body.scope.cancel()
 
     def _claim(self, body: WorkerBody, claimant: Claimant, begin: Begin) -> None:
+        """Make an owner wait for the body, or send it the outcome if the body has finished."""
         if body.outcome is not None:
             body.is_delivered = True
             claimant.send(Ended(begin.number, body.outcome))
@@ -271,6 +276,10 @@ class Bodies:
         return BodyReports(begin, self._tasks, partial(self._report, body), unsent_bytes)
 
     def _report(self, body: WorkerBody) -> None:
+        """Send the body's pending reports to its newest owner.
+
+        Without an owner they stay buffered, and a body that can no longer be adopted is cancelled.
+        """
         if body.claims:
             newest = max(body.claims.values())  # other owners could not record anything
             for message in body.reports.take():
@@ -281,6 +290,7 @@ class Bodies:
             body.scope.cancel()
 
     async def _run(self, body: WorkerBody, begin: Begin, taken: TakenSlots) -> None:
+        """Execute a body in the ``taken`` slots, and deliver its outcome."""
         run_id = RunId(begin.run_id)
         reports = body.reports
         outcome: bytes | Failure | OutOfTime | None = None
@@ -339,8 +349,10 @@ class Bodies:
         )
 
     def _finish(self, body: WorkerBody, outcome: bytes | Failure | OutOfTime) -> None:
+        """Send the outcome to every waiting owner, and keep it if a later attempt may adopt it."""
         self._report(body)
-        body.outcome, body.is_delivered = outcome, bool(body.claims)
+        body.outcome = outcome
+        body.is_delivered = bool(body.claims)
         for claimant, number in body.claims:
             del claimant.claims[number]
             claimant.send(Ended(number, outcome))
@@ -360,13 +372,14 @@ class Bodies:
         self._results[body.key] = body, trio.current_time() + self._lease
         self._result_bytes += _weight(body)
         if self._result_bytes > WORKER_RESULTS_BYTES_MAX:
-            # Those that an owner was sent go first. A tenth is freed, so that this is rare.
+            # Delivered results are dropped first. A tenth is freed, so that this is rare.
             for old, _ in sorted(self._results.values(), key=lambda each: not each[0].is_delivered):
                 if self._result_bytes <= WORKER_RESULTS_BYTES_MAX * 0.9:
                     break
                 self._drop(old.key)
 
     def _forget_results(self) -> None:
+        """Drop the results that have expired."""
         now = trio.current_time()
         while self._results:
             body, until = next(iter(self._results.values()))
@@ -376,7 +389,8 @@ class Bodies:
 
     def _drop(self, key: str) -> None:
         if kept := self._results.pop(key, None):
-            self._result_bytes -= _weight(kept[0])
+            body, _ = kept
+            self._result_bytes -= _weight(body)
 
 
 _NAMES: Final[dict[type, str]] = {
@@ -388,5 +402,6 @@ _NAMES: Final[dict[type, str]] = {
 
 
 def _weight(body: WorkerBody) -> int:
+    """Return how many bytes a result counts towards ``WORKER_RESULTS_BYTES_MAX``."""
     size = len(body.outcome) if isinstance(body.outcome, bytes) else 0
     return size + _KEY_WEIGHT * len(body.key)

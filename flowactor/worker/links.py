@@ -93,10 +93,11 @@ class Link:
         self._lease: Final = join.lease_ms / 1000
         self._bodies: Final = bodies
         self._outbox: Final = SendQueue(sys.maxsize)  # nothing may be dropped; slots bound its size
+        # Ends the link when the lease expires. Each answered beat moves the deadline.
         self._scope: Final = trio.CancelScope(deadline=self.confirmed_at + self._lease)
-        self._pause = trio.CancelScope()
-        self._beats: Final[deque[tuple[int, float]]] = deque()  # not answered yet
-        self._count = 0
+        self._pause = trio.CancelScope()  # cancelling it sends the next beat at once
+        self._beats: Final[deque[tuple[int, float]]] = deque()  # unanswered: (number, time sent)
+        self._count = 0  # the number of the latest beat
         self._was_idle = True  # at the last beat
         # By number: the offers that wait for slots, and those that wait for ``Begin``.
         self._acquiring: Final[dict[int, trio.CancelScope]] = {}
@@ -191,6 +192,7 @@ class Link:
                 if body := self.claims.get(message.number):
                     body.reports.on_answer(message)
             case Nodes():
+                # The answer confirms all beats up to ``count``, and so renews the lease.
                 while self._beats and self._beats[0][0] <= message.count:
                     _, self.confirmed_at = self._beats.popleft()
                 self._scope.deadline = self.confirmed_at + self._lease
@@ -201,6 +203,7 @@ class Link:
                 assert_never(message)
 
     def _on_offer(self, offer: Offer, tasks: trio.Nursery) -> None:
+        """Take an offer now if slots are free, and otherwise wait for slots in a task."""
         if self.is_draining:
             return
         if taken := self._bodies.slots.take(offer.slots):
@@ -210,6 +213,7 @@ class Link:
             tasks.start_soon(self._acquire, offer, scope)
 
     async def _acquire(self, offer: Offer, scope: trio.CancelScope) -> None:
+        """Wait for slots, and take the offer unless it was withdrawn or the link is ending."""
         with scope:
             taken = await self._bodies.slots.acquire(offer.slots)
             if self._acquiring.pop(offer.number, None) and not self._is_ending:
@@ -226,11 +230,14 @@ class Link:
         self.send(Take(number))
 
     def _on_begin(self, begin: Begin) -> None:
+        """Pass an attempt and its reserved slots to ``Bodies``. A request to adopt a body comes
+        without an offer, and so without slots.
+        """
         taken = None if begin.adopt else self._taken.get(begin.number)
         if taken is None and not begin.adopt:
             raise MalformedDataError("the node sent a step for an offer that was not taken")
         if taken is not None and 0 < begin.slots < taken.count:
-            taken.keep(begin.slots)
+            taken.keep(begin.slots)  # the step needs fewer slots than were reserved
         self._bodies.begin(self, begin, taken)
         self._taken.pop(begin.number, None)
 
@@ -260,10 +267,10 @@ class Links:
         self._random: Final = random
         self._links: Final[dict[int, Link]] = {}  # by the id of the node
         self._known: dict[str, int] = {}  # the addresses that nodes have named, with their ids
-        self._dialing: Final[set[str]] = set()
-        self._errors: Final[dict[str, FlowactorError]] = {}
-        self._changed = trio.Event()
-        self._tried: Final[Promise[None]] = Promise()
+        self._dialing: Final[set[str]] = set()  # the addresses with a ``_keep_connected`` task
+        self._errors: Final[dict[str, FlowactorError]] = {}  # the latest failure of each address
+        self._changed = trio.Event()  # set and replaced when a link ends or reports other nodes
+        self._tried: Final[Promise[None]] = Promise()  # ``open`` waits for it
         self._is_draining = False
         bodies.on_unclaimed = self._beat_soon
 
@@ -296,6 +303,7 @@ class Links:
             ):
                 await trio.sleep(LOOK_SECONDS)
         is_done = not self._bodies.is_busy
+        # Messages arrive in order, so the answer to one more beat confirms the outcomes before it.
         for link in self._links.values():
             link.beat()
         with trio.move_on_after(WORKER_BEAT_SECONDS):
@@ -326,9 +334,12 @@ class Links:
         self._changed = trio.Event()
 
     async def _keep_connected(self, address: str) -> None:
-        """Several addresses may lead to one node, and the address of a load balancer to any."""
+        """Connect and reconnect to an address for as long as it is a seed or belongs to a node.
+
+        Several addresses may lead to one node, and the address of a load balancer to any node.
+        """
         backoff = Backoff(self._random, seconds_max=WORKER_BEAT_SECONDS)
-        node = 0
+        node = 0  # the id of the node that last answered here, or 0 if none has
         while address in self._seeds or address in self._known:
             # Do not dial while the node behind this address is connected through another one.
             if self._known.get(address, node) in self._links:
@@ -351,6 +362,8 @@ class Links:
         self._errors.pop(address, None)
 
     async def _use(self, address: str, connection: Connection, hello: Hello) -> None:
+        """Serve a new connection until it ends. Close it at once if its node already has a link."""
+
         def on_nodes() -> None:
             if self._errors.pop(address, None) and not has_mock_clock():
                 _LOGGER.info("worker %s is connected to %s", self._join.name, address)
@@ -378,6 +391,9 @@ class Links:
                 await connection.aclose(reason)
 
     def _failed(self, address: str, error: FlowactorError) -> None:
+        """Record a connection error, and let ``open`` finish once every seed has failed. Repeated
+        errors of the same type are logged only once.
+        """
         before = self._errors.get(address)
         self._errors[address] = error
         if not self._tried.done and all(seed in self._errors for seed in self._seeds):

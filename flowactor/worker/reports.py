@@ -72,37 +72,41 @@ class BodyReports:
         self._pause: Final = min(_PAUSE_SECONDS, (begin.heartbeat_ms or math.inf) / 4000)
         self._token: Final = trio.lowlevel.current_trio_token()
         self._thread: Final = threading.get_ident()
-        self._fork_depth: Final = FORKS.depth
+        self._fork_depth: Final = FORKS.depth  # it differs in a process that the body has forked
         self._lock: Final = threading.Lock()
-        self._values: list[tuple[str, bytes]] = []
+        self._values: list[tuple[str, bytes]] = []  # unsent (stream name, payload) pairs
         self._lines: Final[deque[Logged]] = deque(maxlen=LOG_LINES_MAX)
-        self._size = 0
+        self._size = 0  # the bytes in ``_values``
         self._details: bytes | None = None  # the newest, which an adopting owner gets again
-        self._has_details = self._has_heartbeat = self._must_report = False
-        # The last two flags mean that a call of ``_wake`` is queued, or waits for the pause.
-        self._is_plain = self._is_preparing = self._is_signalled = self._has_timer = False
+        self._has_details = False  # ``_details`` has yet to be sent
+        self._has_heartbeat = False  # a heartbeat has yet to be sent
+        self._must_report = False  # ``_is_preparing`` must be sent, even without other news
+        self._is_plain = self._is_preparing = False
+        self._is_signalled = False  # a call of ``_wake`` is queued in the event loop
+        self._has_timer = False  # ``_wake_later`` is waiting for the end of the pause
         self._has_limits: Final = bool(begin.timeout_ms or begin.heartbeat_ms)
-        self._has_waited = False
+        self._has_waited = False  # a wait has begun since the last ``take``
         self._now: Final = trio.lowlevel.current_clock().current_time
         self._heartbeat_seconds: Final = (begin.heartbeat_ms or math.inf) / 1000
         self._alive_at = math.inf  # the time of the last heartbeat, plus the waits since then
-        self._waiting_since: float | None = None
-        self._quiet_until = -math.inf
+        self._waiting_since: float | None = None  # None unless the body is being held back
+        self._quiet_until = -math.inf  # the end of the pause between two reports
         # Unanswered checkpoint requests by number: the message, and what wakes its caller.
         self._requests: Final[dict[int, tuple[Message, Callable[[object], object]]]] = {}
+        # The numbers of the newest request, and of the newest that the current owner was sent.
         self._last_request = self._last_sent = 0
 
     # -- for the body -----------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """See ``Reporter``."""
+        """Note that the body has started to run, which ends its preparation."""
         self._alive_at = self._now()
         if self._is_preparing:
             self.heartbeat(b"")
 
     def set_waiting(self, is_waiting: bool) -> None:
-        """See ``Reporter``. The node suspends its time limits as it does for a body that has not
-        begun, and the worker keeps the exact time.
+        """Note that the worker starts or stops holding the body back. The node suspends its time
+        limits as it does for a body that has not begun, and the worker keeps the exact time.
         """
         since = self._waiting_since
         now = self._now()
@@ -124,14 +128,14 @@ class BodyReports:
                 self._signal()
 
     def add_wait(self, seconds: float) -> None:
-        """See ``Reporter``."""
+        """Credit the body with a wait that is already over."""
         self._alive_at += seconds
         if not self._is_preparing:
             self._report_wait(is_waiting=True)
             self._report_wait(is_waiting=False)
 
     def heartbeat(self, details: bytes) -> None:
-        """See ``Reporter``."""
+        """Buffer a heartbeat. Empty ``details`` leave the previous details in place."""
         self._alive_at = self._now()
         if self._counts():
             with self._lock:
@@ -144,7 +148,7 @@ class BodyReports:
                 self._signal()
 
     def send(self, stream: str, value: bytes) -> None:
-        """See ``Reporter``."""
+        """Buffer a stream value, or raise ``Overloaded`` if too much is waiting to be sent."""
         if not self._counts():
             return
         if self._size + self._unsent_bytes() > STREAM_BUFFER_BYTES_MAX:
@@ -158,7 +162,7 @@ class BodyReports:
     async def load_checkpoints(self) -> dict[str, bytes]:
         """See ``CheckpointStore``."""
         values = dict[str, bytes]()
-        cursor = None
+        cursor = None  # None asks for the first page, and the last page returns 0
         while cursor != 0:
             page = await self._ask(partial(LoadCheckpoints, cursor=cursor))
             values.update(page.values)
@@ -170,6 +174,7 @@ class BodyReports:
         await self._ask(partial(SaveCheckpoint, key=key, value=value))
 
     async def _ask(self, request: Message) -> CheckpointAnswer:
+        """Send a checkpoint request to the owner, and wait for the answer."""
         answer: CheckpointAnswer = await ask_in_loop(self._token, self._thread, self._add, request)
         if answer.error is not None:
             raise decode_failure(answer.error)
@@ -195,6 +200,7 @@ class BodyReports:
         return not self.is_over
 
     def _signal(self) -> None:
+        """Have ``_wake`` called in the worker's event loop. Any thread may call this."""
         if self._is_signalled:
             return
         self._is_signalled = True
@@ -217,9 +223,11 @@ class BodyReports:
         """The body has ended or was abandoned. Nothing that it reports from now on counts."""
         self.is_over = True
         while self._requests:
-            self._requests.popitem()[1][1](Cancelled(_OVER))
+            _, (_, wake) = self._requests.popitem()
+            wake(Cancelled(_OVER))
 
     def _add(self, wake: Callable[[object], object], request: Message) -> None:
+        """Number and queue a checkpoint request. ``wake`` will get its answer, or ``Cancelled``."""
         if self.is_over:
             wake(Cancelled(_OVER))
             return
@@ -230,7 +238,8 @@ class BodyReports:
     def on_answer(self, answer: CheckpointAnswer) -> None:
         """Wake the call that waits for this answer, unless another owner was faster."""
         if waiting := self._requests.pop(answer.request, None):
-            waiting[1](answer)
+            _, wake = waiting
+            wake(answer)
 
     def repeat(self) -> None:
         """Tell a new owner what the previous one may not have recorded."""
@@ -242,6 +251,7 @@ class BodyReports:
             self._on_news()
 
     def _wake(self) -> None:
+        """Announce the buffered reports now, or after the pause. Stream values never wait."""
         self._is_signalled = False
         if self.is_over:
             return
@@ -277,6 +287,7 @@ class BodyReports:
         if has_waited and not is_preparing:  # the wait has ended before it could be reported
             yield partial(Report, is_heartbeat=False, is_preparing=True)
         lines = tuple(self._lines.popleft() for _ in range(len(self._lines)))
+        # Split the stream values into frames. The last frame also carries all other news.
         first = size = 0
         for index, value in enumerate(values):
             if size > FRAME_BYTES_TARGET:
@@ -285,9 +296,9 @@ class BodyReports:
                 size = 0
             size += size_of_value(*value)
         if values or lines or details or is_heartbeat or must_report:
-            rest = tuple(values[first:])
+            last_values = tuple(values[first:])
             yield partial(
-                report, is_heartbeat=is_heartbeat, details=details, values=rest, lines=lines
+                report, is_heartbeat=is_heartbeat, details=details, values=last_values, lines=lines
             )
         last_sent = self._last_sent
         self._last_sent = self._last_request

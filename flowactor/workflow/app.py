@@ -51,8 +51,10 @@ def built_in(cls: type) -> None:
 
 
 def _import_built_in(key: tuple[str, int]) -> WorkflowDefinition | None:
-    """A built-in type registers itself when it is imported, which a client has not done yet. The
-    library has the actors that clients call, so they need not import the engine.
+    """Import and return the built-in type with this (name, version), or None if there is none.
+
+    A built-in type registers itself when its module is imported. The actors that clients call are
+    tried first, so that a client need not import the whole engine.
     """
     name, version = key
     if BUILT_IN_TYPES.get(name) != version:
@@ -67,6 +69,7 @@ def _import_built_in(key: tuple[str, int]) -> WorkflowDefinition | None:
 
 def _declare_values(values: object) -> None:
     is_list = isinstance(values, Iterable) and not isinstance(values, type)
+    # ``[None]`` makes anything other than a list fail the check below.
     classes = list(values) if is_list else [None]  # type: ignore[call-overload]
     if not all(isinstance(cls, type) for cls in classes):
         raise ConfigurationError(
@@ -113,6 +116,7 @@ def _checked_executors(executors: object) -> "dict[str, Callable[[], Executor]]"
 
 
 def _checked_span_ns(after: Span) -> int:
+    """Convert ``alert_after`` to nanoseconds. The result is at least 1, because 0 means "off"."""
     with suppress(TypeError, ValueError, OverflowError):
         if not isinstance(after, bool) and 0 <= (after_ns := span_ns(after)) < ENDLESS_NS:
             return max(1, after_ns)
@@ -123,6 +127,7 @@ def _checked_span_ns(after: Span) -> int:
 
 
 def _checked_handler(on_failure: Any, searchable: tuple[str, ...], failing_ns: int) -> Handler:
+    """Check that ``on_failure`` takes one ``FailedRun``, and describe it for the state machine."""
     try:
         definition = definition_of(on_failure.run if isinstance(on_failure, Step) else on_failure)
     except InvalidInput as error:
@@ -206,7 +211,7 @@ class App:
             )
         self.name = name
         self.loop: LoopKind = checked_loop("App", loop)
-        opens: object = lifespan
+        opens: object = lifespan  # if it was called by mistake, the result may be callable too
         if opens is not None and (not callable(opens) or hasattr(opens, "__aenter__")):
             raise ConfigurationError(
                 f"App: lifespan is {lifespan!r}, but it must be a function that returns an async"
@@ -277,12 +282,12 @@ class App:
         outbox. Lists and statistics leave out their runs, unless you ask for them.
         """
         polled = {schedule.call.name for schedule in self.schedules if schedule.is_polling}
-        own = (
+        built_in_steps = (
             step.name
             for step in self.steps
             if str(getattr(step.function, "__module__", "")).startswith("flowactor.")
         )
-        return frozenset(polled.intersection(own) | {BACKUP_TYPE})
+        return frozenset(polled.intersection(built_in_steps) | {BACKUP_TYPE})
 
     @property
     def definitions(self) -> tuple[WorkflowDefinition, ...]:
@@ -303,11 +308,11 @@ class App:
         if version == 0:
             versions = [number for name, number in self._definitions if name == workflow_type]
             version = max(versions, default=0)
-        found = self.find(workflow_type, version)
-        if found is None:
+        definition = self.find(workflow_type, version)
+        if definition is None:
             known = describe_types(self._definitions) or "nothing"
             asked = f"{workflow_type!r} version {version}" if version else repr(workflow_type)
             raise UnknownWorkflowType(
                 f"{asked} is not registered; {worded('the registered types are')}: {known}"
             )
-        return found
+        return definition

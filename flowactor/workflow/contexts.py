@@ -81,6 +81,7 @@ def _current() -> Context:
 
 
 def _merged(values: object, more: Mapping[str, object]) -> Context:
+    """Validate the arguments of ``fa.context``, and apply them to a copy of the current context."""
     if not isinstance(values, Mapping):
         raise InvalidInput(
             f"fa.context takes strings by name, not a {type(values).__name__}: write"
@@ -120,6 +121,7 @@ def in_context(values: Context) -> Iterator[None]:
 
 @contextmanager
 def _held_by(holder: _Holder, values: Context) -> Iterator[None]:
+    """Replace the context of workflow code for the duration of the block."""
     before = holder.values
     holder.values = values
     try:

@@ -28,7 +28,9 @@ Standby = Literal["hot", "warm", "cold"]
 _Handlers = dict[str, "HandlerDefinition"]
 
 DEFINITION: Final = "__flowactor_definition__"
+"""The attribute in which a workflow and its ``run`` carry their ``WorkflowDefinition``."""
 _HANDLER: Final = "__flowactor_handler__"
+"""The attribute in which a decorated method carries its ``HandlerDefinition``."""
 _IMPORTED: Final[dict[str, dict[tuple[int, str, str], "WorkflowDefinition"]]] = {}
 """The definitions of this process, by type, and then by version, module and name in the module."""
 
@@ -44,8 +46,8 @@ class HandlerDefinition:
     """A method that handles a signal, a query or an update. Only queries must be plain methods.
 
     Attributes:
-        validators: of an update: at most one, which is added after the definition.
-        is_awaited: the run ends only after this update's handler has.
+        validators: the validator of an update, if any. It is a list so that it can be added later.
+        is_awaited: the run does not end until this update's handler has finished.
     """
 
     kind: HandlerKind
@@ -275,7 +277,7 @@ def declare_handler(
 
 
 def single_step(name: str, step: Callable[..., Coroutine[Any, Any, Any]], run: Signature) -> Any:
-    """The ``run`` of a workflow that only calls ``step``, with the name and the signature of it."""
+    """Define a workflow that only calls ``step`` and has its signature, and return its ``run``."""
 
     class SingleStep:
         async def run(self, *args: Any, **options: Any) -> Any:
@@ -315,12 +317,13 @@ def definition_of(reference: object) -> WorkflowDefinition:
     Raises:
         InvalidInput: ``reference`` is not a workflow.
     """
-    found = getattr(reference, DEFINITION, None)
-    if not isinstance(found, WorkflowDefinition) or (
+    definition = getattr(reference, DEFINITION, None)
+    # An undecorated subclass inherits the attribute, but is not a workflow itself.
+    if not isinstance(definition, WorkflowDefinition) or (
         isinstance(reference, type) and DEFINITION not in vars(reference)
     ):
         raise InvalidInput(_no_workflow(reference))
-    return found
+    return definition
 
 
 def imported_definitions(name: str) -> list[WorkflowDefinition]:
@@ -334,25 +337,27 @@ def handler_of(reference: object, kind: HandlerKind) -> HandlerDefinition:
     Raises:
         InvalidInput: the method is not a handler of that kind.
     """
-    found = getattr(reference, _HANDLER, None)
-    if not isinstance(found, HandlerDefinition) or found.kind is not kind:
+    handler = getattr(reference, _HANDLER, None)
+    if not isinstance(handler, HandlerDefinition) or handler.kind is not kind:
         shown = getattr(reference, "__qualname__", None) or repr(reference)
-        hint = f", or use .{found.kind.value}()" if isinstance(found, HandlerDefinition) else ""
+        hint = f", or use .{handler.kind.value}()" if isinstance(handler, HandlerDefinition) else ""
         raise InvalidInput(
             f"{shown} {worded('is not a valid')} {kind.value} of a workflow: decorate it with"
             f" @fa.{kind.value}{hint}"
         )
-    return found
+    return handler
 
 
 def _no_workflow(reference: object) -> str:
+    """Return the error message for something that is not a workflow, with the likeliest fix."""
     name: str = getattr(reference, "__qualname__", "")
     owner, _, method = name.rpartition(".")
     if isinstance(reference, type):
         return f"{name} {worded('is not a workflow')}: decorate it with @fa.workflow(version=1)"
     if method == "run" and not owner.endswith("<locals>"):
         return f"{name}: decorate {owner} with @fa.workflow(version=1)"
-    # Replays compare the messages of errors in workflow code, which therefore keeps the last one.
+    # Replays compare error messages, so workflow code (``inside``) must keep getting the general
+    # message at the end. For the same reason, ``worded`` gives older runs their original wording.
     if inspect.iscoroutinefunction(reference) and "." not in name and not inside():
         return f"{name} is not a workflow: decorate it with @fa.workflow"
     if DEFINITION in vars(getattr(reference, "run", None) or object):
@@ -402,6 +407,7 @@ def _define_function(
 
 
 def _define(cls: type, name: str, version: int, standby: Standby) -> WorkflowDefinition:
+    """Validate a workflow class, create its definition, and attach that to its ``run``."""
     _check_settings(name, version, standby)
     run = getattr(cls, "run", None)
     if not inspect.isfunction(run) or not looks_async(run):
@@ -441,10 +447,8 @@ def _check_method(function: Any, what: str) -> None:
 
 def _check_init(cls: type, name: str) -> None:
     for parameter in read_signature(cls).parameters.values():
-        if parameter.default is parameter.empty and parameter.kind not in (
-            parameter.VAR_POSITIONAL,
-            parameter.VAR_KEYWORD,
-        ):
+        is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+        if parameter.default is parameter.empty and not is_variadic:
             raise ConfigurationError(
                 f"{name}.__init__ takes {parameter.name!r}, but it is called without arguments:"
                 " move these parameters to run"
@@ -453,22 +457,22 @@ def _check_init(cls: type, name: str) -> None:
 
 def handlers_of(cls: type, name: str) -> tuple[_Handlers, _Handlers, _Handlers]:
     """The signal handlers, queries and updates of a class, by name."""
-    found: dict[HandlerKind, dict[str, HandlerDefinition]] = {kind: {} for kind in HandlerKind}
+    by_kind: dict[HandlerKind, dict[str, HandlerDefinition]] = {kind: {} for kind in HandlerKind}
     attributes = dict.fromkeys(
         attribute for base in reversed(cls.__mro__) for attribute in vars(base)
     )
     for attribute in attributes:
-        marked = any(
+        is_handler_in_any_base = any(
             _HANDLER in getattr(vars(base).get(attribute), "__dict__", ()) for base in cls.__mro__
         )
-        if not marked:
+        if not is_handler_in_any_base:
             continue
         handler = getattr(getattr(cls, attribute), _HANDLER, None)
         if handler is None:
             raise ConfigurationError(
                 f"{name}.{attribute} overrides a handler: decorate it like the original"
             )
-        if any(handler.name in handlers for handlers in found.values()):
+        if any(handler.name in handlers for handlers in by_kind.values()):
             raise ConfigurationError(f"{name} has two handlers named {handler.name!r}")
-        found[handler.kind][handler.name] = handler
-    return found[HandlerKind.SIGNAL], found[HandlerKind.QUERY], found[HandlerKind.UPDATE]
+        by_kind[handler.kind][handler.name] = handler
+    return by_kind[HandlerKind.SIGNAL], by_kind[HandlerKind.QUERY], by_kind[HandlerKind.UPDATE]

@@ -28,6 +28,7 @@ class _Imports(MetaPathFinder):
         self.waiting: Final[dict[str, list[Callable[[ModuleType], None]]]] = {}
 
     def catch_up(self) -> None:
+        """Call the waiting functions of the modules that have been imported already."""
         for name in [name for name in self.waiting if self.is_active and name in sys.modules]:
             self.imported(sys.modules[name])
 
@@ -38,6 +39,7 @@ class _Imports(MetaPathFinder):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
+        """Let the other finders locate a module that must be patched, and wrap its loader."""
         if fullname not in self.waiting:
             return None
         specs = (x.find_spec(fullname, path, target) for x in sys.meta_path if x is not self)
@@ -48,6 +50,8 @@ class _Imports(MetaPathFinder):
 
 
 class _NotifyingLoader(Loader):
+    """Loads a module with its real loader, which it puts back, and then applies the patches."""
+
     def __init__(self, spec: ModuleSpec, loader: Loader) -> None:
         self._spec: Final = spec
         self._loader: Final = loader
@@ -146,6 +150,7 @@ def redirect(function: FunctionType, wrapper: Callable[..., Any]) -> None:
     """
     free = ", ".join(function.__code__.co_freevars)
     prefix, wait = ("async", "await") if inspect.iscoroutinefunction(wrapper) else ("", "")
+    # ``True or [...]`` mentions the free variables without reading them.
     source = (
         f"def outer({free}):\n"
         f"    {f'{prefix} def'.strip()} call(*_args, _flowactor_wrapper, **_kwargs):\n"
@@ -153,6 +158,7 @@ def redirect(function: FunctionType, wrapper: Callable[..., Any]) -> None:
         f"        return {wait} _flowactor_wrapper(*_args, **_kwargs)\n"
     )
     code = compile(source, "<crash test>", "exec")
+    # The code of a nested function is a constant of the enclosing code. Descend two levels.
     for _ in ("outer", "call"):
         code = next(each for each in code.co_consts if isinstance(each, CodeType))
     function.__code__ = code.replace(co_name=function.__name__)
@@ -161,7 +167,9 @@ def redirect(function: FunctionType, wrapper: Callable[..., Any]) -> None:
 
 
 def cover(*targets: str) -> None:
-    """Declare that these functions send only what has no effect, such as a greeting."""
+    """Hide what these functions send from all observers, because it has no effect. An example is
+    the handshake of a database connection.
+    """
     for target in targets:
         surround(target, lambda *_, **__: covered(), is_optional=True)
 

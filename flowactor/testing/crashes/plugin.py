@@ -9,6 +9,10 @@ A *trial* is one execution of a test, with new function-scoped fixtures. For eac
    once for each chosen point.
 4. pytest gets only the reports of the first trial, which are turned into a failure if a crash has
    done damage that the project has not recorded as known.
+
+A trial's ``struck`` has the points at which it really crashed. A *symptom* is one difference from
+the first trial, and a *finding* is a reported problem. The *path* of an attempt is the sequence of
+its effects. Throughout this file, ``seconds`` is how long the first trial took.
 """
 
 import os
@@ -79,19 +83,20 @@ class _Options:
 
 
 class CrashTest:
-    """The hooks."""
+    """The pytest plugin that repeats each test with crashes. One instance serves all tests."""
 
     def __init__(self, config: pytest.Config) -> None:
         self._config: Final = config
-        self._trial: Trial | None = None
-        self._timeout: Any = None
+        self._trial: Trial | None = None  # None between trials
+        self._timeout: Any = None  # pytest-timeout's settings, if its timer spans the whole test
         self._known: Final = KnownFindings(config.rootpath)
         config.pluginmanager.register(Summary(config, self._known), "flowactor-crash-summary")
+        # The test that first reported each finding, so that later tests can refer to it.
         self._reported: Final[dict[object, str]] = {}
         self._paths: Final = TestedPaths()
         for target in _SUBTESTS:
             replace(target, _unless_repeated, is_optional=True)
-        self._harmless: tuple[str, ...] = ()
+        self._harmless: tuple[str, ...] = ()  # the current test's ``may_repeat`` patterns
         HOSTS.allowed = config.getoption("crash_allow_host")
 
     # -- running the trials -----------------------------------------------------------------------
@@ -101,10 +106,12 @@ class CrashTest:
         """Report the test's first execution, with the faults that its repetitions have found."""
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
         HOSTS.remote.clear()
-        self._harmless, started = (), monotonic()
-        with suppress(TypeError):  # it is reported below
+        self._harmless = ()
+        started = monotonic()
+        with suppress(TypeError):  # ``_examine`` reports an invalid marker
             self._harmless = _Options.of(item).may_repeat
-        reports = self._play(item, first := Trial(harmless=self._harmless))
+        first = Trial(harmless=self._harmless)
+        reports = self._play(item, first)
         if all(each.passed and not hasattr(each, "wasxfail") for each in reports):
             result = Result(points={NO_STEP: 1})
             if first.steps:
@@ -128,25 +135,28 @@ class CrashTest:
         """
         option = self._config.option
         pairs = zip(result.findings, result.reports, strict=True)
-        return "\n\n".join(
-            text
-            for each, text in sorted(pairs, key=lambda x: findings.KINDS.index(x[0].kind))
-            if each.kind != findings.NOTE
-            if option.crash_point
-            or not (self._known.has(each) or (option.crash_record and each.keys))
-        )
+        texts = []
+        for finding, text in sorted(pairs, key=lambda pair: findings.KINDS.index(pair[0].kind)):
+            if finding.kind == findings.NOTE:
+                continue
+            is_being_recorded = option.crash_record and finding.keys
+            if option.crash_point or not (self._known.has(finding) or is_being_recorded):
+                texts.append(text)
+        return "\n\n".join(texts)
 
     def _play(self, item: Any, trial: Trial) -> list[pytest.TestReport]:
         """Execute the test with new function-scoped fixtures."""
         function = getattr(item, "_obj", None)  # pytest-trio replaces it in each execution
         PROBES.active = self._trial = trial
         try:
+            # Naming the parent as the next item keeps the fixtures of wider scopes alive.
             reports = runtestprotocol(item, log=False, nextitem=item.parent)
         finally:
             PROBES.active = self._trial = None
         if function is not None and not hasattr(function, "__self__"):
             item.obj = function
-        for report in [each for each in reports if each.failed][:1]:
+        report = next((each for each in reports if each.failed), None)
+        if report is not None:
             crash = getattr(report.longrepr, "reprcrash", None)
             message = crash.message if crash else report.longreprtext
             trial.error = next(iter(message.splitlines()), "") or "it has no message"
@@ -199,7 +209,9 @@ class CrashTest:
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, object, None]:
-        """Leave the direct calls alone that a repetition of the test would not make."""
+        """Do not crash the steps that a fixture of a wider scope calls directly, because a
+        repetition of the test would not set up that fixture again.
+        """
         if (trial := self._trial) is None or fixturedef.scope == "function":
             yield
             return
@@ -227,7 +239,7 @@ class CrashTest:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_teardown(self) -> None:
-        """A lock that a dead attempt has left must not stop the fixtures, or later tests."""
+        """Remove the locks of dead attempts, which could block fixtures or later tests."""
         if self._trial is not None:
             self._trial.remove_locks()
 
@@ -251,34 +263,35 @@ class CrashTest:
             )
         result = Result(is_complete=not self._config.option.crash_point)
         # A step has only now imported a fake, or shown that its savepoints are not commits.
+        # Either changes the crash points, so they are collected again.
         if (fakes.find_fake_classes() or first.real_savepoints) and not HOSTS.remote:
             again = self._repeat(item, first, seconds)
             first = first if again.error else again
         judge = verdicts.Judge(first, options.ignore)
-        refusal = ""
+        refusal = ""  # why the test cannot be crash-tested, if it cannot
         try:
             if not HOSTS.remote:
                 self._crash(item, first, judge, seconds, result)
         except verdicts.NotRepeatableError as error:
-            ids = ", and give each run a new workflow id" * first.is_on_node
+            ids = ", and give each run a new workflow id" if first.is_on_node else ""
             refusal = (
-                f"not crash-tested, because the test is not repeatable: {error}\n  fix: reset what"
-                f" it changes in a function-scoped fixture{ids}\n  or:  mark it with"
+                f"the test is not repeatable: {error}\n  fix: reset what it changes in a"
+                f" function-scoped fixture{ids}\n  or:  mark it with"
                 " @pytest.mark.crash_test(skip=True)"
             )
         if HOSTS.remote:
             host = min(HOSTS.remote)
             refusal = (
-                f"not crash-tested, because the test contacts {host}, where its effects would be"
+                f"the test contacts {host}, where its effects would be"
                 f" repeated\n  If that is a test server, pass --crash-allow-host {host}"
             )
         if refusal and first.is_on_node:
             key = findings.key_of(findings.UNTESTED, item.nodeid)
             result.findings.append(Finding(findings.UNTESTED, item.nodeid, [key], item.nodeid))
-            result.reports.append(refusal)
-        elif refusal:  # a unit test is not to blame for that
+            result.reports.append(f"not crash-tested, because {refusal}")
+        elif refusal:  # a unit test, which runs no node, gets a note instead of failing
             result.count(LEFT_OUT)
-            judge.notes.append(refusal.removeprefix("not crash-tested, because "))
+            judge.notes.append(refusal)
         result.is_complete &= not refusal
         result.notes += [*first.notes, *judge.uncertain, *unobservable_libraries()]
         result.own_notes += judge.notes
@@ -292,10 +305,10 @@ class CrashTest:
         seconds: float,
         result: Result,
     ) -> None:
+        """Repeat the test with a crash at each chosen point, and add the findings to ``result``."""
         names = _names_of(first.points)
-        wanted = self._config.getoption("crash_point")
         paths = paths_of(first)
-        if wanted:
+        if wanted := self._config.getoption("crash_point"):
             points = [each for each in first.points if names[each] == wanted]
         else:
             points = self._worth_testing(first, paths, result)
@@ -304,22 +317,22 @@ class CrashTest:
         # Steps without effects rarely go wrong, so they are first crashed all in one trial.
         ends = [x for x in points if x.kind == "end" and not first.points[x].is_at_most_once]
         points = [x for x in points if x not in ends]
-        if has_learned := bool(points or first.touched):
+        # Learning costs a trial, so it is put off if the steps have had no effects to compare.
+        has_learned = bool(points or first.touched)
+        if has_learned:
             judge.learn(self._repeat(item, first, seconds))
         if ends:
             trial = self._repeat(item, first, seconds, ends)
             if judge.symptoms(trial) or len(trial.struck) < len(ends):
-                points += ends
+                points += ends  # crash them one by one, to find out which is at fault
             else:
-                result.count("tested", len(ends))
-                result.steps += (each.place.step for each in ends)
-                result.notes += trial.notes
+                _count_as_tested(ends, trial, result)
                 result.listing += [_listed(item, first, x, names[x], "ok") for x in ends]
         if points and not has_learned:
             judge.learn(self._repeat(item, first, seconds))
-        reported: set[object] = set()
+        reported: set[object] = set()  # keeps one problem from being reported at several points
         for point in points:
-            if HOSTS.remote:
+            if HOSTS.remote:  # a repetition has contacted a remote host, so no more are allowed
                 return
             trial = self._repeat(item, first, seconds, [point])
             symptoms = judge.symptoms(trial)
@@ -335,8 +348,11 @@ class CrashTest:
             if is_new and all(each.is_doubtful for each in symptoms):
                 symptoms = self._confirmed(item, first, trial, judge, seconds)
             elif is_new and judge.may_count_reads(trial, symptoms):
+                # The test may only count the reads of a mock. Try again, and give the retry the
+                # earlier answers, so that the mock does not see its reads.
                 again = self._repeat(item, first, seconds, [point], answers_reads=True)
-                symptoms = symptoms if judge.symptoms(again) or not again.struck else []
+                if not judge.symptoms(again) and again.struck:
+                    symptoms = []
             kind = verdicts.kind_of(trial, symptoms)
             verdict = {"": "ok", findings.NOTE: "noted"}.get(kind, "FAILED")
             result.listing.append(_listed(item, first, point, names[point], verdict))
@@ -369,6 +385,7 @@ class CrashTest:
         fails = verdicts.kind_of(trial, symptoms) in (findings.LOST, findings.REPEATED)
         if fails and not self._known.has(verdicts.finding_of(first, trial, symptoms, "")):
             return True
+        # A skipped effect that does no harm here may lose work with the data of another test.
         return bool(trial.skipped()) and not any(each.is_loss for each in symptoms)
 
     def _confirmed(
@@ -400,13 +417,19 @@ class CrashTest:
         symptoms: list[verdicts.Symptom],
         finding: Finding,
     ) -> str:
+        """Return the text for a finding, or refer to the test that has already reported it."""
         text = verdicts.report(trial, symptoms, self._command(item, name))
         if self._config.getoption("crash_point"):
             return f"{text}\n\n{trial.traceback}".strip()
-        where = self._reported.setdefault((finding.title, *finding.keys), item.nodeid)
-        return text if where == item.nodeid else f"{finding.title}\n  the same fault as in {where}"
+        first_test = self._reported.setdefault((finding.title, *finding.keys), item.nodeid)
+        return (
+            text
+            if first_test == item.nodeid
+            else f"{finding.title}\n  the same fault as in {first_test}"
+        )
 
     def _eligible(self, first: Trial) -> list[Point]:
+        """Return the crash points, followed by the overlap points if ``--crash-overlap`` is set."""
         overlaps = self._config.getoption("crash_overlap")
         points = (each for each in first.points if overlaps or each.kind != "overlap")
         return sorted(points, key=lambda each: each.kind == "overlap")
@@ -421,12 +444,21 @@ class CrashTest:
         return [each for each in points if each not in skipped or each.kind == "end"]
 
     def _command(self, item: pytest.Item, name: str) -> str:
+        """Return the shell command that repeats this test with only the crash point ``name``."""
         options = [word for host in HOSTS.allowed for word in ("--crash-allow-host", host)]
-        options += ["--crash-tasks"] * self._config.getoption("crash_tasks")
+        if self._config.getoption("crash_tasks"):
+            options.append("--crash-tasks")
         options += (f"--crash-function={x}" for x in self._config.getoption("crash_function"))
         test = os.path.relpath(item.path, self._config.invocation_params.dir)
         test += "".join(item.nodeid.partition("::")[1:])
         return shlex.join(["pytest", test, "--crash-test", *options, "--crash-point", name])
+
+
+def _count_as_tested(points: list[Point], trial: Trial, result: Result) -> None:
+    """Record in ``result`` that one trial has crashed at all these points."""
+    result.count("tested", len(points))
+    result.steps += (each.place.step for each in points)
+    result.notes += trial.notes
 
 
 def _unless_repeated(subtest: Callable[..., Any]) -> Callable[..., Any]:
@@ -439,6 +471,7 @@ def _unless_repeated(subtest: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _listed(item: pytest.Item, first: Trial, point: Point, name: str, verdict: str) -> str:
+    """Return the line that ``pytest -v`` prints for one crash point."""
     site = first.points[point]
     side = "before" if point.kind == "overlap" else "after"
     return f"{item.nodeid} {name} {side} {site.what} ({site.line}) {verdict}"
@@ -449,7 +482,8 @@ def _names_of(points: Sequence[Point] | dict[Point, Any]) -> dict[Point, str]:
     counts = Counter[str]()
     names = {}
     for point in sorted(points):
-        prefix = f"{point.place.step}:{'overlap' * (point.kind == 'overlap')}"
+        kind = "overlap" if point.kind == "overlap" else ""
+        prefix = f"{point.place.step}:{kind}"
         counts[prefix] += 1
         names[point] = f"{prefix}{counts[prefix]}"
     return names

@@ -17,8 +17,8 @@ from typing import Final
 
 _LIBRARIES: Final = (
     *{sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")},
-    f"{Path(__file__).parents[2]}/",
-    "<",
+    f"{Path(__file__).parents[2]}/",  # flowactor itself
+    "<",  # code without a file, such as "<string>"
 )
 _INSTALLED_APPS: Final[set[str]] = set()
 _ROOT: Final = Path.cwd()
@@ -37,9 +37,9 @@ def is_users_file(name: str) -> bool:
 
 def add_to_app(name: str) -> None:
     """Treat the installed package of this file as the user's code, because it defines a step."""
-    found = re.match(r".*-packages/(?!flowactor/)[^/]+/?", name)
-    if found and found[0] not in _INSTALLED_APPS:
-        _INSTALLED_APPS.add(found[0])
+    package = re.match(r".*-packages/(?!flowactor/)[^/]+/?", name)
+    if package and package[0] not in _INSTALLED_APPS:
+        _INSTALLED_APPS.add(package[0])
         is_users_file.cache_clear()
 
 
@@ -85,6 +85,7 @@ def _calls_in(file: str) -> dict[tuple[int | None, int | None], str]:
 
 
 def _dotted(node: ast.expr) -> str:
+    """Spell an expression as a dotted name: ``clients[0].get(x).send`` is "clients.get().send"."""
     match node:
         case ast.Name():
             return node.id

@@ -54,8 +54,8 @@ _RESUME: Final = dis.opmap["RESUME"]
 class _Hook(threading.local):
     """The profile hook of a thread, which the attempts in an event loop share."""
 
-    users = 0
-    has_raised = False
+    users = 0  # how many calls of ``acquire`` have not been released
+    has_raised = False  # ``_stop`` has just raised, so Python is about to remove it
 
     def acquire(self) -> Callable[[], None]:
         """Set the hook, and return a function that releases it."""
@@ -94,6 +94,8 @@ def _stop(frame: FrameType, event: str, function: Any) -> None:
     """The profile hook. Raise ``Crash`` if a dead attempt's own code calls anything but cleanup."""
     if event not in ("call", "c_call") or (attempt := current_attempt()) is None:
         return
+    # For a Python function, ``frame`` is the callee. A C function has no frame, so it is the
+    # caller.
     caller = frame.f_back if event == "call" else frame
     if not attempt.is_dead or caller is None or not is_users_file(caller.f_code.co_filename):
         return
@@ -104,10 +106,11 @@ def _stop(frame: FrameType, event: str, function: Any) -> None:
             return
         callee = frame.f_code.co_name if event == "call" else function.__name__
         name = called_name(caller).rpartition(".")[2]
+    # ``name`` is the function as the source spells it, and is empty for an implicit call such as a
+    # property. Of the implicit calls, only ``x[key] = ...`` and ``del x[key]`` are stopped.
     is_call = bool(name) or callee in ("__setitem__", "__delitem__")
-    if is_call and name not in _CLEANUP and callee not in _IMPLICIT_CLEANUP:
-        if _is_helping_cleanup(caller):
-            return
+    is_cleanup = name in _CLEANUP or callee in _IMPLICIT_CLEANUP
+    if is_call and not is_cleanup and not _is_helping_cleanup(caller):
         _HOOK.has_raised = True
         raise Crash
 
@@ -144,6 +147,7 @@ def stopped_when_dead(attempt: ObservedAttempt, *, may_die_elsewhere: bool) -> I
     at once if the attempt may die in another thread.
     """
     with ExitStack() as stack:
+        # The set is emptied at the end of the block, so that a later death sets no hook.
         threads = {threading.get_ident()}
         stack.callback(threads.clear)
 
@@ -184,5 +188,7 @@ def tasks_stopped_when_dead(attempt: ObservedAttempt) -> Iterator[None]:
     finally:
         if cancelled:
             task.uncancel()
-        for left in filter(is_users_task, asyncio.all_tasks() - before if attempt.is_dead else ()):
-            left.add_done_callback(partial(lambda release, _: release(), _HOOK.acquire()))
+        if attempt.is_dead:
+            # Keep the hook set until each task that the attempt has left behind is done.
+            for orphan in filter(is_users_task, asyncio.all_tasks() - before):
+                orphan.add_done_callback(partial(lambda release, _: release(), _HOOK.acquire()))

@@ -29,6 +29,10 @@ class Result:
     Attributes:
         reports: the full text of each finding.
         notes, own_notes: what was not checked. The latter need the name of the test.
+        steps: the names of the steps that were crashed.
+        points: the counts for the last line, by their label. ``NO_STEP``, ``NO_POINT`` and
+            ``LEFT_OUT`` count tests, and all other labels count crash points.
+        listing: a line for each crash point, which ``pytest -v`` prints.
         is_complete: all crash points were tried, so a finding that is missing has gone.
     """
 
@@ -63,8 +67,8 @@ class Summary:
         self._known: Final = known
         self._results: Final[dict[str, Result]] = {}
         self._ran: Final[set[str]] = set()
-        self._gone: list[str] = []
-        self._recorded: int | None = None
+        self._gone: list[str] = []  # the keys of known findings that no longer occur
+        self._recorded: int | None = None  # how many lines ``--crash-record`` wrote, if it ran
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         """Collect the result of a test."""
@@ -79,6 +83,7 @@ class Summary:
 
     def pytest_sessionfinish(self, exitstatus: int) -> None:
         """Compare the findings with the known ones, and record them if that was requested."""
+        # A worker of pytest-xdist, or a session that was cut short, has only some of the results.
         if hasattr(self._config, "workerinput") or exitstatus > pytest.ExitCode.TESTS_FAILED:
             return
         self._gone = self._known.gone(self._findings, self._was_examined)
@@ -107,11 +112,13 @@ class Summary:
 
         results = dict(sorted(self._results.items()))
         terminalreporter.section("crash test")
-        for result in results.values() if self._config.option.verbose > 0 else ():
-            for line in result.listing:
-                say(line)
-        found = list(ranked(self._findings))
-        for each in {(x.kind, x.title): x for x in found if not self._known.has(x)}.values():
+        if self._config.option.verbose > 0:
+            for result in results.values():
+                for line in result.listing:
+                    say(line)
+        findings = list(ranked(self._findings))
+        new_by_title = {(x.kind, x.title): x for x in findings if not self._known.has(x)}
+        for each in new_by_title.values():
             say(f"{each.kind}: {each.title}", red=each.kind != NOTE)
         steps = {step for result in results.values() for step in result.steps}
         for note in self._notes(results, steps):
@@ -120,14 +127,14 @@ class Summary:
             say(f"no longer occurs: {key}", green=True)
         if self._recorded is not None:
             say(f"{FILE} now has {_counted(self._recorded, 'line')} with known findings")
-        elif known := sum(map(self._known.has, found)):
+        elif known := sum(map(self._known.has, findings)):
             say(f"{_counted(known, 'known finding')} in {FILE}")
         points = sum((Counter(each.points) for each in results.values()), Counter[str]())
-        of_tests = [x for x in (LEFT_OUT, NO_POINT, NO_STEP) if points[x]]
+        test_labels = [x for x in (LEFT_OUT, NO_POINT, NO_STEP) if points[x]]
         parts = [
             f"{_counted(points['tested'], 'crash point')} tested in {_counted(len(steps), 'step')}",
-            *(f"{points[x]} {x}" for x in points if x not in ("tested", *of_tests)),
-            *(f"{_counted(points[x], 'test')} {x}" for x in of_tests),
+            *(f"{points[x]} {x}" for x in points if x not in ("tested", *test_labels)),
+            *(f"{_counted(points[x], 'test')} {x}" for x in test_labels),
         ]
         say(", ".join(parts), yellow=not points["tested"])
 
@@ -150,4 +157,4 @@ def _named(tests: list[str]) -> str:
 
 
 def _counted(count: int, noun: str) -> str:
-    return f"{count} {noun}{'s' * (count != 1)}"
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

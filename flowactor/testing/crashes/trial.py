@@ -14,10 +14,16 @@ An **overlap** simulates an old attempt that is still running when its retry beg
 3. When attempt 2 has finished, or after ``OVERLAP_SECONDS``, attempt 1 continues with its write.
 
 Each trial records the messages that were sent and the final contents of databases and files
-(*stores*), which ``verdicts`` compares with those of the clean trial.
+(*stores*), which ``verdicts`` compares with the clean trial.
+
+An *effect* is a write to a store, or a message such as an email, a request or a call of a
+*stand-in* (a mock or a fake). In a *direct call*, the test calls a step or task without a node. A
+``place`` is an ``AttemptKey``. Effects, lines and outcomes arrive here as strings, and ``Site``,
+``innermost_line`` and ``CallOutcome`` interpret them for ``verdicts``.
 """
 
 import inspect
+import re
 import sys
 import threading
 from collections import Counter
@@ -62,6 +68,11 @@ EXTRA_FAILURES_MAX: Final = 3
 OVERLAP_SECONDS: Final = 1.0
 """For how long a held attempt waits for the next one, which may be waiting for its locks."""
 _CATCH_UP_SECONDS: Final = 10.0
+"""For how long the second attempt of an overlap then waits for the held attempt to end."""
+
+# These must agree with how ``observers.files`` names a file and the effects of writing it.
+_FILE_PREFIX: Final = "the file "
+_FILE_WRITE_VERBS: Final = ("opening", "writing")
 
 
 class AttemptKey(NamedTuple):
@@ -98,6 +109,44 @@ class Site:
     what: str
     line: str
     is_at_most_once: bool = False
+
+    @property
+    def is_file_write(self) -> bool:
+        """True if the effect opens a file for writing, or writes to it."""
+        return self.what.startswith(_FILE_WRITE_VERBS)
+
+    def mentions(self, name: str) -> bool:
+        """True if the effect's description contains the name of this table, file or message."""
+        return name.removeprefix(_FILE_PREFIX) in self.what
+
+    def mentions_as_word(self, name: str) -> bool:
+        """Like ``mentions``, but "order" does not match an effect on "order_items"."""
+        word = re.escape(name.removeprefix(_FILE_PREFIX))
+        return re.search(rf"(?<!\w){word}(?!\w)", self.what) is not None
+
+
+def innermost_line(line: str) -> str:
+    """Shorten "mail.py:3, called from steps.py:9" (see ``effects.user_line``) to "mail.py:3"."""
+    return line.partition(", called")[0]
+
+
+@frozen
+class CallOutcome:
+    """How a direct call has ended. ``direct`` records "returns VALUE" or "raises TYPE: MESSAGE"."""
+
+    text: str
+
+    @property
+    def has_raised(self) -> bool:
+        """True if the call has ended with an exception."""
+        return self.text.startswith("raises")
+
+    def is_like(self, usual: "CallOutcome") -> bool:
+        """True for the usual result, or the usual type of error with any message."""
+        if usual.has_raised:
+            without_message, _, _ = usual.text.partition(":")
+            return self.text.startswith(without_message)
+        return self.text == usual.text
 
 
 @frozen
@@ -137,6 +186,9 @@ class Trial:
         clients: the clients of the nodes that have run steps.
         has_timed_out: the watchdog has given up, so no attempt may begin.
         error, statement: why the test has failed, if it has, and the source of that statement.
+        left_lock: the kind of lock that dead attempts still held at the end, or "" for none.
+        real_code, real_savepoints, answers_reads: see ``Recorder``. All trials of a test share the
+            two sets.
     """
 
     def __init__(
@@ -167,19 +219,28 @@ class Trial:
         self.contents: State = {}
         self.sequences: Final[dict[str, range]] = {}
         self.touched: Final[set[tuple[str, str]]] = set()
+        # The names of the steps that may have written to each store, by the store's identity.
         self._writers: Final[dict[Hashable, set[str]]] = {}
         self._targets: Final = targets
         self._clean: Final = clean
-        self._harmless: Final = ("DELETE /*", *harmless)
+        self._harmless: Final = ("DELETE /*", *harmless)  # HTTP defines DELETE as idempotent
+        # For each call, the attempts that a fault is aimed at, including both sides of an overlap.
         self._struck_attempts: Final[dict[AttemptKey, list[ObservedAttempt]]] = {}
+        # The attempts that have effects in other threads than their own, and so may die there.
         self._threaded: Final[set[AttemptKey]] = clean._threaded if clean else set()  # noqa: SLF001
         self._stores: Final[dict[Hashable, Store]] = {}
+        # For each ``AttemptKey.key``, the ``AttemptKey.call`` that each run id has been given.
         self._calls: Final[dict[Hashable, dict[Hashable, int]]] = {}
+        # The same numbers by key and workflow id, from which later trials number their runs.
         self._callers: Final[dict[Hashable, list[int]]] = {}
+        # The number of failed attempts of each call.
         self._failures: Final = Counter[Hashable]()
+        # Counts two things: direct calls by step name, and points by (place, kind).
         self._counts: Final = Counter[Hashable]()
         self._at_most_once: Final[set[Hashable]] = set()
+        # By place, a function that makes the engine stop waiting for the thread of a plain step.
         self._abandon: Final[dict[Hashable, Callable[[], object]]] = {}
+        # In an overlap: the attempt that waits before its write, and the event that releases it.
         self._held: ObservedAttempt | None = None
         self._overtaken: Final = threading.Event()
         self._lock: Final = threading.RLock()
@@ -187,7 +248,9 @@ class Trial:
     # -- for the engine ---------------------------------------------------------------------------
 
     def wrap(self, step: ProbedStep, run: RunBody) -> RunBody:
-        """See ``StepProbe``. The relay of an outbox and a replaced step are left alone."""
+        """Wrap the engine's function for running a step, so that its attempts are observed. The
+        relay of an outbox, and a step that the test has replaced, are left alone.
+        """
         is_ours = getattr(step.declared.function, "__module__", "") == "flowactor.ext.outbox.relay"
         return run if is_ours or step.declared.is_replaced else partial(self._run, step, run)
 
@@ -221,6 +284,7 @@ class Trial:
                 token = trio.lowlevel.current_trio_token()
                 self._abandon[place] = partial(token.run_sync_soon, scope.cancel)
             outcome = await run(call, info, seconds, ended)
+        # Bytes are the encoded result of a successful attempt.
         if isinstance(outcome, bytes) and attempt is not self._held:
             self.reach_end(attempt, step.declared.function)
         if attempt.is_dead or attempt is self._held:
@@ -229,6 +293,7 @@ class Trial:
         return self._limit_retries(place, outcome) if isinstance(outcome, Failure) else outcome
 
     def _place_of(self, call: StepCall, info: StepInfo) -> AttemptKey:
+        """Identify an attempt in a way that is the same in each trial, although run ids are not."""
         key = info.workflow_type, info.name
         with self._lock:
             runs = self._calls.setdefault(key, {})
@@ -262,6 +327,7 @@ class Trial:
         return evolve(failure, retryable=not is_last, retry_after_ns=0, retry_at_ns=0)
 
     async def _let_held_attempt_finish(self, place: AttemptKey) -> None:
+        """If the attempt at ``place`` has overtaken a held attempt, let the held one finish."""
         held: Any = self._held
         if held is not None and held.place._replace(attempt=place.attempt) == place:
             self._overtaken.set()
@@ -291,6 +357,7 @@ class Trial:
                     self.note(f"after a crash, task `{name}` is locked out until its lock expires")
 
     def _attempt_at(self, place: AttemptKey, function: Any) -> ObservedAttempt:
+        """Create the object that observes an attempt, and note whether a fault is aimed at it."""
         attempt = ObservedAttempt(self, place.step, place)
         attempt.line = _definition(function) or place.step
         self._attempts.append(attempt)
@@ -309,7 +376,9 @@ class Trial:
         attempt.thread = threading.get_ident()
         self.alive[attempt] = None
         is_threaded = attempt.may_repeat and attempt.place in self._threaded
-        tokens = IS_COVERED.set(False), ENCLOSING.set(())  # an eager task runs inside another
+        # An eager task runs inside an effect of another task, but must be observed by itself.
+        covered_token = IS_COVERED.set(False)
+        enclosing_token = ENCLOSING.set(())
         try:
             if not self._has_fakes:
                 self._has_fakes = True
@@ -330,8 +399,8 @@ class Trial:
                     attempt.end()
         finally:
             del self.alive[attempt]
-            IS_COVERED.reset(tokens[0])
-            ENCLOSING.reset(tokens[1])
+            IS_COVERED.reset(covered_token)
+            ENCLOSING.reset(enclosing_token)
 
     def reach_end(self, attempt: ObservedAttempt, function: Any) -> None:
         """The attempt has succeeded. If it has had no effects, this is its crash point."""
@@ -342,7 +411,7 @@ class Trial:
     # -- for the attempts -------------------------------------------------------------------------
 
     def record(self, attempt: ObservedAttempt, effect: Effect, line: str) -> bool:
-        """See ``Recorder``."""
+        """Note an effect that is about to happen. Return True if the attempt must die after it."""
         if attempt.has_ended:  # a thread has outlived it, and may outlive the test
             return False
         if threading.get_ident() != attempt.thread:
@@ -359,12 +428,16 @@ class Trial:
         return self._reach_point(attempt, "effect", effect.what, line)
 
     def watch(self, attempt: ObservedAttempt, store: Store) -> None:
-        """See ``Recorder``. The store of an effect has priority: it may see uncommitted rows."""
+        """Include a store in the comparison. This does not replace the ``Store`` that an effect has
+        supplied, which may be able to see uncommitted rows.
+        """
         self._stores.setdefault(store.identity, store)
         self._writers.setdefault(store.identity, set()).add(attempt.step)
 
     def before_write(self, attempt: ObservedAttempt, what: str, line: str) -> None:
-        """See ``Recorder``. Only a step with a thread of its own can be held."""
+        """Hold the attempt here if this write is the target of an overlap. Only a step with a
+        thread of its own can be held.
+        """
         abandon = self._abandon.get(attempt.place)
         has_thread = abandon is not None and not trio.lowlevel.in_trio_run()
         if abandon and has_thread and self._reach_point(attempt, "overlap", what, line):
@@ -373,7 +446,7 @@ class Trial:
             self._overtaken.wait(OVERLAP_SECONDS)
 
     def earlier_calls(self, attempt: ObservedAttempt) -> Sequence[Any]:
-        """See ``Recorder``."""
+        """Return the calls of stand-ins that were made by the attempts that this one repeats."""
         return [call for other in self._replaced_by(attempt) for call in other.calls]
 
     def _replaced_by(self, attempt: ObservedAttempt) -> list[ObservedAttempt]:
@@ -389,12 +462,12 @@ class Trial:
         return replaced
 
     def is_harmless(self, what: str) -> bool:
-        """See ``Recorder``. The parentheses of a call are optional."""
+        """True if this effect may be repeated. A pattern may omit the parentheses of a call."""
         names = what, what.removesuffix("()")
         return any(x == each or fnmatchcase(x, each) for each in self._harmless for x in names)
 
     def note(self, text: str) -> None:
-        """See ``Recorder``."""
+        """Tell the user about something that the crash test cannot judge."""
         self.notes[text] = None
 
     def _reach_point(self, attempt: ObservedAttempt, kind: Any, what: str, line: str) -> bool:
@@ -439,6 +512,11 @@ class Trial:
             with suppress(ConfigurationError):  # it is nested too deeply
                 self.contents |= read_state(what, list(filter(None, rows)), now_seconds)
 
+    def outcome_at(self, place: AttemptKey) -> CallOutcome | None:
+        """Return how this attempt's call has ended, or None unless it is a finished direct call."""
+        text = self.outcomes.get(_call_at(place))
+        return CallOutcome(text) if text else None
+
     def has_written(self, table: str) -> bool:
         """True if an effect has named this table. A trigger or a cascade may change others too."""
         names = {table.lower(), table.lower().rpartition(".")[2]}  # statements may omit the schema
@@ -460,7 +538,9 @@ class Trial:
         """Release the locks that dead attempts hold in other services. True if there were any."""
         has_released = False
         for attempt in list(self._attempts):
-            for release in list(attempt.locks) if attempt.is_dead else ():
+            if not attempt.is_dead:
+                continue
+            for release in list(attempt.locks):
                 with suppress(Exception), covered():  # the test may have stopped its server
                     if release(only_expiring):
                         attempt.locks.remove(release)
@@ -510,10 +590,11 @@ def _without(sites: list[Site], others: list[Site]) -> list[Site]:
 
 
 def _call_at(place: AttemptKey) -> AttemptKey:
-    """What all attempts of a call have in common."""
+    """Return the key that all attempts of a call share, which has the attempt number 0."""
     return place._replace(attempt=0)
 
 
 def _definition(function: Any) -> str:
+    """Return the "file:line" at which a function is defined, or "" if it has no Python code."""
     code = getattr(inspect.unwrap(function), "__code__", None)
     return f"{code.co_filename}:{code.co_firstlineno}" if code else ""

@@ -14,21 +14,18 @@ A *trial* is one execution of a test. A ``Judge`` starts from the first trial, w
 **Terms.** An *effect* is a write to a store, or a *message*: an email, a request, or a call of a
 *stand-in* (a mock or a fake). ``what`` is an effect's description, and a ``Site`` adds the user's
 line. An effect is *harmless* if it may be repeated, for example because the user has said so. In a
-*direct call*, the test calls a step or task itself, without a node.
+*direct call*, the test calls a step or task itself, without a node. A ``State`` maps the name of
+each table or file to its rows. ``trial.error`` says why the test has failed, and ``trial.stuck``
+why the retry kept failing or never ended. Both are empty otherwise.
 
 Suppose that a step usually has the effects A, B and C. It crashes after A, and its retry does only
 C. Then ``trial.struck`` maps the crash point to A, ``trial.prevented()`` is B and C, and
 ``trial.skipped()`` is B.
 
-**Wordings that the logic depends on.** Change these only together with the code that reads them:
-
-- ``direct`` begins each of ``trial.outcomes`` with "raises" or "returns". ``_other_outcome`` reads
-  that and puts "then" before it, and ``symptoms`` searches for both words together.
-- ``observers.files`` begins a file's name with "the file ", and the effects of writing it with
-  "opening" or "writing". ``_tables`` and ``_was_skipped`` rely on that.
-- The ``what`` of a call ends with "()", and a line may continue with ", called" and its caller.
-- A symptom's ``subject`` becomes part of a key in users' files of known findings. Its ``text`` and
-  ``fixes`` are only displayed.
+**Changing a message.** No decision depends on the wording of a note, or of a symptom's ``text`` or
+``fixes``. A symptom's ``subject`` and the keys in ``finding_of`` must stay as they are, because
+users store them in their files of known findings. To find out what an effect or a direct call did,
+ask ``Site`` or ``CallOutcome``, which know the formats in which these are recorded.
 """
 
 import re
@@ -51,7 +48,7 @@ from flowactor.testing.crashes.observers.files import (
     removals,
     without_name,
 )
-from flowactor.testing.crashes.trial import Sent, Site, Trial
+from flowactor.testing.crashes.trial import CallOutcome, Sent, Site, Trial, innermost_line
 
 SYMPTOMS_SHOWN_MAX: Final = 4
 _FIX_OF_WAITING: Final = (
@@ -64,7 +61,14 @@ _COUNTS_WORK: Final = re.compile(
 """Assertions about logs, the number of queries and the time taken, which every retry changes."""
 
 _COUNTS_CALLS: Final = re.compile(r"called|awaited|call_(count|args)|_call\b|calls\b")
+"""Assertions about the calls of a mock. Both patterns are applied to the user's failed test."""
+
 _TEST: Final = "the test's assertions"
+"""The subject of a symptom that only the test itself has noticed."""
+_RETRY: Final = "the retry"
+"""The subject for a retry that keeps failing or never ends."""
+_WAIT: Final = "the wait"
+"""The subject for a workflow that hangs after an at-most-once step has crashed."""
 
 _Describe = Callable[[states.State, states.State], str]
 
@@ -74,8 +78,9 @@ class Symptom:
     """One way in which a trial has gone wrong.
 
     Attributes:
-        subject: equal for the same fault.
-        text, fixes: for the report.
+        subject: the damaged message, table or file, which identifies the problem across crash
+            points. It is empty if the symptom is merely a consequence of the others.
+        text, fixes: the description and the suggestions that the report shows.
         is_doubtful: only a value differs, which may also come from a clock or from chance.
         is_surplus: a message was repeated, which is a fault however the test went on.
         is_loss: work is missing. Otherwise the damage comes from work that was repeated.
@@ -89,20 +94,43 @@ class Symptom:
     is_loss: bool = False
 
 
+@frozen
+class _ChangedOutcome:
+    """The retry of a direct call has ended differently from the same call without a crash.
+
+    Attributes:
+        label: names the called code in reports, such as "task `ship`".
+        outcome: how the retry has ended.
+    """
+
+    label: str
+    outcome: CallOutcome
+
+    def describe(self) -> str:
+        return f"{self.label} then {self.outcome.text}"
+
+    def describe_without_value(self) -> str:
+        """Leave out a returned value, so that the summary can merge the notes of many tests."""
+        if self.outcome.has_raised:
+            return self.describe()
+        return f"{self.label} then returns another value"
+
+
 class NotRepeatableError(Exception):
     """Two trials without faults differ, so a difference after a fault would prove nothing."""
 
 
 class Judge:
-    """Knows the outcome without faults.
+    """Learns how one test behaves without faults, and finds the damage in its other trials.
 
     Args:
         first: the trial that the user would have run anyway.
-        ignored: patterns for ``table.column``.
+        ignored: patterns for each ``table.column`` that the user excludes from the comparison.
 
     Attributes:
         notes: what is left out of the comparison.
-        uncertain: notes about calls of stand-ins, which are the same for every test.
+        uncertain: notes about calls of stand-ins, which are the same for every test. The dict
+            serves as an ordered set.
     """
 
     def __init__(self, first: Trial, ignored: Collection[str]) -> None:
@@ -117,6 +145,7 @@ class Judge:
         self._uncounted: Final[set[str]] = set()  # calls whose number varies without a fault
         self._growing: dict[str, int] = {}  # rows per trial, for tables that are not reset
         self._removals = _removals(first)  # the files that every faultless trial removes
+        # The (table, column) pairs that are not compared. ``learn`` adds the columns that vary.
         self._ignored = frozenset(
             (table, column)
             for table, column in states.columns_of(first.state) | states.columns_of(first.contents)
@@ -124,7 +153,8 @@ class Judge:
         )
 
     def learn(self, second: Trial) -> None:
-        """Find out from another trial without faults what is generated or left over.
+        """Compare another trial without faults with the first, and ignore generated values and
+        leftover rows from now on. This may be called several times.
 
         Raises:
             NotRepeatableError: the trials differ in more than that.
@@ -134,6 +164,17 @@ class Judge:
             raise NotRepeatableError(f"it fails when it runs again: {second.error}")
         if differing := first.steps.keys() ^ second.steps.keys():
             raise NotRepeatableError(f"only one of two runs calls the step `{min(differing)}`")
+        self._learn_counts(second)
+        self._learn_stores(second.state)
+        self._removals &= _removals(second)
+        self._learn_contents(second)
+
+    def _learn_counts(self, second: Trial) -> None:
+        """Require each message to be sent equally often, unless it is harmless or ``Uncertain``.
+
+        An ``Uncertain`` effect is a call whose name does not tell whether it is safe to repeat.
+        """
+        first = self._first
         before, after = _counts(first), _counts(second)
         for what in sorted(before.keys() | after.keys()):
             if before[what] == after[what] or self._is_harmless(what):
@@ -143,8 +184,10 @@ class Judge:
                     f"{_sent(what, before[what])}, and then {_times(after[what])}"
                 )
             self._uncounted.add(what)
-        self._learn_stores(second.state)
-        self._removals &= _removals(second)
+
+    def _learn_contents(self, second: Trial) -> None:
+        """Ignore the fields of messages that vary, or all their content if that is not enough."""
+        first = self._first
         self._ignored = self._ignored.union(
             *states.varying_columns(first.contents, second.contents)
         )
@@ -158,10 +201,8 @@ class Judge:
         """Find the generated columns and file names, and the tables that grow with every trial."""
         self._files.learn_names(self._first.state, state)
         one, other = self._files.masked(self._first.state), self._files.masked(state)
-        for name in () if self._has_learned else one.keys() | other.keys():
-            if (growth := states.size_of(other, name) - states.size_of(one, name)) > 0:
-                self._growing[name] = growth
-                self.notes.append(f"{name} is not reset, so only its number of rows was compared")
+        if not self._has_learned:  # later on, the difference is the growth of several trials
+            self._learn_growth(one, other)
         self._files.learn_lines(self._comparable(self._first.state), self._comparable(state))
         one, other = self._comparable(self._first.state), self._comparable(state)
         generated, measured = states.varying_columns(one, other)
@@ -173,76 +214,97 @@ class Judge:
         self._previous = state
         self._has_learned = True
 
+    def _learn_growth(self, before: states.State, after: states.State) -> None:
+        """Note how many rows a trial adds to each table that the test does not reset."""
+        for name in before.keys() | after.keys():
+            growth = states.size_of(after, name) - states.size_of(before, name)
+            if growth > 0:
+                self._growing[name] = growth
+                self.notes.append(f"{name} is not reset, so only its number of rows was compared")
+
+    # -- judging a trial --------------------------------------------------------------------------
+
     def symptoms(self, trial: Trial) -> list[Symptom]:
-        """The symptoms that a fault has left, the most direct damage first. Call this once for each
-        trial, in order.
+        """Return the symptoms that a fault has left, the most direct damage first.
+
+        Call this once for each trial, in order, because tables that keep growing are compared with
+        the previous trial.
         """
-        found = [*self._messages(trial), *self._growth(trial), *self.differences(trial)]
-        subjects = {each.subject for each in found}
-        found += (each for each in self._kept_files(trial) if each.subject not in subjects)
+        damage = self._damage(trial)
         self._previous = self._previous | trial.state
         if any(site.is_at_most_once for site in trial.struck.values()):
-            # It may have had its effect or not, and its workflow gets an error.
-            waits = Symptom("the wait", trial.stuck, (_FIX_OF_WAITING,), is_loss=True)
-            return [waits] if trial.has_timed_out else []
-        advice = _advice(trial)
-        surplus = [each for each in found if each.is_surplus]
-        outcome = self._other_outcome(trial)
-        # A step whose retry raises a new error would fail its workflow, so it counts as stuck.
-        stuck = trial.stuck or (outcome if advice is STEP and "` then raises" in outcome else "")
-        skips = bool(trial.skipped())
-        if stuck:  # whatever is missing is only a consequence
-            fixes = advice.for_failure(is_waiting=trial.has_timed_out)
-            is_loss = skips or trial.has_timed_out
-            return [*surplus, Symptom("the retry", stuck, fixes, is_loss=is_loss)]
-        # The failed assertion's text shows what it checks. A retry always adds logs and queries, so
-        # those prove nothing. An assertion about calls does, if the retry has skipped an effect.
-        counts_work = not trial.is_on_node and _COUNTS_WORK.search(trial.statement + trial.error)
-        misses_call = skips and _COUNTS_CALLS.search(trial.statement + trial.error)
-        if trial.error and ((outcome and advice is not STEP) or counts_work) and not misses_call:
-            # The test failed on a task's result or on a count of logs or queries, which does not
-            # prove any harm. If it stopped before other calls, their effects are missing too.
-            if not trial.outcomes.keys() >= self._first.outcomes.keys():
-                found = [x for x in found if x.is_surplus or _was_skipped(trial, x)]
-            if not found:
-                reason = "it counts logs, queries or time" if counts_work else outcome
-                reason = re.sub("` then returns .*", "` then returns another value", reason)
-                self.notes.append(f"after a crash, the test stops early, because {reason}")
-        elif trial.error:
-            text = f"the test failed: {trial.error}"
-            # The failure stands for the skipped work, unless another symptom already shows a loss.
-            is_loss = skips and not _has_loss(found)
-            if found and not (is_loss and misses_call):
-                # Other symptoms explain the failure. Without a subject, it gets no key of its own.
-                found.append(Symptom("", text))
+            # Such a step is not retried, so missing effects are expected. Its workflow gets an
+            # error, and is only at fault if it then hangs.
+            if trial.has_timed_out:
+                return [Symptom(_WAIT, trial.stuck, (_FIX_OF_WAITING,), is_loss=True)]
+            return []
+        changed = self._changed_outcome(trial)
+        if failed_retry := _failed_retry(trial, changed):
+            # Missing work is only a consequence of that, but a repeated message is a second bug.
+            repeated_messages = [each for each in damage if each.is_surplus]
+            return [*repeated_messages, failed_retry]
+        if trial.error:
+            if excuse := _excuse_for_failed_test(trial, changed):
+                damage = self._without_unreached_work(trial, damage)
+                if not damage:
+                    self.notes.append(f"after a crash, the test stops early, because {excuse}")
             else:
-                fixes = self._for_loss(trial) if is_loss else (advice.for_result(),)
-                found.append(Symptom(_TEST, text, fixes, is_loss=is_loss))
-        return self._by_cause(trial, found)
+                damage.append(self._failed_test(trial, damage))
+        return self._by_cause(trial, damage)
+
+    def _damage(self, trial: Trial) -> list[Symptom]:
+        """Return the symptoms in messages, tables and files, however the test has ended."""
+        damage = [*self._messages(trial), *self._growth(trial), *self.differences(trial)]
+        subjects = {each.subject for each in damage}
+        damage += (each for each in self._kept_files(trial) if each.subject not in subjects)
+        return damage
+
+    def _without_unreached_work(self, trial: Trial, damage: list[Symptom]) -> list[Symptom]:
+        """Drop the symptoms that may only show that the test stopped before its later calls."""
+        has_made_all_calls = trial.outcomes.keys() >= self._first.outcomes.keys()
+        if has_made_all_calls:
+            return damage
+        return [each for each in damage if each.is_surplus or _was_skipped(trial, each)]
+
+    def _failed_test(self, trial: Trial, damage: list[Symptom]) -> Symptom:
+        """Return the symptom for the failure of the test, given the other symptoms."""
+        text = f"the test failed: {trial.error}"
+        # The failure stands for the skipped work, unless another symptom already shows a loss.
+        is_loss = bool(trial.skipped()) and not _has_loss(damage)
+        reveals_lost_call = is_loss and _test_misses_call(trial)
+        if damage and not reveals_lost_call:
+            # Other symptoms explain the failure. Without a subject, it gets no key of its own.
+            return Symptom("", text)
+        fixes = self._for_loss(trial) if is_loss else (_advice(trial).for_result(),)
+        return Symptom(_TEST, text, fixes, is_loss=is_loss)
 
     def may_count_reads(self, trial: Trial, symptoms: list[Symptom]) -> bool:
         """True if the test may have failed only because a stand-in records the retry's reads."""
         is_only_test = [(each.subject, each.is_loss) for each in symptoms] == [(_TEST, False)]
-        return is_only_test and trial.has_only_reread() and not self._other_outcome(trial)
+        return is_only_test and trial.has_only_reread() and not self._changed_outcome(trial)
 
     def _for_loss(self, trial: Trial) -> tuple[str, ...]:
-        """The fixes to suggest for lost work."""
+        """Return the fixes to suggest for lost work.
+
+        Once the retry no longer skips a message, it may send the message twice. So the advice also
+        covers the first skipped message that is not safe to repeat.
+        """
         skipped = {site.what for site in trial.skipped()}
         effects = (x.effect for x in self._first.sent if x.effect.what in skipped)
         unsafe = (x for x in effects if x.key is None and not isinstance(x, Uncertain))
         message = next((each for each in unsafe if not self._is_harmless(each.what)), None)
         return _advice(trial).for_loss(_cause(trial), message, trial.left_lock)
 
-    def _other_outcome(self, trial: Trial) -> str:
-        """Describe how the retry of a direct call has ended, if that is not as usual."""
+    def _changed_outcome(self, trial: Trial) -> _ChangedOutcome | None:
+        """Return how the retry of a direct call has ended, or None if there is nothing unusual."""
         for point in trial.struck:
-            call = point.place._replace(attempt=0)
-            usual = self._first.outcomes.get(call, "")
-            found = trial.outcomes.get(call, "")
-            is_same_error = usual.startswith("raises") and found.startswith(usual.partition(":")[0])
-            if found and found != usual and not is_same_error:
-                return f"{_advice(trial).noun} `{call.step}` then {found}"
-        return ""
+            usual = self._first.outcome_at(point.place)
+            actual = trial.outcome_at(point.place)
+            if actual is None:  # a node ran the step, or the call never ended
+                continue
+            if usual is None or not actual.is_like(usual):
+                return _ChangedOutcome(f"{_advice(trial).noun} `{point.place.step}`", actual)
+        return None
 
     def differences(self, trial: Trial) -> list[Symptom]:
         """The symptoms in stores and in the contents of messages. Ask for them again
@@ -251,17 +313,24 @@ class Judge:
         return self._by_cause(trial, [*self._stores(trial), *self._contents(trial)])
 
     def _by_cause(self, trial: Trial, symptoms: list[Symptom]) -> list[Symptom]:
-        """Put losses first, and then the crashed step's messages and stores, whose fixes fit."""
+        """Sort losses before repetitions, and direct damage before indirect damage within each.
+
+        Damage is direct if the crashed step itself uses that message or store. A report shows the
+        first fixes in the list, so indirect damage gives up its fixes in favor of direct damage.
+        The exception is a loss, if no direct symptom is a loss.
+        """
         steps = {point.place.step for point in trial.struck}
         touched = trial.touched | self._first.touched
         subjects = {self._files.name_of(subject) for step, subject in touched if step in steps}
-        own = [each for each in symptoms if each.subject in subjects]
-        others = [each for each in symptoms if each.subject not in subjects]
-        if own:
-            others = [
-                x if x.is_loss and not _has_loss(own) else evolve(x, fixes=()) for x in others
-            ]
-        return sorted([*own, *others], key=lambda each: not each.is_loss)
+        direct = [each for each in symptoms if each.subject in subjects]
+        indirect = []
+        for symptom in symptoms:
+            if symptom.subject not in subjects:
+                keeps_fixes = not direct or (symptom.is_loss and not _has_loss(direct))
+                indirect.append(symptom if keeps_fixes else evolve(symptom, fixes=()))
+        return sorted([*direct, *indirect], key=lambda each: not each.is_loss)
+
+    # -- comparing messages and stores ------------------------------------------------------------
 
     def _describe(
         self, describe: _Describe, trial: Trial, name: str, *compared: states.State
@@ -270,13 +339,13 @@ class Judge:
         because a repeated insert may harmlessly use up numbers of a database sequence.
         """
         usual = self._first.sequences
-        skipped = {x: span for x, span in trial.sequences.items() if span != usual.get(x, span)}
+        # The sequences that have handed out other numbers than in the first trial.
+        shifted = {x: span for x, span in trial.sequences.items() if span != usual.get(x, span)}
         text = describe(*compared)
-        if (
-            text
-            and skipped
-            and not describe(*(states.without_serials(x, skipped) for x in compared))
-        ):
+        if not text or not shifted:
+            return text
+        without_serials = [states.without_serials(state, shifted) for state in compared]
+        if not describe(*without_serials):
             self.notes.append(
                 f"{name} differs after a crash only in numbers that a sequence may have skipped"
             )
@@ -292,15 +361,17 @@ class Judge:
 
     def _messages(self, trial: Trial) -> Iterator[Symptom]:
         """Yield a symptom for each message that took effect more or less often than usual."""
-        expected, found = _counts(self._first), _counts(trial)
+        expected, actual = _counts(self._first), _counts(trial)
         advice = _advice(trial)
-        for what in sorted((expected.keys() | found.keys()) - self._uncounted):
-            is_lost = found[what] < expected[what]
-            if not is_lost and (found[what] == expected[what] or self._is_harmless(what)):
+        for what in sorted((expected.keys() | actual.keys()) - self._uncounted):
+            is_lost = actual[what] < expected[what]
+            is_harmful_repeat = actual[what] > expected[what] and not self._is_harmless(what)
+            if not (is_lost or is_harmful_repeat):
                 continue
             sent = _first_sent(what, trial, self._first)
-            line = sent.line.partition(", called")[0]
+            line = innermost_line(sent.line)
             effect = sent.effect
+            # An ``Uncertain`` call may be safe to repeat, so only a lost write counts as damage.
             if isinstance(effect, Uncertain) and not (is_lost and effect.is_write):
                 self.uncertain[
                     f"{line}: after a crash, {what} is {'skipped' if is_lost else 'repeated'}, and"
@@ -313,7 +384,7 @@ class Judge:
                     " only if it appends or increments"
                 ] = None
                 continue
-            text = f"{line}: {_sent(what, found[what])} instead of {expected[what]}"
+            text = f"{line}: {_sent(what, actual[what])} instead of {expected[what]}"
             fixes = self._for_loss(trial) if is_lost else advice.for_repetition(effect)
             yield Symptom(what, text, fixes, is_surplus=not is_lost, is_loss=is_lost)
 
@@ -331,26 +402,29 @@ class Judge:
         content.
         """
         first = self._first
-        expected, found = _counts(first), _counts(trial)
+        expected, actual = _counts(first), _counts(trial)
         for what in sorted(first.contents.keys() - self._unsteady - first.real_code):
             describe = partial(states.describe_missing, table=what, ignored=self._ignored)
             text = self._describe(describe, trial, what, first.contents, trial.contents)
-            if text and found[what] == expected[what]:
-                columns = states.changed_columns(
-                    first.contents, trial.contents, what, self._ignored
-                )
-                usual = _advice(trial).for_result(), ignore([f"{what}.{x}" for x in columns])
-                is_loss = self._has_moved_on(trial) or any(x.what == what for x in trial.skipped())
-                text = f"{what} has other content; {text}"
-                fixes = self._for_loss(trial) if is_loss else usual
-                yield Symptom(what, text, fixes, is_doubtful=True, is_loss=is_loss)
+            if not text or actual[what] != expected[what]:  # ``_messages`` judges the counts
+                continue
+            columns = states.changed_columns(first.contents, trial.contents, what, self._ignored)
+            is_loss = self._has_moved_on(trial) or any(x.what == what for x in trial.skipped())
+            if is_loss:
+                fixes = self._for_loss(trial)
+            else:
+                fixes = _advice(trial).for_result(), ignore([f"{what}.{x}" for x in columns])
+            text = f"{what} has other content; {text}"
+            yield Symptom(what, text, fixes, is_doubtful=True, is_loss=is_loss)
 
     def _has_moved_on(self, trial: Trial) -> bool:
-        """True if the dead attempt has taken an item that it did not finish, and the retry has
-        taken another.
+        """True if the dead attempt took an item that it did not finish, and the retry took another.
+
+        For example, a step pops a job from a list and crashes, and its retry pops and handles the
+        next job. The retry skips no effect, but the list ends up shorter than usual.
         """
-        expected, found = self._comparable(self._first.state), self._comparable(trial.state)
-        has_fewer = any(states.size_of(found, x) < states.size_of(expected, x) for x in expected)
+        expected, actual = self._comparable(self._first.state), self._comparable(trial.state)
+        has_fewer = any(states.size_of(actual, x) < states.size_of(expected, x) for x in expected)
         return has_fewer and bool(trial.prevented()) and not trial.skipped()
 
     def _growth(self, trial: Trial) -> Iterator[Symptom]:
@@ -359,18 +433,21 @@ class Judge:
         """
         previous, state = self._files.masked(self._previous), self._files.masked(trial.state)
         for name, expected in sorted(self._growing.items()):
-            found = states.size_of(state, name) - states.size_of(previous, name)
-            if name not in state:  # its store was not read
+            gained = states.size_of(state, name) - states.size_of(previous, name)
+            if name not in state:
+                # Its store was not read. That proves that nothing was added only for a file, or for
+                # a table whose usual write is missing.
                 if not (is_file(name) or self._lacks_write(trial, name)):
                     continue
-                found = 0
-            if found < expected or (found > expected and not self._is_harmless(name)):
-                text = f"{name} gained {found} rows instead of {expected}"
-                is_loss = found < expected
-                fixes = self._for_loss(trial) if is_loss else _advice(trial).for_store(name, 1)
-                yield Symptom(name, text, fixes, is_loss=is_loss)
+                gained = 0
+            text = f"{name} gained {gained} rows instead of {expected}"
+            if gained < expected:
+                yield Symptom(name, text, self._for_loss(trial), is_loss=True)
+            elif gained > expected and not self._is_harmless(name):
+                yield Symptom(name, text, _advice(trial).for_store(name, gain=1))
 
     def _lacks_write(self, trial: Trial, table: str) -> bool:
+        """True if a step usually writes to the table, but none did in this trial."""
         return self._first.has_written(table) and not trial.has_written(table)
 
     def _stores(self, trial: Trial) -> Iterator[Symptom]:
@@ -380,6 +457,7 @@ class Judge:
         test. So it counts only if the test has run to its end, and no named table shows the fault.
         """
         first = self._first
+        # These tables were read in only one of the two trials, so their rows cannot be compared.
         unread = {x for x in first.unread_in(trial) | trial.unread_in(first) if not is_file(x)}
         for name in sorted(unread - self._growing.keys()):
             if self._lacks_write(trial, name):
@@ -387,46 +465,56 @@ class Judge:
                 yield Symptom(name, text, self._for_loss(trial), is_loss=True)
             elif trial.has_written(name) and not first.has_written(name):
                 self.notes.append(f"{name} is written only after a crash, so it was not compared")
-        found = [each for each in self._tables(trial) if each.subject not in unread]
-        named = [x for x in found if first.has_written(x.subject) or trial.has_written(x.subject)]
-        for each in found:
-            if each in named or is_file(each.subject) or not (named or trial.error):
+        changed = [each for each in self._tables(trial) if each.subject not in unread]
+        named = [x for x in changed if first.has_written(x.subject) or trial.has_written(x.subject)]
+        do_unnamed_tables_count = not named and not trial.error
+        for each in changed:
+            if each in named or is_file(each.subject) or do_unnamed_tables_count:
                 yield each
 
     def _tables(self, trial: Trial) -> Iterator[Symptom]:
-        """Yield a symptom for each table or file that differs. It counts as a loss only if the
-        retry has skipped an effect, or has moved on to another item.
-        """
-        expected, found = self._comparable(self._first.state), self._comparable(trial.state)
+        """Yield a symptom for each table or file whose contents differ in a harmful way."""
+        expected, actual = self._comparable(self._first.state), self._comparable(trial.state)
         skipped = trial.skipped()
         advice = _advice(trial)
-        for name in sorted(expected.keys() | found.keys()):
-            gain = states.size_of(found, name) - states.size_of(expected, name)
-            one, other = ({name: each.get(name, [])} for each in (expected, found))
-            describe = partial(states.describe_difference, ignored=self._ignored)
-            text = self._describe(describe, trial, name, one, other)
-            if not text or is_leftover(name, expected):
+        describe = partial(states.describe_difference, ignored=self._ignored)
+        for name in sorted(expected.keys() | actual.keys()):
+            gain = states.size_of(actual, name) - states.size_of(expected, name)
+            usual = {name: expected.get(name, [])}
+            crashed = {name: actual.get(name, [])}
+            text = self._describe(describe, trial, name, usual, crashed)
+            if not text or is_leftover(name, expected):  # a stray temporary file does no harm
                 continue
-            # Work is lost if a skipped effect names this store, or if anything was skipped and the
-            # store has no extra rows, which would point to a repetition. It is also lost if the
-            # retry has filled the usual number of rows from another item.
-            is_hit = any(name.removeprefix("the file ") in site.what for site in skipped)
-            is_loss = is_hit or (bool(skipped) and gain <= 0)
-            is_loss |= not gain and self._has_moved_on(trial)
-            lacks_rows = bool(states.describe_missing(one, other, name, self._ignored))
-            # Permission to repeat writes does not excuse a loss, but it takes firmer evidence:
-            # fewer rows, or a skipped write to this store together with a missing row.
-            if self._is_harmless(name) and not (is_loss and (gain < 0 or (is_hit and lacks_rows))):
-                continue
-            # A crash between opening and closing a file leaves it half written.
-            if is_file(name) and gain <= 0 and _cause(trial).startswith(("opening", "writing")):
+            is_write_skipped = any(site.mentions(name) for site in skipped)
+            is_loss = is_write_skipped or self._suggests_loss(trial, gain)
+            if self._is_harmless(name):
+                # Permission to repeat writes does not excuse a loss, but it takes firmer evidence.
+                lacks_rows = bool(states.describe_missing(usual, crashed, name, self._ignored))
+                is_evident = gain < 0 or (is_write_skipped and lacks_rows)
+                if not (is_loss and is_evident):
+                    continue
+            if is_file(name) and gain <= 0 and _has_crashed_with_open_file(trial):
                 fixes = advice.for_half_file()
             elif is_loss:
                 fixes = self._for_loss(trial)
+            elif gain != 0:
+                fixes = advice.for_store(name, gain)
             else:
-                columns = () if gain else states.changed_columns(one, other, name, self._ignored)
+                columns = states.changed_columns(usual, crashed, name, self._ignored)
                 fixes = advice.for_store(name, gain, columns)
-            yield Symptom(name, text, fixes, is_doubtful=not gain, is_loss=is_loss)
+            yield Symptom(name, text, fixes, is_doubtful=gain == 0, is_loss=is_loss)
+
+    def _suggests_loss(self, trial: Trial, gain: int) -> bool:
+        """Decide whether a changed table has lost work, although no skipped effect mentions it.
+
+        ``gain`` is how many more rows it has than usual, and is negative if it has fewer.
+        """
+        if gain > 0:  # extra rows point to a repetition
+            return False
+        if trial.skipped():
+            return True
+        # The retry may have filled the usual number of rows from another item.
+        return gain == 0 and self._has_moved_on(trial)
 
     def _kept_files(self, trial: Trial) -> Iterator[Symptom]:
         """Yield a symptom for each file that is usually removed, but was not this time. Comparing
@@ -436,14 +524,51 @@ class Judge:
             yield Symptom(name, f"{name} is not removed", self._for_loss(trial), is_loss=True)
 
 
+def _failed_retry(trial: Trial, changed: _ChangedOutcome | None) -> Symptom | None:
+    """Return a symptom if the retry keeps failing or never ends."""
+    advice = _advice(trial)
+    if trial.stuck:
+        text = trial.stuck
+    elif advice is STEP and changed is not None and changed.outcome.has_raised:
+        text = changed.describe()  # on a node, this new error would reach the step's workflow
+    else:
+        return None
+    fixes = advice.for_failure(is_waiting=trial.has_timed_out)
+    return Symptom(_RETRY, text, fixes, is_loss=bool(trial.skipped()) or trial.has_timed_out)
+
+
+def _excuse_for_failed_test(trial: Trial, changed: _ChangedOutcome | None) -> str | None:
+    """Return why the failure of the test proves no harm, or None if it counts as a symptom."""
+    if _test_misses_call(trial):
+        return None
+    # In a direct call, the test sees the logs, queries and duration of both attempts.
+    if not trial.is_on_node and _COUNTS_WORK.search(trial.statement + trial.error):
+        return "it counts logs, queries or time"
+    # A workflow depends on the result of its step, but a task may well return "already done".
+    if changed is not None and _advice(trial) is not STEP:
+        return changed.describe_without_value()
+    return None
+
+
+def _test_misses_call(trial: Trial) -> bool:
+    """True if the retry has skipped an effect, and an assertion about calls has failed."""
+    return bool(trial.skipped() and _COUNTS_CALLS.search(trial.statement + trial.error))
+
+
+def _has_crashed_with_open_file(trial: Trial) -> bool:
+    """True if the fault struck while a file was being written, which can leave it incomplete."""
+    site = next(iter(trial.struck.values()), None)
+    return site is not None and site.is_file_write
+
+
 def _removals(trial: Trial) -> Counter[str]:
+    """Count the files that the steps have removed without having created them."""
     return removals([site.what for x, site in trial.points.items() if x.kind == "effect"])
 
 
 def _was_skipped(trial: Trial, symptom: Symptom) -> bool:
     """True for the loss of something that the crashed call itself should have written or sent."""
-    name = re.escape(symptom.subject.removeprefix("the file "))
-    is_named = any(re.search(rf"(?<!\w){name}(?!\w)", site.what) for site in trial.skipped())
+    is_named = any(site.mentions_as_word(symptom.subject) for site in trial.skipped())
     return symptom.is_loss and is_named
 
 
@@ -462,6 +587,7 @@ def _cause(trial: Trial) -> str:
 
 
 def _first_sent(what: str, *trials: Trial) -> Sent:
+    """Return the first message with this description. One of the trials must have sent it."""
     return next(each for trial in trials for each in trial.sent if each.effect.what == what)
 
 
@@ -473,12 +599,14 @@ def _counts(trial: Trial) -> Counter[str]:
     """How often each message has taken effect. Messages with the same idempotency key count
     once.
     """
-    keys = {
-        (each.effect.what, (index,) if each.effect.key is None else each.effect.key)
-        for index, each in enumerate(trial.sent)
-        if each.effect.what not in trial.real_code
-    }
-    return Counter(what for what, _ in keys)
+    distinct: set[tuple[str, object]] = set()
+    for index, sent in enumerate(trial.sent):
+        effect = sent.effect
+        # A supposed stand-in that has effects inside it is judged by those effects instead.
+        if effect.what not in trial.real_code:
+            identity = (index,) if effect.key is None else effect.key
+            distinct.add((effect.what, identity))
+    return Counter(what for what, _ in distinct)
 
 
 def _times(count: int) -> str:
@@ -486,6 +614,10 @@ def _times(count: int) -> str:
 
 
 # -- findings -------------------------------------------------------------------------------------
+
+
+# A *finding* is a reported problem. Except for ``kind_of``, the public functions below require a
+# trial in which exactly one fault has struck.
 
 
 def _marks(trial: Trial, symptoms: list[Symptom]) -> set[object]:
@@ -500,12 +632,18 @@ def is_new(trial: Trial, symptoms: list[Symptom], reported: set[object]) -> bool
     another line, whatever else has gone wrong in its table.
     """
     [(point, site)] = trial.struck.items()
-    is_same_line = (point.place.step, site.line) in reported and not _has_loss(symptoms)
-    return not is_same_line and not _marks(trial, symptoms) <= reported
+    if (point.place.step, site.line) in reported and not _has_loss(symptoms):
+        return False  # for example, a later turn of the same loop
+    return not _marks(trial, symptoms).issubset(reported)
 
 
 def mark_reported(trial: Trial, symptoms: list[Symptom], reported: set[object]) -> None:
-    """Prepare ``reported`` for ``is_new``."""
+    """Add a finding to ``reported``, so that ``is_new`` recognizes it. The set contains:
+
+    - (step, is_loss, subject) for each symptom, and for a failure of the test that it may cause;
+    - (step, line) for the line of the crash;
+    - each line that the retry has skipped, if work was lost.
+    """
     [(point, site)] = trial.struck.items()
     step = point.place.step
     reported |= {*_marks(trial, symptoms), (step, _has_loss(symptoms), _TEST), (step, site.line)}
@@ -521,7 +659,7 @@ def kind_of(trial: Trial, symptoms: list[Symptom]) -> str:
 
 
 def _possible(trial: Trial, symptoms: list[Symptom]) -> list[Symptom]:
-    """Leave out the repetitions that the project's settings rule out."""
+    """Leave out repetitions if the code is never retried, like a Celery task without acks_late."""
     return [each for each in symptoms if each.is_loss or not _advice(trial).never_repeated]
 
 
@@ -532,26 +670,30 @@ def finding_of(first: Trial, trial: Trial, symptoms: list[Symptom], test: str) -
     kind = kind_of(trial, symptoms)
     step = f"{advice.noun} `{point.place.step}`"
     if kind == findings.NOTE:
-        rest = _listed([site, *trial.prevented()] if point.kind == "effect" else [])
+        at_risk = _listed([site, *trial.prevented()] if point.kind == "effect" else [])
         title = (
-            f"{step} {advice.never_repeated}. A crash can lose {rest or 'its work'}. If it ran"
+            f"{step} {advice.never_repeated}. A crash can lose {at_risk or 'its work'}. If it ran"
             f" again: {symptoms[0].text}"
         )
         return findings.Finding(kind, title, [], test)
-    keys = [
-        findings.key_of(findings.LOST, f"{step} after {without_name(site.what)}: {each.subject}")
-        if each.is_loss
-        else findings.key_of(findings.REPEATED, f"{step}: {each.subject}")
-        for each in _possible(trial, symptoms)
-        if each.subject
-    ]
+    keys = []
+    for symptom in _possible(trial, symptoms):
+        if not symptom.subject:
+            continue
+        if symptom.is_loss:
+            crash = f"{step} after {without_name(site.what)}"
+            keys.append(findings.key_of(findings.LOST, f"{crash}: {symptom.subject}"))
+        else:
+            keys.append(findings.key_of(findings.REPEATED, f"{step}: {symptom.subject}"))
     return findings.Finding(kind, _title(trial), keys, test, list(map(list, first.writes)))
 
 
 def _listed(sites: list[Site]) -> str:
-    names = [*dict.fromkeys(f"{x.what} ({x.line.partition(', called')[0]})" for x in sites)]
-    more = len(names) - states.SHOWN_ROWS_MAX
-    return ", ".join(names[: states.SHOWN_ROWS_MAX]) + f" and {more} more" * (more > 0)
+    """List the first few distinct effects with their lines."""
+    names = [*dict.fromkeys(f"{site.what} ({innermost_line(site.line)})" for site in sites)]
+    shown = ", ".join(names[: states.SHOWN_ROWS_MAX])
+    hidden = len(names) - states.SHOWN_ROWS_MAX
+    return f"{shown} and {hidden} more" if hidden > 0 else shown
 
 
 def _title(trial: Trial) -> str:
@@ -564,7 +706,9 @@ def _title(trial: Trial) -> str:
 
 def report(trial: Trial, symptoms: list[Symptom], command: str) -> str:
     """Describe the fault of a trial, how to fix it, and how to see it again."""
-    [point], advice, symptoms = trial.struck, _advice(trial), _possible(trial, symptoms)
+    [point] = trial.struck
+    advice = _advice(trial)
+    symptoms = _possible(trial, symptoms)
     fixes = next((each.fixes for each in symptoms if each.fixes), ())
     if point.kind == "overlap":
         fixes = ("let the database decide: use a unique constraint, a row lock or `once`",)

@@ -70,12 +70,10 @@ class Watchdog:
     def _watch(self) -> None:
         while not self._done.wait(_POLL_SECONDS):
             if monotonic() > self._deadline:
-                self._deadline, self._times_given_up = (
-                    monotonic() + _GIVE_UP_AGAIN_SECONDS,
-                    self._times_given_up + 1,
-                )
+                self._deadline = monotonic() + _GIVE_UP_AGAIN_SECONDS
+                self._times_given_up += 1
                 self._give_up()
-            elif not self._trial.struck:
+            elif not self._trial.struck:  # the crash has not happened yet
                 self._waiting_since = monotonic()
             elif monotonic() - self._waiting_since > self._patience:
                 self._waiting_since = monotonic()
@@ -93,16 +91,24 @@ class Watchdog:
     def _give_up(self) -> None:
         """End the attempts and the runs, and then the test itself, again and again."""
         trial = self._trial
-        trial.has_timed_out, attempts = True, list(trial.alive)
-        who = f"{trial.steps[attempts[-1].step].noun} `{attempts[-1].step}`" if attempts else ""
-        where = _where(attempts[-1].thread if attempts else self._thread.ident or 0)
+        attempts = list(trial.alive)
+        trial.has_timed_out = True
+        if attempts:
+            newest = attempts[-1]
+            who = f"{trial.steps[newest.step].noun} `{newest.step}`"
+            where = _where(newest.thread)
+        else:
+            who = ""
+            where = _where(self._thread.ident or 0)
         for attempt in attempts:
             attempt.is_dead = True
         waiting = f"was still waiting after {self._limit:.0f} s"
+        # The first explanation wins: a waiting attempt, then an open run, then the test itself.
         trial.stuck = trial.stuck or (who and f"{who} {waiting}{where}")
         for name in open_runs_terminated(list(trial.clients)):
             trial.stuck = trial.stuck or f"a run of `{name}` {waiting}"
         trial.stuck = trial.stuck or f"the test {waiting}{where}"
+        # With a node, the test first gets a chance to end because its runs were terminated.
         if self._times_given_up > 1 or not trial.is_on_node:
             self._interrupt()
         if self._times_given_up == 3 and sys.__stderr__:  # native code may ignore signals
@@ -117,9 +123,8 @@ class Watchdog:
         __tracebackhide__ = True
         attempt = current_attempt()
         is_dead = attempt is not None and attempt.is_dead and not attempt.is_awaited
-        if (is_dead or self._times_given_up) and any(
-            x.f_code.co_name in _PHASES for x in callers()
-        ):
+        must_stop = is_dead or self._times_given_up > 0
+        if must_stop and any(frame.f_code.co_name in _PHASES for frame in callers()):
             raise Crash
 
 
@@ -127,8 +132,13 @@ def _where(thread: int) -> str:
     """Describe the innermost line of the user's code that a thread is executing."""
     frame = current_frames().get(thread)
     stack = traceback.extract_stack(frame) if frame else []
-    own = [each for each in stack if is_users_file(each.filename) and each.name != "<module>"]
-    return f", at {own[-1].filename}:{own[-1].lineno}: {own[-1].line}" if own else ""
+    user_frames = [
+        each for each in stack if is_users_file(each.filename) and each.name != "<module>"
+    ]
+    if not user_frames:
+        return ""
+    innermost = user_frames[-1]
+    return f", at {innermost.filename}:{innermost.lineno}: {innermost.line}"
 
 
 def open_runs_terminated(clients: Iterable[Any]) -> Iterator[str]:

@@ -57,11 +57,12 @@ async def result(versions: Sequence[WorkflowDefinition], exchange: Exchange) -> 
     view = await _run_of_type(versions[-1].name, exchange)
     definition = next((x for x in versions if x.version == view.version), versions[-1])
     run = (view.workflow_id, view.run_id)
-    left = exchange[parameters.RESULT_WAIT]
-    ended = await exchange.calls.status(run, min(left, POLL_SECONDS))
-    while ended.status.is_open and (left := left - POLL_SECONDS) > 0:
-        ended = await exchange.calls.status(run, min(left, POLL_SECONDS))
+    seconds_left = exchange[parameters.RESULT_WAIT]
+    ended = await exchange.calls.status(run, min(seconds_left, POLL_SECONDS))
+    while ended.status.is_open and (seconds_left := seconds_left - POLL_SECONDS) > 0:
+        ended = await exchange.calls.status(run, min(seconds_left, POLL_SECONDS))
     check_readable(ended)
+    # The result is converted separately, with the return type of the run's version.
     shown = views.ended(view.workflow_id, attrs.evolve(ended, result=b""))
     status = HTTPStatus.ACCEPTED if ended.status.is_open else HTTPStatus.OK
     return json_response(
@@ -70,7 +71,9 @@ async def result(versions: Sequence[WorkflowDefinition], exchange: Exchange) -> 
 
 
 async def _run_of_type(workflow_type: str, exchange: Exchange) -> RunView:
-    """The run that a request names. Another type could have a handler with the same name."""
+    """Describe the run that a request names, and check its type. Otherwise the route of one type
+    could call a handler with the same name on a run of another type.
+    """
     handle = exchange.client.get_handle(exchange[parameters.ID], exchange[parameters.RUN])
     view = await handle.describe()
     if view.workflow_type != workflow_type:
@@ -122,9 +125,9 @@ async def delete_actor(actor_type: str, exchange: Exchange) -> Response:
 
 def fields_of(kind: type[RunControl]) -> tuple[dict[str, Any], dict[str, Any]]:
     """The types and the defaults of what a control takes besides its run."""
-    own = [each for each in attrs.fields(kind) if each.name not in ("workflow_id", "run_id")]
-    defaults = {each.name: "" if each.default is attrs.NOTHING else each.default for each in own}
-    return {each.name: each.type for each in own}, defaults
+    fields = [each for each in attrs.fields(kind) if each.name not in ("workflow_id", "run_id")]
+    defaults = {each.name: "" if each.default is attrs.NOTHING else each.default for each in fields}
+    return {each.name: each.type for each in fields}, defaults
 
 
 async def control(kind: type[RunControl], exchange: Exchange) -> Response:

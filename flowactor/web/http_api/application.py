@@ -1,4 +1,12 @@
-"""The ASGI application: checks the caller and the request, and lets an operation answer."""
+"""The ASGI application: checks the caller and the request, and lets an operation answer.
+
+An *operation* is one route of the API. ``Api._answer`` takes a request through these stages: find
+its operation, authorize the caller, read the parameters and the body, and call the operation.
+Errors become the JSON responses in ``problems``. The *document* is the OpenAPI description.
+
+Two kinds of token occur here. A login token identifies a caller. The token of a promise is the last
+part of ``PROMISE_PATH``, and lets a webhook resolve that promise without a login.
+"""
 
 import logging
 import re
@@ -66,6 +74,7 @@ class Api:
         self, visitors: Visitors, app: App, *, webhooks: bool = False, origins: Collection[str] = ()
     ) -> None:
         self._visitors: Final = visitors
+        # True inside the user's own web app, and False if a node serves the API.
         self._is_mounted: Final = isinstance(visitors, TrustedVisitors)
         self._app: Final = app
         self._webhooks: Final = webhooks
@@ -94,6 +103,7 @@ class Api:
             tasks.cancel_scope.cancel()
 
     async def _serve(self, request: Request, send: Send) -> None:
+        """Send the response to a request, or the problem response for its error."""
         try:
             response = await self._answer(request)
         except ClientDisconnect:
@@ -121,7 +131,8 @@ class Api:
         account = await self._admit(request, path, operation)
         if operation is None and path != _DOCUMENT_PATH:
             raise NotFound(f"there is no route {path!r:.200}; {root}{_DOCUMENT_PATH} lists them")
-        if request.method != (method := "GET" if operation is None else operation.method):
+        method = "GET" if operation is None else operation.method
+        if request.method != method:
             raise problems.MethodNotAllowed(method)
         if operation is None:
             servers = {"servers": [{"url": root or "/"}]}
@@ -149,7 +160,11 @@ class Api:
         *,
         is_change: bool = False,
     ) -> T:
-        """See ``Exchange.while_allowed``. Only a token can change during a request."""
+        """Await ``work``, but abort it if the caller's token is revoked or changed meanwhile.
+
+        ``is_change`` means that the work writes, so its outcome is then unknown. Without login
+        tokens, a caller's rights cannot change during a request.
+        """
         if self._visitors.logins is None:
             return await work()
         try:
@@ -179,8 +194,8 @@ class Api:
             raise NotFound(_UNKNOWN)
 
     def _context_of(self, header: str | None) -> Mapping[str, str]:
-        """The values of the header. A service's middleware has the last word, because it may have
-        taken the tenant from a login.
+        """Return the ``fa.context`` for a request, given its context header. Values from the
+        service's own middleware take precedence, because it may have taken the tenant from a login.
         """
         trusted = current_context() if self._is_mounted else {}
         if header is None:
@@ -223,7 +238,7 @@ class Api:
         return account
 
     def _document(self, types: tuple[str, ...]) -> dict[str, Any]:
-        """The document for an account that is limited to these types, or to none."""
+        """Return the OpenAPI document for an account that may use these types. Empty means all."""
         operations = self._operations.values()
         shown = (each for each in operations if not types or each.workflow_type in (None, *types))
         has_tokens = self._visitors.logins is not None
@@ -239,7 +254,9 @@ def mounted(api: Api) -> Mount:
 
 
 async def _is_token_of_promise(client: Client, token: str) -> bool:
-    """Try the empty string, which is not JSON and therefore never resolves a promise."""
+    """Check a token without side effects, by trying to resolve its promise with the empty string.
+    That is not valid JSON, so it never succeeds.
+    """
     try:
         workflow_id, _ = parse_token(token)
     except InvalidInput:
@@ -255,7 +272,9 @@ async def _is_token_of_promise(client: Client, token: str) -> bool:
 
 
 async def _read_body(request: Request) -> str:
-    """A page of another site cannot send this content type unless the server has agreed."""
+    """Return the text of a JSON body. Requiring that content type prevents cross-site requests,
+    because a page of another site cannot send it unless the server has agreed.
+    """
     media_type = request.headers.get("content-type", "").partition(";")[0].strip().lower()
     if media_type != problems.JSON_TYPE:
         raise problems.NotJson(

@@ -27,6 +27,7 @@ _PROBLEMS: Final[Mapping[int, str]] = {
     503: "The cluster gave no answer in time. See `outcome_unknown`.",
 }
 _OF_BODIES: Final = (413, 415)
+"""The statuses that only an operation with a request body can return."""
 
 
 def document_of(
@@ -40,7 +41,7 @@ def document_of(
         described = {"operationId": _new_id(operation, ids)} | _described(operation, schemas)
         is_promise = operation.path == PROMISE_PATH
         if is_promise and webhooks:
-            described["security"] = []
+            described["security"] = []  # in OpenAPI, this means that no login is needed
         path = operation.path if is_promise else quote(operation.path)
         paths[path] = {operation.method.lower(): described}
     content = {PROBLEM_TYPE: {"schema": named("Problem")}}
@@ -61,6 +62,7 @@ def document_of(
 
 def _new_id(operation: Operation, taken: set[str]) -> str:
     """A unique name for a generated client's function, such as ``Order_updates_add``."""
+    # Drop the leading "/workflows/" or "/actors/".
     path = operation.path.split("/", 2)[2] if operation.workflow_type else operation.path
     name = re.sub(r"\W+", "_", path, flags=re.ASCII).strip("_")
     while name in taken:

@@ -81,6 +81,7 @@ def operations_of(app: App) -> Iterator[Operation]:
 
 
 def _ok(meaning: str, shape: str) -> dict[HTTPStatus, tuple[str, MakeSchema]]:
+    """Describe a 200 response whose schema has the name ``shape`` in ``shapes``."""
     return {HTTPStatus.OK: (meaning, lambda _: named(shape))}
 
 
@@ -126,23 +127,24 @@ def _start_and_result(versions: Sequence[WorkflowDefinition]) -> list[Operation]
 
 
 def _handlers(versions: Sequence[WorkflowDefinition]) -> Iterator[Operation]:
-    """Older versions may have open runs, so their handlers are served too."""
-    found: dict[tuple[HandlerKind, str], dict[int, HandlerDefinition]] = {}
+    """Return an operation for each handler in any version, since old runs may still be open."""
+    handlers: dict[tuple[HandlerKind, str], dict[int, HandlerDefinition]] = {}
     for each in versions:
         for handler in (*each.updates.values(), *each.signals.values(), *each.queries.values()):
             if not handler.name.startswith("__"):
-                found.setdefault((handler.kind, handler.name), {})[each.version] = handler
-    return (_handler(versions[-1], by_version) for by_version in found.values())
+                handlers.setdefault((handler.kind, handler.name), {})[each.version] = handler
+    return (_handler(versions[-1], by_version) for by_version in handlers.values())
 
 
 def _handler(
     definition: WorkflowDefinition, versions: Mapping[int, HandlerDefinition]
 ) -> Operation:
+    """Return the operation for one handler. Its newest version supplies the documentation."""
     handler = versions[max(versions)]
     kind = handler.kind
     returns = handler.signature.returns
-    run = (p.KEY,) if isinstance(definition, ActorDefinition) else (p.ID, p.RUN)
-    more = {
+    target = (p.KEY,) if isinstance(definition, ActorDefinition) else (p.ID, p.RUN)
+    parameters_by_kind = {
         HandlerKind.SIGNAL: (p.IDEMPOTENCY_KEY,),
         HandlerKind.UPDATE: (p.IDEMPOTENCY_KEY, p.UPDATE_WAIT),
         HandlerKind.QUERY: (),
@@ -154,7 +156,7 @@ def _handler(
         f"/{_FOLDERS[kind]}/{handler.name}",
         _text_of(handler.function) or f"Call the {kind.value} {handler.name}.",
         partial(answers.call_handler, definition, versions),
-        (*run, *more[kind], p.CONTEXT),
+        (*target, *parameters_by_kind[kind], p.CONTEXT),
         responses,
         _arguments_of(handler.signature),
         Role.READER if kind is HandlerKind.QUERY else Role.OPERATOR,
@@ -183,6 +185,7 @@ def _body_of_control(kind: type[RunControl], schemas: Schemas) -> Schema:
 
 
 def _control(kind: type[RunControl]) -> Operation:
+    """Return the operation for an operator's request, such as cancel or pause."""
     return Operation(
         f"/run/{kind.command}",
         _text_of(kind),

@@ -61,6 +61,9 @@ class Parameter:
         return self._parse(texts[0], where)
 
     def _parse(self, text: str, where: str) -> Any:
+        """Convert and validate a parameter's text. A failed check sets ``value`` to None, and
+        ``wanted`` to the description of a valid value.
+        """
         schema = self.schema
         pattern, wanted, parse = _FORMS[schema["type"]]
         value: Any = parse(text) if re.fullmatch(pattern, text) else None
@@ -166,6 +169,7 @@ FOLLOW: Final = Parameter(
     "follow", "Keep sending values until the run ends.", {"type": "boolean", "default": True}
 )
 TOKEN: Final = Parameter("token", "It is the promise's token.", place="path", is_required=True)
+# One term of a filter: a name, a comparison, and a value that may have quotes and backslashes.
 _TERM: Final = (
     r"""[A-Za-z_][A-Za-z0-9_.-]{0,63}(=|[<>]=?)([^\s"'\\]|\\.|"([^"\\]|\\.)*"|'[^']*')*"""
 )

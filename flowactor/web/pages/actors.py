@@ -36,24 +36,24 @@ async def show(visit: Visit) -> Response:
     wanted = RunFilter(status, visit.asked("type"), key=visit.asked("key").strip(), kind=ACTORS)
     kinds = await Kinds.of(visit)
     after = place_of(visit)
-    sizes = Counter(dict.fromkeys(kinds.actors, 0))
+    counts_by_type = Counter(dict.fromkeys(kinds.actors, 0))
     for name, _, count in (await RunFilter(kind=ACTORS).select(visit, kinds).page(0)).counts:
-        sizes[name] += count
+        counts_by_type[name] += count
     found = SelectedRuns((), (), is_exact=True)
     # If the user has not chosen a type, show the first type that has matching actors.
-    for name in [wanted.type] if wanted.type else sorted(sizes):
+    for name in [wanted.type] if wanted.type else sorted(counts_by_type):
         found = await _page(visit, kinds, evolve(wanted, type=name), after)
         if found.total:
             wanted = evolve(wanted, type=name)
             break
-    if not (sizes or wanted.type):
+    if not (counts_by_type or wanted.type):
         return visit.page("actors.html", types={})
-    wanted = evolve(wanted, type=wanted.type or min(sizes))
-    every = await wanted.with_status("").select(visit, kinds).page(0) if status else found
-    numbers = await status_numbers(visit, kinds, wanted, every)
+    wanted = evolve(wanted, type=wanted.type or min(counts_by_type))
+    any_status = await wanted.with_status("").select(visit, kinds).page(0) if status else found
+    numbers = await status_numbers(visit, kinds, wanted, any_status)
     return visit.page(
         "actors.html",
-        types={name: sizes[name] for name in sorted({*sizes, wanted.type})},
+        types={name: counts_by_type[name] for name in sorted({*counts_by_type, wanted.type})},
         wanted=wanted,
         actors=found.runs[:ROWS],
         has_more=len(found.runs) > ROWS,

@@ -65,15 +65,15 @@ async def start(visit: Visit) -> Response:
 
 async def _types(visit: Visit) -> dict[str, list[int]]:
     """The versions of each type that the visitor may act on, newest first."""
-    found: dict[str, set[int]] = {}
+    versions: dict[str, set[int]] = {}
     for node in (await visit.client.cluster.view()).nodes:
         # A node lists its types as "Order v2" or "Cart actor".
         for name, _, version in (each.rpartition(" ") for each in node.workflows):
-            is_own = name not in BUILT_IN_TYPES and name != BACKUP_TYPE
-            if is_own and visit.user.may(Role.OPERATOR, name):
+            is_users = name not in BUILT_IN_TYPES and name != BACKUP_TYPE
+            if is_users and visit.user.may(Role.OPERATOR, name):
                 number = ACTOR_VERSION if version == "actor" else int(version[1:])
-                found.setdefault(name, set()).add(number)
-    return {name: sorted(found[name], reverse=True) for name in sorted(found, key=str.lower)}
+                versions.setdefault(name, set()).add(number)
+    return {name: sorted(versions[name], reverse=True) for name in sorted(versions, key=str.lower)}
 
 
 async def handlers_of(visit: Visit, run: RunView) -> Sequence[tuple[str, str]] | None:
@@ -124,12 +124,16 @@ async def call_handler(visit: Visit) -> Response:
     workflow_type, version = (run.workflow_type, run.version) if run else (actor, ACTOR_VERSION)
     kinds = _allowed_kinds(visit, workflow_type, is_open=run is None or run.status.is_open)
     handlers, unknown = await _handlers(visit, workflow_type, version)
-    menu = [(x, "") for x in kinds] if unknown else [x for x in handlers if x[0] in kinds]
+    if unknown:
+        menu = [(kind, "") for kind in kinds]
+    else:
+        menu = [(kind, name) for kind, name in handlers if kind in kinds]
     kind = visit.asked("kind") or next((each for each, _ in menu), "query")
     if kind not in _NEEDS:
         raise InvalidInput(f"kind in the address must be update, signal or query, not {kind!r:.40}")
     await visit.require(_NEEDS[kind], kind)
     name = visit.asked("name") or next((each for of, each in handlers if of == kind), "")
+    # The fields besides the arguments: the actor's key, and the handler's name if it is unknown.
     options: Schema = {} if run else {"key": _NAME | {"description": _KEY_TEXT}}
     if "option.name" in visit.form or (unknown and not name):
         options["name"] = _NAME | {"title": f"Name of the {kind}"}
@@ -142,7 +146,8 @@ async def call_handler(visit: Visit) -> Response:
         return form
     key = visit.form.get("option.key", visit.asked("key"))
     if run is None:
-        form.options.children[0].text = key
+        key_field = form.options.children[0]
+        key_field.text = key
     place = {"id": run.workflow_id, "run": run.run_id} if run else {"actor": actor, "key": key}
     return form.page("calls/handler.html", run=run, calls=menu, kind=kind, name=name, place=place)
 
@@ -152,14 +157,14 @@ async def answer(visit: Visit) -> Response:
     await visit.require(Role.OPERATOR, "resolve")
     run = await visit.client.get_handle(visit.asked("id"), visit.asked("run")).describe()
     prefix = visit.asked("promise")
-    found = [each for each in run.calls.promises if each.token.startswith(prefix)]
-    if not prefix or len(found) != 1:
+    promises = [each for each in run.calls.promises if each.token.startswith(prefix)]
+    if not prefix or len(promises) != 1:
         return visit.redirect("/run", id=run.workflow_id, run=run.run_id, did="promise:closed")
-    call = PromiseCall((run.workflow_id, run.run_id), found[0].token)
+    call = PromiseCall((run.workflow_id, run.run_id), promises[0].token)
     if visit.form.get("answer") == "reject":
         error = PromiseRejected(visit.form.get("reason", "").strip() or "rejected")
         return call.answered(visit, changed=await visit.client.reject(call.token, error))
     form = await open_form(visit, call)
     if isinstance(form, Response):
         return form
-    return form.page("calls/promise.html", run=run, promise=found[0])
+    return form.page("calls/promise.html", run=run, promise=promises[0])

@@ -31,9 +31,10 @@ async def log_in(visit: Visit) -> Response:
         AccountActed(account.name, account.role.value, remote, "log in", visit.here, "done")
     )
     # A second slash or a backslash would lead to another site.
-    is_own = target.startswith("/") and target[1:2] not in {"/", "\\"}
+    is_on_this_site = target.startswith("/") and target[1:2] not in {"/", "\\"}
     response = RedirectResponse(
-        visit.url("/").removesuffix("/") + (target if is_own else "/"), HTTPStatus.SEE_OTHER
+        visit.url("/").removesuffix("/") + (target if is_on_this_site else "/"),
+        HTTPStatus.SEE_OTHER,
     )
     logins.end(visit.request)
     visit.set_cookie(response, logins.cookie, logins.begin(token))

@@ -63,13 +63,13 @@ async def show(visit: Visit) -> Response:
     now_ns = visit.site.clock.now_ns()
     start = period.start(now_ns)
     now = datetime.fromtimestamp(now_ns // NANOSECONDS, UTC)
-    found, unavailable = await _read_all(
+    parts, unavailable = await _read_all(
         runs=lambda: client.cluster.statistics(start, period.bucket, period.buckets),
         recent=lambda: client.cluster.statistics(now - _TREND, _TREND, 1),
         status=lambda: _status(client),
         queues=client.queues.list,
     )
-    runs, view = found.get("runs"), found.get("status")
+    runs, view = parts.get("runs"), parts.get("status")
     return visit.page(
         "overview.html",
         periods=PERIODS,
@@ -77,12 +77,12 @@ async def show(visit: Visit) -> Response:
         start=start,
         runs=runs,
         view=view,
-        queues=sorted(found.get("queues", ()), key=lambda queue: -queue.waiting),
+        queues=sorted(parts.get("queues", ()), key=lambda queue: -queue.waiting),
         unavailable=unavailable,
         alerts=list(_alerts(visit, view)) if view else [],
         failing=view.failing if view else [],
         failing_link=partial(_failing_link, visit),
-        growth=_growth(found.get("recent")),
+        growth=_growth(parts.get("recent")),
         trend=_TREND,
         may_start=visit.user.may(Role.OPERATOR),
         startable=_startable(visit, view) if view else [],
@@ -94,12 +94,12 @@ async def _read_all(
     **parts: Callable[[], Awaitable[object]],
 ) -> tuple[dict[str, Any], dict[str, str]]:
     """Read the parts concurrently. Returns those that arrived, and why the others did not."""
-    found: dict[str, Any] = {}
+    results: dict[str, Any] = {}
     reasons = dict.fromkeys(parts, f"the cluster did not answer within {_ANSWER_SECONDS:g} s")
 
     async def read(name: str) -> None:
         try:
-            found[name] = await parts[name]()
+            results[name] = await parts[name]()
             del reasons[name]
         except FlowactorError as error:
             reasons[name] = str(error)
@@ -108,7 +108,7 @@ async def _read_all(
         async with anyio.create_task_group() as tasks:
             for name in parts:
                 tasks.start_soon(read, name)
-    return found, reasons
+    return results, reasons
 
 
 async def _status(client: Client) -> ClusterView:
@@ -125,8 +125,10 @@ def _alerts(visit: Visit, view: ClusterView) -> Iterator[OverviewAlert]:
     for each in problems:
         if each.kind != "steps_failing":  # they have a table
             yield OverviewAlert(each.summary, _link(visit, each), each.advice)
-    told = {problem.summary for problem in problems}
-    lines = [line for line in warnings(view) if line not in told and expects_replicas(view)]
+    already_shown = {problem.summary for problem in problems}
+    lines = [
+        line for line in warnings(view) if line not in already_shown and expects_replicas(view)
+    ]
     lines += [f"node {node.node} is {node_state(node)}" for node in view.nodes if is_silent(node)]
     yield from (
         OverviewAlert(line, cluster) for line in (*lines, *undelivered(view, DELIVER_SECONDS))
@@ -162,6 +164,7 @@ def _growth(recent: RunStatistics | None) -> int | None:
 
 def _startable(visit: Visit, view: ClusterView) -> list[str]:
     """The workflow types that the nodes have, without the actors."""
+    # A node lists its types as "Order v2" or "Cart actor".
     actor = f" {describe_version(ACTOR_VERSION)}"
     known = (name for node in view.nodes for name in node.workflows if not name.endswith(actor))
     return sorted(filter(visit.may_see, {name.rpartition(" ")[0] for name in known}))

@@ -109,6 +109,7 @@ async def change_schedule(visit: Visit) -> Response:
             if not (count := await schedules.backfill(name, start, end)):
                 raise InvalidInput(f"schedule {name} has no past time from {start} to {end}")
             first, last = backfilled(schedule, start, count)
+            # The list of runs parses ``did`` to confirm the backfill.
             return visit.redirect("/", q=f"schedule={name}", did=f"{count} {first} {last}")
         case other:
             raise InvalidInput(f"a schedule has no action {other!r}")

@@ -176,6 +176,7 @@ def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
             help=f"{_KEEPS} starts at the first failure of {repair}.",
             fields=(ActionField("repair", "Repair step", value=repair), FORK.fields[-1]),
         )
+    # Sagas get an extra sentence at the end. The cases to which it does not apply clear this list.
     sagas = [row for row in history.rows if row.kind == "saga"]
     if ended.status is RunStatus.CANCELLED:
         title = "Continue from before the cancellation"
@@ -195,7 +196,7 @@ def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
         title = f"Retry from the failed {cause.kind}"
         does = f"tries {cause.title} again"
         sagas = []
-    note = " If a saga has compensated because of this, its steps run again too." * bool(sagas)
+    note = " If a saga has compensated because of this, its steps run again too." if sagas else ""
     return evolve(FORK, title=title, help=f"{_KEEPS} {does}.{note}")
 
 
@@ -213,18 +214,29 @@ async def _parent_warning(visit: Visit, run: RunView) -> tuple[str, str, str] | 
         child = (await with_origins(visit.client, run))[-1]
         if child.family.parent:
             parent = await visit.client.get_handle(child.family.parent).describe()
-    name = child.family.parent
-    if not name or actor_of(name)[0] in BUILT_IN_TYPES or child.status is RunStatus.COMPLETED:
+    parent_id = child.family.parent
+    if (
+        not parent_id
+        or actor_of(parent_id)[0] in BUILT_IN_TYPES
+        or child.status is RunStatus.COMPLETED
+    ):
         return None
     if parent is None or parent.started_ns > child.closed_ns:  # it is unknown, or a later run
-        return name, "", "may already have used this failure, and would not get the new result."
-    if 0 < parent.closed_ns <= child.closed_ns and parent.status is not RunStatus.FAILED:
-        return None  # it had ended before
+        return (
+            parent_id,
+            "",
+            "may already have used this failure, and would not get the new result.",
+        )
+    has_parent_ended_first = 0 < parent.closed_ns <= child.closed_ns  # 0 means that it is open
+    if has_parent_ended_first and parent.status is not RunStatus.FAILED:
+        return None
     if parent.status is RunStatus.FAILED:
-        said = "has already failed. A retry of this run does not continue it, so retry the parent."
+        warning = (
+            "has already failed. A retry of this run does not continue it, so retry the parent."
+        )
     else:
-        said = "has already received this failure, and will not get the result of the retry."
-    return name, parent.run_id, said
+        warning = "has already received this failure, and will not get the result of the retry."
+    return parent_id, parent.run_id, warning
 
 
 def _cause(failure: Failure | None, history: DisplayRows) -> Row | None:
@@ -235,6 +247,7 @@ def _cause(failure: Failure | None, history: DisplayRows) -> Row | None:
 
 
 def _errors_in(failure: Failure | None) -> Iterator[str]:
+    """Yield "Type: message" for a failure, its causes, and the members of a group."""
     if failure is not None:
         yield f"{failure.error_type.rpartition('.')[2]}: {message_of(failure)}"
         for inner in (failure.cause, *members_of(failure)):

@@ -89,7 +89,8 @@ async def _find(
     every = await wanted.with_status("").select(visit, kinds).page(0)
     statuses = {status for _, status, _ in every.counts}
     # Skip the second search if the counts already show that no run has this status.
-    if every.is_exact and wanted.status not in {FAILING, *statuses} and "status=" not in wanted.q:
+    are_counts_complete = every.is_exact and "status=" not in wanted.q
+    if are_counts_complete and wanted.status not in {FAILING, *statuses}:
         return SelectedRuns((), (), is_exact=True), every
     return await wanted.select(visit, kinds).page(ROWS + 1, after=after), every
 
@@ -99,6 +100,7 @@ async def _named(visit: Visit, wanted: RunFilter, found: SelectedRuns) -> RunVie
     if not found.total and _RUN_ID.fullmatch(wanted.q):
         with suppress(NotFound):
             return await visit.client.get_handle("", wanted.q).describe()
+    # The list leaves out actors, so search again if the text has the form TYPE/KEY.
     if not found.total and wanted.is_prefix and actor_of(wanted.q)[1]:
         found = await visit.client.select(id_prefix=wanted.q).page(1, count_max=2)
     exact = (run for run in found.runs if run.workflow_id == wanted.q)
@@ -112,6 +114,7 @@ async def _actors(
     if found.total and wanted.status not in (FAILING, RunStatus.PARKED.value):
         return []
     is_type = _TYPE_TERM.fullmatch(wanted.q) is not None
+    # The page of actors can filter only by type, key and status.
     if wanted.since or (wanted.q and not wanted.is_prefix and not is_type):
         return []
     matches = await evolve(wanted, kind=ACTORS).select(visit, kinds).page(0)
@@ -132,8 +135,9 @@ async def status_numbers(
     """
     failing = await wanted.with_status(FAILING).select(visit, kinds).page(0)
     numbers = Counter({FAILING: failing.total})
-    for _, status, count in every.counts if every.is_exact else ():
-        numbers.update({status: count, "": count})
+    if every.is_exact:
+        for _, status, count in every.counts:
+            numbers.update({status: count, "": count})  # "" stands for any status
     texts = {status: f"{numbers[status]:,}" if numbers[status] else "" for status in STATUSES}
     texts[FAILING] += "" if failing.is_exact else "+"
     return texts

@@ -48,7 +48,7 @@ class FormField:
     Attributes:
         name: the name of its input.
         control: that of a ``Scalar``, or ``fixed``, ``choice``, ``radio``, ``union``, ``group``,
-            ``list`` or ``dict``.
+            ``list`` or ``dict``. A ``fixed`` field has only one possible value, and no input.
         steps: the ways in which the path of an error may name it within its parent.
         value: its JSON, or ``MISSING``.
         text: the content of its input. For a list or a dict, these are the numbers of its rows.
@@ -108,15 +108,18 @@ class FormField:
     def _find(self, path: str) -> "tuple[FormField, str]":
         """The innermost visible field on a path like ``.items[0].sku``, and the remaining path."""
         if self.control == "union" and self.children:
-            # Pydantic puts the name of the union's member into the path.
+            # Pydantic puts the name of the union's member into the path. Try with and without the
+            # first name, and take the match that leaves less of the path.
             rests = (path, re.sub(r"^\.[^.\[]*", "", path))
             found = (self.children[0]._find(rest) for rest in rests)  # noqa: SLF001
             field, rest = min(found, key=lambda each: len(each[1]))
             return (self if field.control == "fixed" else field), rest
         for child in self.children:
             for step in child.steps:
-                if path.startswith(step) and path[len(step) :][:1] in ("", ".", "["):
-                    field, rest = child._find(path[len(step) :])  # noqa: SLF001
+                below = path[len(step) :]
+                is_whole_name = below[:1] in ("", ".", "[")  # ".item" must not match ".items"
+                if path.startswith(step) and is_whole_name:
+                    field, rest = child._find(below)  # noqa: SLF001
                     return (self if field.control == "fixed" else field), rest
         return self, path
 
@@ -138,7 +141,9 @@ def focus_of(root: FormField, form: Mapping[str, str]) -> str:
     for field in root.walk():
         if verb == "add" and field.name == name and field.children:
             return _first_control(field.children[-1])
-        if (verb, field.name) in (("show", name), ("remove", name.rpartition(".")[0])):
+        is_shown = verb == "show" and field.name == name
+        has_lost_row = verb == "remove" and field.name == name.rpartition(".")[0]
+        if is_shown or has_lost_row:
             return field.name
         if field.errors and field is not root:
             return _first_control(field)
@@ -151,11 +156,13 @@ def _first_control(field: FormField) -> str:
 
 
 class _Builder:
+    """Fills in the fields of one form. ``form`` has the inputs that the browser has sent."""
+
     def __init__(self, definitions: Mapping[str, Schema], form: Mapping[str, str]) -> None:
         self._definitions: Final = definitions
         self._form: Final = form
-        self._count = 0
-        self._rows_above = 0
+        self._count = 0  # the number of fields so far
+        self._rows_above = 0  # how many lists and dicts enclose the current field
 
     def fill(self, field: FormField, schema: Schema | bool) -> FormField:
         """Give a field its control and its value. The schema ``true`` allows any value."""
@@ -164,9 +171,11 @@ class _Builder:
             raise InvalidInput(f"the form has more than {_FIELDS_MAX} fields: use JSON instead")
         shape = shape_of(schema if isinstance(schema, dict) else {}, self._definitions)
         field.description, field.text = shape.description, self._form.get(field.name, "")
+        # The empty schema stands for any value, which is entered as JSON.
         member = shape.members[0] if field.name.count(".") < _DEPTH_MAX else {}
         may_be_absent = shape.is_nullable or not field.is_required
         constants = [member["const"]] if "const" in member else member.get("enum", ())
+        # An optional group also needs a menu, because it has no single input to leave empty.
         if member and (len(shape.members) > 1 or (_is_group(member) and may_be_absent)):
             self._union(field, shape)
             return field
@@ -199,6 +208,7 @@ class _Builder:
         field.value = {}
         for name, item in schema["properties"].items():
             if name != "$type":
+                # Dots and colons structure the name of an input, so they must be escaped.
                 segment = quote(name, safe="").replace(".", "%2E")
                 steps = (f".{name}", f"[{name!r}]")
                 child = FormField(f"{field.name}.{segment}", title_of(name, item), steps)
@@ -208,6 +218,7 @@ class _Builder:
                     field.value[name] = child.value
 
     def _scalar(self, field: FormField, shape: ValueShape, schema: Schema) -> None:
+        """Make the field a single input, and parse its text if the user has entered any."""
         scalar = scalars.scalar_of(schema)
         is_string = scalar in (scalars.TEXT, scalars.LINES, scalars.PASSWORD)
         field.control = scalar.control
@@ -220,8 +231,9 @@ class _Builder:
             self._blank(field, shape, "", "an empty string")
         else:
             self._blank(field, shape)
-        if field.text if is_string else field.text.strip():
-            field.errors.clear()
+        entered = field.text if is_string else field.text.strip()  # spaces are a valid string
+        if entered:
+            field.errors.clear()  # ``_blank`` has assumed that the input is empty
             try:
                 field.value = scalar.parse(field.text, field.zone or "")
             except ValueError as error:
@@ -230,8 +242,11 @@ class _Builder:
     def _blank(
         self, field: FormField, shape: ValueShape, empty: Any = MISSING, label: str = ""
     ) -> None:
-        """Give a field the value that it has if its control is empty. ``empty`` is the value of its
-        type that looks like an empty control.
+        """Give a field the value that it has if its control is empty.
+
+        For ``note: str | None = "hi"``, an empty box could mean the default, None or "", so the
+        user gets a menu. ``empty`` is the value of the type that looks like an empty control, if
+        there is one, and ``label`` names that value in the menu.
         """
         # The label and value of each meaning. The first one applies unless the user has chosen.
         meanings: dict[str, tuple[str, Any]] = {}
@@ -246,13 +261,14 @@ class _Builder:
             meanings["default"] = (default, MISSING)
         if shape.is_nullable and (field.is_required or shape.default is not None):
             meanings["none"] = ("None", None)
+        # A required input must be filled in, whereas a required list or dict may have no rows.
         if not meanings and empty in (MISSING, ""):
             meanings["error"] = ("an error", MISSING)
         if empty is not MISSING and (field.is_required or shape.default != empty):
             meanings["empty"] = (label, empty)
         chosen = self._form.get(f"{field.name}:blank", "")
         field.blank = chosen if chosen in meanings else next(iter(meanings))
-        field.value = meanings[field.blank][1]
+        _, field.value = meanings[field.blank]
         if len(meanings) > 1:
             field.blanks = [(key, text) for key, (text, _) in meanings.items()]
         if field.blank == "error":
@@ -270,8 +286,10 @@ class _Builder:
         return options
 
     def _choice(self, field: FormField, shape: ValueShape, values: list[Any]) -> None:
+        """Make the field a menu of constants, or radio buttons. Each option sends its JSON."""
         names = shape.members[0].get(NAMES_KEYWORD, ())
         labels = {json.dumps(value): shown(value) for value in values}
+        # The names of an enum's members make better labels, unless the values are strings.
         if len(names) == len(labels) and not all(isinstance(value, str) for value in values):
             labels = dict(zip(labels, names, strict=True))
         default = "" if shape.default is MISSING else labels.get(json.dumps(shape.default), "?")
@@ -285,6 +303,7 @@ class _Builder:
             field.options.insert(0, ("", "Choose…"))
 
     def _union(self, field: FormField, shape: ValueShape) -> None:
+        """Make the field a menu of types, with one child field for the selected type."""
         members = {str(index): member for index, member in enumerate(shape.members)}
         default = "" if shape.default is MISSING else shown(shape.default)
         field.control = "union"
@@ -300,11 +319,15 @@ class _Builder:
             field.children, field.value = [child], shape.selected(member, child.value)
 
     def _rows(self, field: FormField, shape: ValueShape, control: str, item: Schema) -> None:
+        """Make the field a list or a dict, and apply a click on its "add" or "remove" buttons.
+
+        A row keeps its number when other rows are removed, so that its inputs keep their names.
+        """
         field.control, field.hint = control, ", ".join(scalars.limits_of(shape.members[0]))
         self._blank(field, shape, [] if control == "list" else {}, f"an empty {control}")
         if shape.default not in (MISSING, None, [], {}):
             field.placeholder = f"Default: {shown(shape.default):.100}"
-        # In a row, an initial row could repeat forever.
+        # Only an outermost collection starts with a row, or a recursive type would never end.
         has_row = field.is_required and not self._rows_above
         sent = self._form.get(f"{field.name}:rows", "0" if has_row else "")
         numbers = list(dict.fromkeys(map(int, re.findall(r"[0-9]{1,9}", sent))))
@@ -326,6 +349,7 @@ class _Builder:
             field.value = self._entries(field.children)
 
     def _entries(self, rows: Iterable[FormField]) -> dict[str, Any]:
+        """Give each row of a dict an input for its key, and return the entries with valid keys."""
         entries: dict[str, Any] = {}
         for row in rows:
             name = f"{row.name}:key"

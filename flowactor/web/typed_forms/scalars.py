@@ -77,7 +77,8 @@ def _float(text: str, zone: str) -> float:
 def _duration(text: str, _: str) -> str:
     if not (found := _DURATION.fullmatch(text.strip())):
         raise ValueError("Enter a duration, such as 90s, 15m, 2h or 3d.")
-    return f"{Decimal(found[1]) * _SECONDS[found[2]]:f}s"
+    amount, unit = found.groups()
+    return f"{Decimal(amount) * _SECONDS[unit]:f}s"
 
 
 def _json(text: str, _: str) -> Any:
@@ -88,11 +89,14 @@ def _json(text: str, _: str) -> Any:
 
 
 def _zone(text: str) -> dt.tzinfo | None:
-    if not text or text.upper() in ("UTC", "Z"):
-        return dt.UTC if text else None
+    if not text:
+        return None
+    if text.upper() in ("UTC", "Z"):
+        return dt.UTC
     if found := _OFFSET.fullmatch(text):
-        offset = dt.timedelta(hours=int(found[2]), minutes=int(found[3]))
-        return dt.timezone(-offset if found[1] == "-" else offset)
+        sign, hours, minutes = found.groups()
+        offset = dt.timedelta(hours=int(hours), minutes=int(minutes))
+        return dt.timezone(-offset if sign == "-" else offset)
     try:
         return ZoneInfo(text)
     except (KeyError, ValueError, OSError):
@@ -106,6 +110,7 @@ def _date_time(text: str, zone: str) -> str:
         raise ValueError("Enter a date and a time, such as 2030-01-31T09:30.") from None
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=_zone(zone.strip()))
+    # ``fold`` changes the offset only for a time that a clock change skips or repeats.
     if moment.utcoffset() != moment.replace(fold=1).utcoffset():
         raise ValueError(
             f"The clocks in {zone} skip or repeat this time. Enter an offset such as +02:00"

@@ -62,7 +62,8 @@ class ValueShape:
         if isinstance(value, dict) and CLASS_KEYWORD in member and "properties" in member:
             return {"$type": member[CLASS_KEYWORD], **value}
         name = member.get(_WRAPPER) or _WRAPPERS.get(member.get("format", ""))
-        name = name or ("enum" in member and member.get(CLASS_KEYWORD))
+        if not name and "enum" in member:
+            name = member.get(CLASS_KEYWORD)
         return {"$type": name, "$value": value} if name else value
 
 
@@ -76,30 +77,35 @@ def shape_of(schema: Schema, definitions: Mapping[str, Schema]) -> ValueShape:
         elif "$value" not in member.get("properties", {}):
             members.append(member)
         elif members and (name := member["properties"]["$type"].get("const")):
-            members[-1] = members[-1] | {_WRAPPER: name}  # it follows the plain form of its type
+            # This is the {"$type", "$value"} form of the previous member, not another choice.
+            members[-1] = members[-1] | {_WRAPPER: name}
     if any(member.get("format") == "decimal" for member in members):
         # Pydantic also takes a decimal as a number, which would lose digits.
         number = next((x for x in members if x.get("type") == "number"), {})
         others = (x for x in members if x is not number)
         members = [number | x if x.get("format") == "decimal" else x for x in others]
-    own = members[0].get("description", "") if len(members) == 1 else ""
+    type_description = members[0].get("description", "") if len(members) == 1 else ""
     is_discriminated = any("discriminator" in x for x in (schema, *schema.get("anyOf", ())))
     is_ambiguous = not is_discriminated and (len(members) > 1 or _IN_UNION in schema)
+    if is_ambiguous:
+        members = [_with_marked_items(member) for member in members]
     return ValueShape(
-        tuple(map(_with_marked_items, members) if is_ambiguous else members) or ({"const": None},),
-        is_nullable and bool(members),
-        schema.get("default", MISSING),
-        schema.get("description") or own.partition("\n\n")[0],
-        is_ambiguous,
+        members=tuple(members) or ({"const": None},),  # a type that allows only None is a constant
+        is_nullable=is_nullable and bool(members),
+        default=schema.get("default", MISSING),
+        description=schema.get("description") or type_description.partition("\n\n")[0],
+        is_ambiguous=is_ambiguous,
     )
 
 
 def _with_marked_items(member: Schema) -> Schema:
+    """Return a copy of a member in which the schemas of its items are marked with ``_IN_UNION``."""
     typed = (key for key in _ITEMS if isinstance(member.get(key), dict) and member[key])
     return member | {key: member[key] | {_IN_UNION: True} for key in typed}
 
 
 def _flattened(schema: Any, definitions: Mapping[str, Schema], budget: int) -> Iterator[Schema]:
+    """Yield the alternatives of a schema. Below ``budget`` levels, yield ``{}`` (any value)."""
     if not isinstance(schema, dict) or not budget:
         yield {}
     elif "$ref" in schema:
@@ -123,7 +129,8 @@ def name_of(member: Schema) -> str:
         return str(member.get("title") or member[CLASS_KEYWORD].rpartition(".")[2])
     if "properties" in member and "title" in member:  # a ``TypedDict``
         return str(member["title"])
-    if values := [member["const"]] if "const" in member else member.get("enum"):
+    values = [member["const"]] if "const" in member else member.get("enum")
+    if values:
         return f"{', '.join(map(shown, values)):.60}"
     kind = member.get("format") or member.get(_WRAPPER) or member.get("type", "JSON")
     name = str(_TYPE_NAMES.get(kind, kind))

@@ -36,7 +36,7 @@ class _FinishedCall(NamedTuple):
 
 
 class FinishedBatches:
-    """The finished calls of a retry's origin. Those of a step are decoded once, on first use."""
+    """The finished calls of the run that is retried. A step's calls are decoded on first use."""
 
     def __init__(self, calls: Sequence[EarlierCall]) -> None:
         self._calls: Final = calls
@@ -76,6 +76,7 @@ class FinishedBatches:
 
 
 def _listed_in(call: EarlierCall) -> set[str]:
+    """Return the names of all elements in the batches of a call."""
     elements = (element for _, batch in _batches_in(call) for element in batch)
     return {name for element in elements for name in _names_in(element)}
 
@@ -89,10 +90,13 @@ def _companions(new: EarlierCall, failed: EarlierCall) -> set[str]:
         elements = [_names_in(element) for element in batch]
         # A value that all elements have, such as a currency, does not identify any of them.
         names = set.union(*elements) - set.intersection(*elements)
-        if names & repaired:
+        matches = names & repaired
+        if matches:
             companions |= names - repaired
-        if len(names & repaired) > 1 and isinstance(batch[0], int) and str(batch) not in repaired:
-            companions |= names  # only one is the item, and the others equal an amount or an index
+        # After charge(2, amount=3) has failed, both 2 and 3 in the batch [1, 2, 3] look like the
+        # repaired item. Only one of them is, so all count as companions.
+        if len(matches) > 1 and isinstance(batch[0], int) and str(batch) not in repaired:
+            companions |= names
     return companions
 
 

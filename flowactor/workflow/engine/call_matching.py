@@ -48,6 +48,10 @@ calls would rewind cursors. Accounting for every finished call would stop each j
 - ``is_unique``: the failed run made no equal call.
 - ``role``: after an error, it was another item's work, or a *closing call* such as a final report.
 
+**Names in this file.** ``new`` is the call that the retry is making, ``place`` is the cursor of its
+task, ``following`` is the earlier call that came next at that cursor, and ``failed`` is the failed
+call that is being repaired. ``x.key[0]`` is the path of the task that made ``x``.
+
 For each new call, the caller uses ``judge``, then ``resolve`` if there is a doubt, and finally
 ``note_call`` and ``take``. A change must err towards a doubt: a needless question costs time, but a
 wrong match skips or repeats a payment.
@@ -85,7 +89,7 @@ class TaskCursor:
 
     Attributes:
         path: the earlier task whose calls it is making.
-        number: the last call that it has matched.
+        number: the number of the last call that it has matched, or -1 before the first match.
         is_repairing: it is in a repair, or may be.
         failed: the call with which the repair began, if that is known.
         made: how many calls it has made since that one.
@@ -143,6 +147,7 @@ class Matching:
     """The earlier calls that have not been matched yet. They are numbered in their order.
 
     Attributes:
+        left: the unmatched calls by number. ``take`` removes a call from it and from its indexes.
         for_remaining: the decisions that hold for all later calls of a step.
         repeated: the failed calls that the retry has repeated so far.
     """
@@ -153,12 +158,17 @@ class Matching:
         self.repeated: Final[list[EarlierCall]] = []
         self._calls: Final = calls
         self._batches: Final = FinishedBatches(calls)
+        # Calls that handled a list of items while the failed run was cleaning up.
         self._cleanup_batches: Final = [
             call for call in calls if call.role is CallRole.CLEANUP_BATCH and call.needs_decision
         ]
+        # The kinds of calls that the retry has made, and how many of each were reruns.
         self._called: Final[set[tuple[str, bool]]] = set()
         self._reruns: Final = Counter[tuple[str, bool]]()
+        # By kind, the finished items that were left over when a person matched two different
+        # batches.
         self._displaced: Final = defaultdict[tuple[str, bool], set[str]](set)
+        # How many earlier calls there are of each sort (see ``_sort_of``), matched or not.
         self._counts: Final = Counter(map(_sort_of, calls))
         # Three indexes of ``left``: by kind, by task, and by task including its branches.
         self._of_kind: Final = defaultdict[tuple[str, bool], dict[int, EarlierCall]](dict)
@@ -169,6 +179,7 @@ class Matching:
                 index[call.number] = call
 
     def _indexes(self, call: EarlierCall) -> Iterator[dict[int, EarlierCall]]:
+        """Yield each index in which a call is listed while it is unmatched."""
         path = call.key[0]
         yield self._of_kind[call.kind]
         yield self._of_task[path]
@@ -176,6 +187,7 @@ class Matching:
 
     @cached_property
     def _with_value(self) -> Mapping[str, set[int]]:
+        """For each value, the numbers of all earlier calls that have it, matched or not."""
         numbers = defaultdict[str, set[int]](set)
         for call in self._calls:
             for value in values_of(call):
@@ -186,7 +198,8 @@ class Matching:
     def _private(self) -> Values:
         """The values that only one task has used, and which may therefore name its items."""
         pairs = {(value, call.key[0]) for call in self._calls for value in values_of(call)}
-        return frozenset(x for x, tasks in Counter(x for x, _ in pairs).items() if tasks == 1)
+        task_counts = Counter(value for value, _ in pairs)
+        return frozenset(value for value, tasks in task_counts.items() if tasks == 1)
 
     def of_kind(self, kind: tuple[str, bool]) -> list[EarlierCall]:
         """The remaining calls of one step or message."""
@@ -217,7 +230,7 @@ class Matching:
             is_rerun: it matches no earlier call, and runs because of a decision or a declaration.
         """
         self._called.add(new.kind)
-        self._reruns[new.kind] += is_rerun
+        self._reruns[new.kind] += 1 if is_rerun else 0
         if chosen:  # the other items of that batch are finished, and may turn up in a later batch
             self._displaced[new.kind] |= elements_of(chosen) - elements_of(new)
         if values_of(new):
@@ -250,13 +263,16 @@ class Matching:
 
     def take(self, place: TaskCursor, call: EarlierCall | None) -> None:
         """Note that a task has matched this call, or made a new one."""
-        place.made = place.made + 1 if call is None or call.outcome else 0
+        if call is None or call.outcome:
+            place.made += 1
+        else:  # it repeats a call that had not completed
+            place.made = 0
         if call is None:
             return
         del self.left[call.number]
         for index in self._indexes(call):
             del index[call.number]
-        if not call.is_handling:
+        if not call.is_handling:  # cleanup does not move the cursor
             if call.outcome is None:
                 self.repeated.append(call)
             place.path = call.key[0]
@@ -276,8 +292,11 @@ class Matching:
     def judge(
         self, place: TaskCursor, new: EarlierCall, known: Evidence
     ) -> EarlierCall | Doubt | None:
-        """The earlier call that ``new`` repeats, or None if it is a new call. A failed call can be
-        repeated with other values.
+        """Apply the module's rules to a call of the retry.
+
+        Return the earlier call that ``new`` repeats, a ``Doubt`` if that cannot be decided, or None
+        if it is new work and must run. A failed call can be repeated with other values. The order
+        matters: the doubts before ``_belongs`` apply even if the call names the repaired item.
         """
         if match := self._equal_call(place, known):
             is_outdated = known.declared == "rerun" and match.role is not CallRole.NONE
@@ -345,9 +364,12 @@ class Matching:
         if doubt.is_closing:
             return doubt.rival, Likeness.EQUAL if reuses else Likeness.CHANGED
         if reuses:
-            if doubt.rival is None or not (given or doubt.rival is following):
+            # A decision for all remaining calls only covers a rival that is next in order.
+            is_rival_accepted = given or doubt.rival is following
+            if doubt.rival is None or not is_rival_accepted:
                 return None
             return doubt.rival, Likeness.EQUAL if doubt.rival in known.equal else Likeness.CHOSEN
+        # From here on, the call runs. It remains to find an unfinished call that it replaces.
         if known.equal and known.equal[0].is_unique and not known.equal[0].has_work:
             return known.equal[0], Likeness.EQUAL
         # The call may still repeat the next one, but must not get the checkpoints of a later item.
@@ -356,7 +378,8 @@ class Matching:
         if following in known.equal and (place.is_at_start or not following.has_work):
             return following, Likeness.EQUAL
         is_changed = place.is_at_start and not _shares_checkpoints(following, new)
-        return following if is_changed else None, Likeness.CHANGED
+        replaced = following if is_changed else None
+        return replaced, Likeness.CHANGED
 
     def _equal_call(self, place: TaskCursor, known: Evidence) -> EarlierCall | None:
         """Rule 1: the equal earlier call, if it certainly belongs to the same item."""
@@ -365,12 +388,17 @@ class Matching:
         first = known.equal[0]
         is_unique = len(known.equal) == 1 and first.is_unique
         if is_unique and (known.is_in_loop or not self._may_serve_any_item(first)):
-            return first if not place.is_repairing or self._is_due(place, first) else None
+            would_skip_ahead = place.is_repairing and not self._is_due(place, first)
+            return None if would_skip_ahead else first
         following = self.next_call(place)
+        # The values do not identify the call, so only its position can. If no equal call has a
+        # result to reuse, accept the next call (unless a failed call is being repaired), or cleanup
+        # that has done no work.
         if not any(x.is_reused for x in known.equal):
             if following in known.equal and place.failed is None:
                 return following
             return first if first.is_handling and not first.has_work else None
+        # A result is at stake. Position is only trusted inside the loop, and outside a repair.
         if not known.is_in_loop or place.is_repairing or following not in known.equal:
             return None
         assert following is not None
@@ -378,8 +406,11 @@ class Matching:
         return None if self.left.get(following.number + 1) in known.equal else following
 
     def _may_serve_any_item(self, call: EarlierCall) -> bool:
-        """True if this was the only call of its step, but perhaps only because one item got so far:
-        its data is hidden, or its result went to a call about something that it does not name.
+        """True if the only call of a step may be unique just because only one item got that far.
+
+        For example, ``next_number()`` returned 7, which went into ``invoice("cid", 7)``. The number
+        belongs to Cid although the call does not name him, so the repaired Bob must not get it. A
+        call with hidden data is treated in the same way, because its item is unknown.
         """
         if call.outcome is None or self._counts[_sort_of(call)] > 1:
             return False
@@ -387,14 +418,15 @@ class Matching:
             return True
         result = frozenset(values_of_payload(call.outcome.result))
         numbers = {number for value in result for number in self._with_value.get(value, ())}
-        users = (values_of(self.left[x]) for x in numbers if x > call.number and x in self.left)
-        return any(each - result and each.isdisjoint(values_of(call)) for each in users)
+        consumers = (values_of(self.left[x]) for x in numbers if x > call.number and x in self.left)
+        return any(each - result and each.isdisjoint(values_of(call)) for each in consumers)
 
     def _is_due(self, place: TaskCursor, call: EarlierCall) -> bool:
         """True if a repair can end with this call without skipping finished work."""
-        first = next((x for x in self._ahead(place) if x.has_work), None)
-        if call.is_handling or (first and first.number == call.number):
+        next_with_work = next((x for x in self._ahead(place) if x.has_work), None)
+        if call.is_handling or (next_with_work and next_with_work.number == call.number):
             return True
+        # No finished call may be left before this one, in its task or in the tasks above it.
         path = call.key[0]
         for size in range(len(path) + 1):
             for each in self._of_task[path[:size]].values():
@@ -411,24 +443,36 @@ class Matching:
     def _is_skipped_call(
         self, place: TaskCursor, new: EarlierCall, known: Evidence, following: EarlierCall | None
     ) -> bool:
-        """True if the loop has yet to begin its next item, so the call belongs to the repair."""
+        """True if the call belongs to the repair, although another item has made an equal call.
+
+        For example, each turn of a loop calls ``pay(name)`` and ``next_number()``. After the
+        repeated ``pay("bob")``, ``pay("cid")`` is still ahead. The loop has not begun Cid's turn,
+        so this ``next_number()`` is the call that Bob's error had skipped.
+        """
         if not (known.is_in_loop and known.equal and place.failed and following):
             return False
         if known.equal[0].is_unique and not self._may_serve_any_item(known.equal[0]):
             return False
-        failed = values_of(place.failed)
-        own = values_of(following) - failed
-        if following.kind == new.kind or not own or not own.isdisjoint(values_of(new)):
-            return False
+        failed_values = values_of(place.failed)
+        next_item_values = values_of(following) - failed_values
+        if following.kind == new.kind or not next_item_values:
+            return False  # the next call does not clearly mark the start of another item
+        if not next_item_values.isdisjoint(values_of(new)):
+            return False  # the new call already names that item
         # Another item has made the same call at the same distance from its call of the failed step.
+        # That call must resemble the failed call as closely as any does, to count as the same loop.
         calls = self._of_kind[place.failed.kind].values()
         siblings = (x for x in calls if self.left.get(x.number + place.made + 1) in known.equal)
-        return any(len(failed - values_of(x)) <= self._distance(place.failed) for x in siblings)
+        return any(
+            len(failed_values - values_of(x)) <= self._distance(place.failed) for x in siblings
+        )
 
     def _distance(self, failed: EarlierCall) -> int:
         """How many values of a failed call its most similar call lacks."""
-        own = values_of(failed)
-        return min(len(own - values_of(each)) for each in self._of_kind[failed.kind].values())
+        failed_values = values_of(failed)
+        return min(
+            len(failed_values - values_of(each)) for each in self._of_kind[failed.kind].values()
+        )
 
     def _belongs(
         self,
@@ -439,36 +483,44 @@ class Matching:
     ) -> bool:
         """True if the call names the item of the failed call, and not the next item."""
         values = values_of(new)
-        own = values_of(failed)
-        if not (shared := values & own):
+        failed_values = values_of(failed)
+        if not (shared := values & failed_values):
             return False
+        added = values - failed_values
+        # The shared values do not identify the item if a rival or the next call has them all too.
+        # Such a call must have the rarest of them, so only calls with that value are searched.
         numbers = min((self._with_value.get(value, ()) for value in shared), key=len)
         others = (x for x in map(self.left.get, numbers) if x and x is not failed)
         if any(shared <= values_of(x) for x in others if x is following or _is_rival(x, new)):
             return False
         # In a pool of workers, the next item can be the one that another task took.
-        firsts = (
+        next_of_other_tasks = (
             next(iter(calls.values()))
             for path, calls in self._of_task.items()
             if calls and path[: len(place.path)] != place.path
         )
-        nearest = (values_of(x) for x in firsts if x.kind == new.kind and not x.is_handling)
-        if following is None:  # a shared number may be a total that the failure has shifted
+        nearest = (
+            values_of(x) for x in next_of_other_tasks if x.kind == new.kind and not x.is_handling
+        )
+        if following is None:
+            # Only other tasks can have the next item. A shared string that their call lacks rules
+            # it out. A number does not, because it may be a total that the failure has shifted.
             rivals = (x for x in nearest if not any(map(is_string, shared - x)))
-            return all(((values - own) & x).isdisjoint(self._private) for x in rivals)
+            return all((added & x).isdisjoint(self._private) for x in rivals)
         has_next_item = any(x is not failed for x in self._of_kind[failed.kind].values())
         if following.has_work and following.kind == new.kind and not has_next_item:
             return False  # this may be a summary that now mentions the item
         # The next item may have failed too, and its call may have been rerun with other values.
-        ahead = following, next((x for x in self._ahead(place) if x.has_work), following)
-        return all((values - own).isdisjoint(x) for x in (*map(values_of, ahead), *nearest))
+        next_with_work = next((x for x in self._ahead(place) if x.has_work), following)
+        ahead = following, next_with_work
+        return all(added.isdisjoint(x) for x in (*map(values_of, ahead), *nearest))
 
     def _is_changed(self, place: TaskCursor, new: EarlierCall, failed: EarlierCall) -> bool:
         """True if the call repeats the next earlier call, which had failed, with other values."""
         if failed.outcome or failed.kind != new.kind or _shares_checkpoints(failed, new):
             return False
         if failed.has_work and not place.is_at_start:
-            return False
+            return False  # its partial work may belong to a later item
         if not place.is_at_start and self.has_value_of_another(new, failed):
             return False  # it may have drawn the random value of another call
         added = values_of(new) - values_of(failed)
@@ -479,6 +531,7 @@ class Matching:
         after = TaskCursor(failed.key[0], failed.number)
         if self._belongs(new, failed, after, self.next_call(after)):
             return True
+        # The values prove nothing. Position is enough only at the start, and without other rivals.
         return place.is_at_start and all(x is failed for x in self._rivals(place, new))
 
     def _rivals(self, place: TaskCursor, new: EarlierCall) -> Iterator[EarlierCall]:
@@ -489,7 +542,11 @@ class Matching:
     def _likeliest(
         self, place: TaskCursor, new: EarlierCall, known: Evidence
     ) -> EarlierCall | None:
-        """The call whose result to offer."""
+        """Return the rival whose result a doubt offers for reuse, or None if there is none.
+
+        Equal calls come first. Candidates are ranked by the strings that they share with ``new``,
+        then by all shared values, and then by their position.
+        """
         values = values_of(new)
         following = self.next_call(place)
         rivals = [x for x in known.equal if x.has_work] or [
@@ -512,14 +569,19 @@ def _has_hidden_data(call: EarlierCall) -> bool:
 
 
 def _sort_of(call: EarlierCall) -> tuple[object, ...]:
-    """If several calls are of one sort and not equal, their values tell them apart."""
+    """Return the call's *sort*: its kind, and whether it has hidden data. If several calls are of
+    one sort and not equal, their values tell them apart.
+    """
     return call.kind, _has_hidden_data(call)
 
 
 def _shares_checkpoints(failed: EarlierCall, new: EarlierCall) -> bool:
-    """Checkpoints belong to a key and arguments, whatever the context is."""
+    """True if ``new`` could pick up the checkpoints of ``failed``. Checkpoints belong to a key and
+    arguments, whatever the context is.
+    """
     return failed.has_work and comparable(failed.arguments) == comparable(new.arguments)
 
 
 def _is_rival(call: EarlierCall, new: EarlierCall) -> bool:
+    """True if ``new`` might repeat the work of ``call``. Only cleanup can repeat cleanup."""
     return call.has_work and call.kind == new.kind and (new.is_handling or not call.is_handling)

@@ -62,6 +62,7 @@ class MadeCall(NamedTuple):
 
 def roles_of(history: Sequence[MadeCall]) -> list[CallRole]:
     """The role of each call. ``history`` has all calls of the run, in the order they were made."""
+    # (failed_at, index) for each failure outside cleanup, in the order in which the errors arrived.
     failures = deque(
         sorted(
             (made.failed_at, index)
@@ -72,14 +73,16 @@ def roles_of(history: Sequence[MadeCall]) -> list[CallRole]:
     roles = [CallRole.NONE] * len(history)
     if not failures:
         return roles
-    first_failed_at = failures[0][0]
+    first_failed_at, _ = failures[0]
     items = _Items(history, {history[index].site for _, index in failures})
     flow = _ControlFlow(history)
     for index, made in enumerate(history):
+        # Only the errors that had arrived before this call was made can have affected it.
         while failures and failures[0][0] <= made.made_at:
-            items.note_failure(failures.popleft()[1])
+            _, failed_index = failures.popleft()
+            items.note_failure(failed_index)
         if made.made_at < first_failed_at or made.call.is_handling or not made.call.outcome:
-            continue
+            continue  # calls before the first error, cleanup and unfinished calls have no role
         is_independent = all(
             flow.is_in_later_turn(index, failed) or flow.is_in_other_branch(index, failed)
             for failed in items.failures_concerning(index)
@@ -129,6 +132,7 @@ class _Items:
             if made.site in failed_sites
             for group in self._groups_of(index)
         }
+        # A value names an item only if it tells sibling groups apart.
         choices = (group.subgroups for group in groups.values() if len(group.subgroups) > 1)
         self._named: Final = self._names_in_calls(set[str]().union(*choices))
 
@@ -150,16 +154,16 @@ class _Items:
         results = [set(values_of_payload(each.result if each else b"")) for each in outcomes]
         counts = Counter(value for result in results for value in result)
         names_of_result: dict[str, set[str]] = {}
-        found = []
+        names_by_call = []
         for values, result in zip(self._values, results, strict=True):
             named = names.intersection(values)
             if not named:
                 named = named.union(*(names_of_result.get(value, ()) for value in values))
-            found.append(named)
+            names_by_call.append(named)
             for value in result.difference(values):
                 if counts[value] == 1 and is_string(value):
                     names_of_result[value] = named
-        return found
+        return names_by_call
 
     def note_failure(self, index: int) -> None:
         """The error of this call has arrived."""
@@ -195,20 +199,21 @@ class _ControlFlow:
 
     def is_in_later_turn(self, index: int, failed: int) -> bool:
         """True if the loop around the failed call has moved on to another turn."""
-        own_site = self._calls_at[self._history[index].site]
-        failed_site = self._calls_at[self._history[failed].site]
-        if own_site[0] <= failed_site[0]:
+        # The sorted indexes of all calls from this call's site, and from the failed call's site.
+        calls_here = self._calls_at[self._history[index].site]
+        calls_at_failure = self._calls_at[self._history[failed].site]
+        if calls_here[0] <= calls_at_failure[0]:
             # Each turn makes this call first, so it leads up to a later call of the failed site.
-            return failed_site[-1] >= index
+            return calls_at_failure[-1] >= index
         task = self._history[index].task
         if task == self._history[failed].task:  # parallel branches have loops of their own
-            own_site = self._calls_in_task[task, self._history[index].site]
-            failed_site = self._calls_in_task[task, self._history[failed].site]
+            calls_here = self._calls_in_task[task, self._history[index].site]
+            calls_at_failure = self._calls_in_task[task, self._history[failed].site]
         # The first such call after the failure may conclude the failed turn, as a page's
         # save_cursor() does. A new turn has begun once the failed site has been called again.
-        concluding = own_site[bisect_left(own_site, failed)]
-        next_turn = bisect_left(failed_site, concluding)
-        return next_turn < len(failed_site) and failed_site[next_turn] < index
+        concluding = calls_here[bisect_left(calls_here, failed)]
+        next_turn = bisect_left(calls_at_failure, concluding)
+        return next_turn < len(calls_at_failure) and calls_at_failure[next_turn] < index
 
     def is_in_other_branch(self, index: int, failed: int) -> bool:
         """True if the two calls are in branches that ran at once, or that run the same code."""
@@ -216,7 +221,7 @@ class _ControlFlow:
         failure = self._history[failed]
         ancestors = zip(_with_ancestors(made.task), _with_ancestors(failure.task), strict=False)
         for own, other in ancestors:
-            if own != other:
+            if own != other:  # the sibling branches at which the two paths part
                 assert failure.failed_at is not None, "the call has failed"
                 first = self._first_in_task[own]
                 has_overlapped = first.made_at < failure.failed_at

@@ -42,12 +42,11 @@ class CallsByArguments:
     def __init__(self, calls: Iterable[EarlierCall], level: int, warn: Callable[..., Any]) -> None:
         self._level: Final = level
         self._warn: Final = warn
-        # ``_warned``, ``_reused`` and ``_repeated`` each hold the names for which one of the three
-        # warnings is done. ``_finished`` has the keys of reusable calls that are unclaimed.
-        self._warned: Final[set[_Name]] = set()
-        self._reused: Final[set[_Name]] = set()
-        self._finished: Final[set[StepKey]] = set()
-        self._repeated: Final[set[_Name]] = set()
+        # Each of three warnings is logged once for a name. These sets have the names that are done.
+        self._warned: Final[set[_Name]] = set()  # a call has matched nothing
+        self._reused: Final[set[_Name]] = set()  # a call has been given an earlier result
+        self._repeated: Final[set[_Name]] = set()  # an unmatched call has a finished call's key
+        self._finished: Final[set[StepKey]] = set()  # the keys of unclaimed, reusable calls
         # Arguments can only be decoded once a new call supplies their signature. The calls of that
         # name then move from ``_unread`` to ``_by_meaning`` (see ``meaning_of``).
         self._unread: Final[dict[_Name, list[EarlierCall]]] = {}
@@ -68,6 +67,7 @@ class CallsByArguments:
             arguments: the encoded arguments.
             signature: their types, if they are known.
         """
+        # A key is (task path, name, occurrence).
         name = (key[1], target != "")
         for call in self._unread.pop(name, ()):
             meaning = meaning_of(call.arguments, signature, self._level)
@@ -92,8 +92,8 @@ class CallsByArguments:
             self._warn_about(key, key)
         elif name not in self._warned:
             self._warned.add(name)
-            left = (call.key for each in calls.values() for call in each if call.is_reused)
-            if finished := next(left, None):
+            unclaimed = (call.key for each in calls.values() for call in each if call.is_reused)
+            if finished := next(unclaimed, None):
                 self._warn_about(key, finished)
         return None
 
@@ -102,7 +102,8 @@ class CallsByArguments:
             "the retry runs %s as a new call, because its arguments or its target differ from"
             " those of %s, which had finished. If only a value such as the current time"
             " differs, that work is done twice",
-            *(describe_key(key), describe_key(finished)),
+            describe_key(key),
+            describe_key(finished),
         )
 
 

@@ -27,7 +27,9 @@ from flowactor.testing.crashes.patching import replace, when_imported
 from flowactor.testing.crashes.sources import is_users_file
 
 _BEGINS_IMPLICITLY: Final = re.compile(r"(insert|update|delete|replace)\b", re.IGNORECASE)
+"""The statements before which ``sqlite3`` opens a transaction by default."""
 _FACTORY_INDEX: Final = 5
+"""The position of ``factory`` among the arguments of ``sqlite3.connect``."""
 _SHADOWS: Final = (
     *("data", "idx", "content", "docsize", "config", "segments", "segdir", "stat"),
     *("node", "parent", "rowid"),
@@ -51,22 +53,24 @@ def _tables(db: sqlite3.Connection) -> dict[str, Any]:
     visible = "SELECT name, type, pk FROM pragma_table_xinfo(?) WHERE hidden <> 1"
     columns = {name: _query(db, visible, name) for name in names}
     serials = {}
-    for table, own in columns.items():
-        keys = [(name, kind.upper()) for name, kind, is_key in own if is_key]
-        if len(keys) == 1 and keys[0][1] == "INTEGER":
-            serials[table] = keys[0][0]
+    for table, table_columns in columns.items():
+        keys = [(name, kind.upper()) for name, kind, is_key in table_columns if is_key]
+        if len(keys) == 1:
+            [(key_name, key_type)] = keys
+            if key_type == "INTEGER":  # SQLite generates the values of such a primary key
+                serials[table] = key_name
     tables: dict[str, Any] = {}
     if any(name == "sqlite_sequence" for name, _ in listed):
         used = _query(db, "SELECT name, seq FROM sqlite_sequence")
         tables |= {f"{name} (sequence)": range(1, last + 1) for name, last in used}
-    for table, own in columns.items():
-        links = _query(db, 'SELECT "from", "table" FROM pragma_foreign_key_list(?)', table)
-        masked = {serials.get(table), *(name for name, target in links if target in serials)}
+    for table, table_columns in columns.items():
+        foreign_keys = _query(db, 'SELECT "from", "table" FROM pragma_foreign_key_list(?)', table)
+        masked = {serials.get(table), *(name for name, target in foreign_keys if target in serials)}
         rows = _query(db, 'SELECT * FROM "{}"'.format(table.replace('"', '""')))  # noqa: S608
         tables[table] = [
             {
-                x[0]: sql.SERIAL if x[0] in masked and value else value
-                for x, value in zip(own, row, strict=False)
+                column: sql.SERIAL if column in masked and value else value
+                for (column, _, _), value in zip(table_columns, row, strict=False)
             }
             for row in rows
         ]
@@ -95,11 +99,15 @@ def _store(db: sqlite3.Connection, is_private: bool) -> Store:
 
 
 def _autocommits(db: sqlite3.Connection, text: str) -> bool:
+    """True if this statement commits by itself when no transaction is open."""
     is_explicit = db.isolation_level is None or getattr(db, "autocommit", None) is True
     return is_explicit or not _BEGINS_IMPLICITLY.match(text)
 
 
 def _undo(db: sqlite3.Connection, text: str) -> None:
+    """Execute a rollback statement unobserved. With ``autocommit=True``, the ``rollback`` method
+    does nothing, so SQL is used.
+    """
     if text == "ROLLBACK" and getattr(db, "autocommit", None) is not True:
         sqlite3.Connection.rollback(db)
     else:
@@ -107,6 +115,7 @@ def _undo(db: sqlite3.Connection, text: str) -> None:
 
 
 def _observed(db: sqlite3.Connection, text: object) -> AbstractContextManager[None]:
+    """Return the context in which to execute SQL. Outside a step, it does nothing."""
     if (attempt := current_attempt()) is None or not isinstance(text, str):
         return nullcontext()
     connection = sql.DriverConnection(
@@ -138,6 +147,7 @@ class _Cursor(sqlite3.Cursor):
 class _Connection(sqlite3.Connection):
     def __init__(self, database: Any, *args: Any, **options: Any) -> None:
         super().__init__(database, *args, **options)
+        # This identifies an in-memory database. Each connection has its own, unless it is shared.
         self.flowactor_identity = database if "cache=shared" in str(database) else object()
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
@@ -166,6 +176,8 @@ class _Connection(sqlite3.Connection):
 
 
 def _connecting(connect: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap ``connect`` so that it mixes ``_Connection`` into the caller's connection class."""
+
     def observed(*args: Any, **options: Any) -> Any:
         if len(args) > _FACTORY_INDEX:
             given = list(args)
