@@ -38,6 +38,7 @@ def faked(app: App, fakes: FakePairs, worker_app: App | None = None) -> Iterator
         ConfigurationError: something is neither a step nor the lifespan, or its fake does not fit.
     """
     apps = (app,) if worker_app is None else (app, worker_app)
+    # Remember the original lifespans, because the loop replaces them.
     lifespans = [(each, each.lifespan) for each in apps]
     with ExitStack() as restoring:
         for real, fake in fakes:
@@ -66,6 +67,7 @@ def faked(app: App, fakes: FakePairs, worker_app: App | None = None) -> Iterator
 
 
 def _check_lifespan(fake: Function) -> None:
+    """Reject a fake that needs arguments, or that is an undecorated async function."""
     try:
         read_signature(fake).bind()
     except TypeError:

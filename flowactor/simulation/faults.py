@@ -462,26 +462,28 @@ def check_faults(faults: Iterable[Fault], nodes: int, workers: Collection[str] =
     Raises:
         ConfigurationError: names the fault and the problem.
     """
+    # Node -> (start, end, fault) for each fault that stops or pauses it.
     down: dict[int, list[tuple[float, float, Fault]]] = {}
-    of_workers: list[WorkerFault] = []
+    worker_faults: list[WorkerFault] = []
     for fault in faults:
-        wrong = _complaint(fault, nodes)
+        problem = _complaint(fault, nodes)
         if isinstance(fault, WorkerFault):
-            wrong = wrong or unknown_worker(fault.worker, workers)
-            of_workers.append(fault)
-        if wrong:
-            raise ConfigurationError(f"{source_of(fault)}: {wrong}")
+            problem = problem or unknown_worker(fault.worker, workers)
+            worker_faults.append(fault)
+        if problem:
+            raise ConfigurationError(f"{source_of(fault)}: {problem}")
         if isinstance(fault, (*DOWN, Pause)):
             for node in nodes_of(fault):
                 down.setdefault(node, []).append((fault.at, end_of(fault, float("inf")), fault))
-    for node, times in down.items():
-        for (_, ends, one), (begins, _, other) in pairwise(sorted(times, key=lambda t: t[:2])):
+    for node, outages in down.items():
+        in_order = sorted(outages, key=lambda outage: outage[:2])  # faults are not comparable
+        for (_, ends, one), (begins, _, other) in pairwise(in_order):
             if begins < ends:
                 raise ConfigurationError(
                     f"{source_of(other)} strikes node {node} while {source_of(one)} has it down:"
                     " begin it after the other ends, or drop one"
                 )
-    for earlier, later in combinations(sorted(of_workers, key=lambda fault: fault.at), 2):
+    for earlier, later in combinations(sorted(worker_faults, key=lambda fault: fault.at), 2):
         if overlap_on_a_worker(earlier, later):
             raise ConfigurationError(
                 f"{source_of(later)} strikes while {source_of(earlier)} has the worker down:"
@@ -523,11 +525,13 @@ def misfit(thing: AttrsInstance) -> str:
     return ""
 
 
+# The annotations of the fields that hold node numbers, and of the fields with other numbers.
 _OF_NODES: Final = (int, tuple[int, ...], tuple[tuple[int, ...], ...])
 _OF_NUMBERS: Final = (float, float | None)
 
 
 def _leaves(value: object) -> Iterator[object]:
+    """Yield the items of nested tuples, or the value itself if it is not a tuple."""
     if isinstance(value, tuple):
         for part in value:
             yield from _leaves(part)
@@ -536,6 +540,7 @@ def _leaves(value: object) -> Iterator[object]:
 
 
 def _complaint(fault: Fault, nodes: int) -> str:
+    """Say why the fault is invalid in a cluster of this size, or return "" if it is valid."""
     if wrong := misfit(fault):
         return wrong
     for node in nodes_of(fault):

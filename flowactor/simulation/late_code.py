@@ -76,6 +76,7 @@ class LateCode:
         self._bring: Final = bring
         self._late_odds: Final = rng.choice(LATE_ODDS)
         self._block_odds: Final = rng.choice(BLOCK_ODDS)
+        # How often the code of each run has got stuck in this process.
         self._blocked: Final[Counter[RunId]] = Counter()
         self._batch_ns: Final = rng.choice(BATCHES_NS)
 
@@ -116,6 +117,7 @@ class LateCode:
         if self._rng.random() < self._late_odds:
             most_ns = LATE_NS_MAX
         due_ns = max(after_ns, self.event_queue.now_ns + int(self._rng.random() ** 4 * most_ns))
+        # Round up to the time of the next batch.
         due_ns = -(-due_ns // self._batch_ns) * self._batch_ns
         self.event_queue.at(due_ns, lambda: self._bring(action))
         return due_ns
@@ -129,9 +131,15 @@ class _LateRun:
         self._run_id: Final = source.info.run_id
         self._run: HostedRun | None = hosted(source)
         self._on_answer: Final = on_answer
+        # The earliest time for the next answer, which keeps the run's answers in order.
         self._last_ns = 0
 
     def submit(self, ticket: Ticket, request: Request) -> None:
+        """Handle the request now, and schedule its answer.
+
+        Stuck code is reported once, as ``Blocked``. After that, queries fail and other requests are
+        ignored.
+        """
         answer: Answer | None
         if self._run is None:
             if not isinstance(request, Query):

@@ -326,7 +326,7 @@ class Machines(ABC, Generic[M]):
             case OldCopy(node=node):
                 self.take_down(node, "an old copy takes the place of its directory")
                 self.put_back(node)
-                self._break_anew(node)
+                self._reapply_disk_faults(node)
                 self.machines[node].lost = True
                 self.restart(node)
             case PowerCut(nodes=nodes):
@@ -339,7 +339,7 @@ class Machines(ABC, Generic[M]):
             case BitFlip() | MisdirectedWrite() | Disaster():
                 pass  # nothing to undo
             case DiskSlow() | DiskStall() | DiskFull() | SyncError():
-                self._mend_disk(one)
+                self._repair_disk(one)
             case _:
                 self._links.end(one)
 
@@ -358,9 +358,9 @@ class Machines(ABC, Generic[M]):
         self.take_down(node, "its disk is gone")
         self.replace_disk(node)
         self._checkers.lost(node)
-        self._break_anew(node)
+        self._reapply_disk_faults(node)
 
-    def _break_anew(self, node: int) -> None:
+    def _reapply_disk_faults(self, node: int) -> None:
         """Apply the active disk faults of a machine to its new disk."""
         for fault in self._broken[node]:
             self._strike(self.machines[node].disk, fault)
@@ -371,7 +371,8 @@ class Machines(ABC, Generic[M]):
         self._set(fault.node)
         self._strike(self.machines[fault.node].disk, fault)
 
-    def _mend_disk(self, fault: DiskSlow | DiskStall | DiskFull | SyncError) -> None:
+    def _repair_disk(self, fault: DiskSlow | DiskStall | DiskFull | SyncError) -> None:
+        """End one disk fault, and leave the disk's other faults in effect."""
         self._broken[fault.node].remove(fault)
         self._set(fault.node)
         if isinstance(fault, DiskStall):
@@ -383,6 +384,7 @@ class Machines(ABC, Generic[M]):
         if isinstance(fault, DiskStall):
             disk.pace.stall()
         elif isinstance(fault, SyncError) and not fault.lasting:
+            # Fail the next sync, without overwriting ``ALWAYS``.
             disk.failing_syncs = disk.failing_syncs or 1
 
     def _set(self, node: int) -> None:
@@ -395,4 +397,5 @@ class Machines(ABC, Generic[M]):
         if lasting:
             disk.failing_syncs = ALWAYS
         elif disk.failing_syncs == ALWAYS or not any(isinstance(f, SyncError) for f in broken):
+            # The last lasting error has ended, or a single error ended before any sync hit it.
             disk.failing_syncs = 0

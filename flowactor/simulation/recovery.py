@@ -189,6 +189,8 @@ class Recovery:
         self._checkers: Final = checkers
         self._time: Final = time
         self._horizon_ns: Final = round(horizon_seconds * NANOSECONDS)
+        # The Raft terms and the rounds (see ``ROUNDS_MAX``) when the faults ended. The limits apply
+        # to the increase since then.
         self._terms: Final = _terms(checkers)
         self._rounds: Final = checkers.runs.books.rounds
         self._patience_ns: Final = round(patience_seconds * NANOSECONDS)
@@ -205,7 +207,8 @@ class Recovery:
         """
         leaders = list(filter(None, map(self._leading, self._cluster.replicas().values())))
         ids = (book.info.workflow_id for book in self._checkers.runs.runs.values())
-        is_late = self._is_endless or self.end_ns - self._time.now_ns < self._patience_ns // 2
+        remaining_ns = self.end_ns - self._time.now_ns
+        is_late = self._is_endless or remaining_ns < self._patience_ns // 2
         if self._winding_down.go_on(leaders, ids, is_late=is_late):
             self.end_ns = self._time.now_ns + self._patience_ns
             return False
@@ -236,8 +239,8 @@ class Recovery:
         replicas = cluster.replicas()
         if not replicas:
             return CheckFailed("I32", "no node has an execution group")
-        for group, ours in replicas.items():
-            if cluster.is_able(group) and (missing := self._missing_in(group, ours)):
+        for group, by_node in replicas.items():
+            if cluster.is_able(group) and (missing := self._missing_in(group, by_node)):
                 return missing
         if self._clients.waiting:
             return CheckFailed("I33", f"{self._clients.waiting} requests still have no answer")
@@ -256,6 +259,7 @@ class Recovery:
     def _missing_in(
         self, group: GroupId, replicas: Mapping[int, ExecutionGroup]
     ) -> CheckFailed | None:
+        """Check that the group has a leader, and that its sound replicas have caught up."""
         sound = self._awaited(group, replicas)
         leader = self._leader(replicas)
         if leader is None:
@@ -266,11 +270,12 @@ class Recovery:
         last = replicas[leader].progress().last_index
         behind = [str(node) for node in sound if replicas[node].applied != last]
         if behind:
-            late = f"node {', '.join(behind)} has not applied all entries up to {last}"
+            message = f"node {', '.join(behind)} has not applied all entries up to {last}"
             runs = sorted(replicas[leader].machine.runs.items(), key=lambda run: run[1].workflow_id)
             busy = {run_id: repr(run.workflow_id) for run_id, run in runs if run.status.is_open}
-            restless = f"; runs that keep it busy: {', '.join(busy.values())}" * bool(busy)
-            return CheckFailed("I34", late + restless, busy)
+            if busy:
+                message += f"; runs that keep it busy: {', '.join(busy.values())}"
+            return CheckFailed("I34", message, busy)
         return None
 
     def _awaited(self, group: GroupId, nodes: Collection[int]) -> list[int]:
@@ -281,44 +286,59 @@ class Recovery:
     def _unfinished(
         self, replicas: Mapping[GroupId, Mapping[int, ExecutionGroup]]
     ) -> CheckFailed | None:
+        """Report the first reminder, message, deletion or run that still has work to do."""
         sound = [NodeId(self._checkers.node_of(machine)) for machine in self._cluster.sound]
-        level_may_rise = self._time.now_ns < self._upgraded_ns
         for leading in filter(None, map(self._leading, replicas.values())):
+            # The group's time, or a later time that a majority of the clocks has already reached.
             due_ns = self._checkers.clocks.due_ns(leading, sound)
-            next_ns = leading.machine.actors.next_due_ns
-            if next_ns is not None and next_ns <= leading.clock.now_ns() and not self._is_endless:
+            actor_due_ns = leading.machine.actors.next_due_ns
+            is_actor_due = actor_due_ns is not None and actor_due_ns <= leading.clock.now_ns()
+            if is_actor_due and not self._is_endless:
                 return CheckFailed("I71", "an actor is not reminded, or does not become idle")
+            # A lane holds the undelivered messages from one run to one workflow id.
             for lane in (lane for lanes in leading.machine.outbox.lanes.values() for lane in lanes):
-                said = f"a message from {lane.sender!r} to {lane.target!r} stays in the outbox"
-                return CheckFailed("I52", said, [lane.run_id])
+                message = f"a message from {lane.sender!r} to {lane.target!r} stays in the outbox"
+                return CheckFailed("I52", message, [lane.run_id])
             for run_id, book in self._checkers.runs.runs.items():
                 if 0 < book.expires_ns < due_ns and leading.machine.find("", run_id):
                     return CheckFailed("I80", f"run {run_id} outlasts its retention", [run_id])
             for run in open_runs(leading.machine):
                 run_id = run.run_id
-                # A run whose step kills its process is meant to stay parked.
-                if run.status is RunStatus.PARKED and run.run_id in self._checkers.killers:
-                    continue
-                # A run may also be paused, wait in a queue, or have a delayed start.
-                hold = leading.machine.hold_of(run_id)
-                if hold and (hold.paused or hold.queue or hold.until_ns - due_ns > NEAR_NS):
-                    continue
-                # Or it may wait for an upgrade, or for an operator's decision about a retried call.
-                awaits_level = level_awaited(run.reason) > leading.machine.level
-                if (awaits_level and not level_may_rise) or doubtful_call(run.reason):
+                if self._may_keep_waiting(run, leading, due_ns):
                     continue
                 actor = leading.machine.actors.active.get(run_id)
                 if reason := _unfinished(run, due_ns, is_busy=bool(actor and actor.current)):
-                    said = f"run {run.workflow_id!r} ({run_id}) {reason}"
-                    return CheckFailed("I36", said, [run_id])
+                    message = f"run {run.workflow_id!r} ({run_id}) {reason}"
+                    return CheckFailed("I36", message, [run_id])
         return None
+
+    def _may_keep_waiting(self, run: RunState, leading: ExecutionGroup, due_ns: int) -> bool:
+        """True if the run has a valid reason to make no progress at the log time ``due_ns``."""
+        # A run whose step kills its process is meant to stay parked.
+        if run.status is RunStatus.PARKED and run.run_id in self._checkers.killers:
+            return True
+        # A run may also be paused, wait in a queue, or have a delayed start.
+        hold = leading.machine.hold_of(run.run_id)
+        if hold and (hold.paused or hold.queue or hold.until_ns - due_ns > NEAR_NS):
+            return True
+        # It may need an upgrade that is no longer expected.
+        awaits_level = level_awaited(run.reason) > leading.machine.level
+        level_may_rise = self._time.now_ns < self._upgraded_ns
+        if awaits_level and not level_may_rise:
+            return True
+        # Or an operator has to decide whether a retry repeats a call.
+        return bool(doubtful_call(run.reason))
 
     def _leader(self, groups: Mapping[int, ExecutionGroup]) -> int | None:
         """The leader with the highest term; it may be a machine that was not healed."""
         leading = [(group.status.term, node) for node, group in groups.items() if group.is_leader]
-        return max(leading)[1] if leading else None
+        if not leading:
+            return None
+        _, leader = max(leading)
+        return leader
 
     def _leading(self, replicas: Mapping[int, ExecutionGroup]) -> ExecutionGroup | None:
+        """Return the leader's replica, whereas ``_leader`` returns the number of its machine."""
         leader = self._leader(replicas)
         return None if leader is None else replicas[leader]
 
@@ -354,12 +374,12 @@ class Recovery:
                 is_endless = not (step.rule.attempts_max or step.deadline_ns)
                 if is_endless and step.attempt >= limit and step.last_failure is not None:
                     failure = self._checkers.keys.opened(step.last_failure)
-                    said = (
+                    message = (
                         f"{describe_key(key)} has failed {limit} times, last with"
                         f" {failure.error_type}: {failure.message}. Fix the step, or limit its"
                         " attempts with fa.RetryPolicy(maximum_attempts=...)"
                     )
-                    raise self.located(CheckFailed("step", said, [run.run_id]))
+                    raise self.located(CheckFailed("step", message, [run.run_id]))
 
     # -- final checks -----------------------------------------------------------------------------
 
@@ -372,13 +392,13 @@ class Recovery:
         """
         sound = self._cluster.sound
         replicas = {
-            group: {node: ours[node] for node in self._awaited(group, ours)}
-            for group, ours in self._cluster.replicas().items()
+            group: {node: by_node[node] for node in self._awaited(group, by_node)}
+            for group, by_node in self._cluster.replicas().items()
         }
-        for group, ours in replicas.items():
+        for group, by_node in replicas.items():
             checker = self._checkers.of(group).machine
             assert isinstance(checker, RunsChecker), "only execution groups have replicas here"
-            for node, replica in ours.items():
+            for node, replica in by_node.items():
                 checker.compare_state(node, replica.applied, replica.machine)
         for group, before in self._terms.items():
             terms = _terms(self._checkers)[group] - before
@@ -388,7 +408,7 @@ class Recovery:
         check_acknowledged_everywhere(self._clients.acknowledged, dict.fromkeys(sound, applied))
         self._check_runs(replicas)
         if self.is_promised and all(replicas.values()):
-            machines = [ours[min(ours)].machine for ours in replicas.values()]
+            machines = [by_node[min(by_node)].machine for by_node in replicas.values()]
             check_queues(machines)
             check_repaired(machines, self._checkers.runs.runs)
         for workflow_id, run_id in self._clients.started.items():
@@ -404,8 +424,8 @@ class Recovery:
         """Every run exists in the group that serves its workflow id, with the recorded status."""
         for run_id, book in self._checkers.runs.runs.items():
             name = book.info.workflow_id
-            for ours in replicas.values():
-                for node, replica in ours.items():
+            for by_node in replicas.values():
+                for node, replica in by_node.items():
                     if book.is_deleted or replica.machine.elsewhere(name) is not None:
                         continue
                     run = replica.machine.find("", run_id)
@@ -422,39 +442,52 @@ class Recovery:
         books = self._checkers.runs.books
         books.messages.check_idle(books.workflows)
         deleted = {key: b.info.workflow_id for key, b in books.runs.items() if b.is_deleted}
-        # Clients do not learn which run of such an id has got their request.
+        # Clients do not learn which run of a workflow id has received their request. So leave out
+        # the workflow ids that have had a run other than their current run.
         ids = ((book.info.workflow_id, run_id) for run_id, book in books.runs.items())
         gone = {name for name, run_id in ids if books.workflows.get(name) != run_id}
         check_keys(self._clients.calls)
         ended = [book.end for book in books.runs.values() if book.end is not None]
         check_ends(self._clients.calls, ended, self._checkers.keys)
-        for ours in replicas.values():
-            for replica in list(ours.values())[:1]:  # the other replicas have equal states
-                runs = list(open_runs(replica.machine))
-                held = {run.workflow_id for run in runs if level_awaited(run.reason)}
-                held |= {
-                    run.workflow_id
-                    for run in open_runs(replica.machine)
-                    if replica.machine.hold_of(run.run_id)
-                }
-                for run in runs:
-                    # A pause, a node that was never upgraded or a doubt leaves its inbox unread.
-                    if run.workflow_id not in held and not doubtful_call(run.reason):
-                        self._checkers.runs.check_awaited(run)
-                check_bases(replica, books.keys)
-                check_retention(replica, deleted)
-                calls = [call for call in self._clients.calls if call.act.id not in gone]
-                check_answers(calls, replica, books.keys)
-                self._check_actors(replica, gone)
-                check_deliveries(
-                    self._checkers.app,
-                    [act for act in self._clients.accepted if act.id not in held | gone],
-                    replica,
-                    lambda run_id: self._checkers.runs.runs[run_id].level,
-                    books.keys,
-                )
+        for by_node in replicas.values():
+            if by_node:  # the replicas have equal states, so one is enough
+                self._check_group_waits(next(iter(by_node.values())), deleted, gone)
+
+    def _check_group_waits(
+        self, replica: ExecutionGroup, deleted: dict[RunId, str], gone: set[str]
+    ) -> None:
+        """Compare one group's state with what its runs wait for and what the clients were told.
+
+        ``deleted`` maps deleted runs to their workflow ids. Requests to the workflow ids in
+        ``gone`` are not checked.
+        """
+        keys = self._checkers.runs.books.keys
+        runs = list(open_runs(replica.machine))
+        # A run leaves its inbox unread while it waits for an upgrade, is on hold (paused, queued or
+        # delayed), or waits for an operator's decision about a doubtful call.
+        held = {run.workflow_id for run in runs if level_awaited(run.reason)}
+        # Iterate again: ``hold_of`` only sees a dormant run while ``open_runs`` is at that run.
+        for run in open_runs(replica.machine):
+            if replica.machine.hold_of(run.run_id):
+                held.add(run.workflow_id)
+        for run in runs:
+            if run.workflow_id not in held and not doubtful_call(run.reason):
+                self._checkers.runs.check_awaited(run)
+        check_bases(replica, keys)
+        check_retention(replica, deleted)
+        calls = [call for call in self._clients.calls if call.act.id not in gone]
+        check_answers(calls, replica, keys)
+        self._check_actors(replica, gone)
+        check_deliveries(
+            self._checkers.app,
+            [act for act in self._clients.accepted if act.id not in held | gone],
+            replica,
+            lambda run_id: self._checkers.runs.runs[run_id].level,
+            keys,
+        )
 
     def _check_actors(self, replica: ExecutionGroup, gone: set[str]) -> None:
+        """Check the state of each keyed actor, and its calls unless its id is in ``gone``."""
         for book in self._checkers.runs.runs.values():
             if book.actor and replica.machine.elsewhere(book.info.workflow_id) is None:
                 check_state(book.actor, replica.machine, self._checkers.keys)
@@ -462,18 +495,19 @@ class Recovery:
                     check_calls(book.actor, self._clients.calls, self._clients.accepted)
 
     def _check_operations(self, replicas: Mapping[GroupId, Mapping[int, ExecutionGroup]]) -> None:
+        """Check that the calls on variables, followed by the final values, are linearizable."""
         operations = self._clients.operations
         check_fresh_reads(operations)
         check_session_order(operations)
         check_no_phantoms(operations)
         keys = sorted({operation.key for operation in operations})
         final = []
-        for ours in replicas.values():
+        for by_node in replicas.values():
             held: dict[int, dict[str, Held]] = {}
-            here = [key for key in keys if _serves(ours, key)]
-            for node, replica in ours.items():
-                held[node] = {key: _held(replica, key, self._checkers.keys) for key in here}
-            final += final_reads(held, here, self._time.now_ns)
+            served_keys = [key for key in keys if _serves(by_node, key)]
+            for node, replica in by_node.items():
+                held[node] = {key: _held(replica, key, self._checkers.keys) for key in served_keys}
+            final += final_reads(held, served_keys, self._time.now_ns)
         try:
             check_linearizable([*operations, *final])
         except Undecided:
@@ -508,7 +542,8 @@ class Recovery:
     def _describe_unfinished(self, workflow_id: str, waits_at: str) -> Unfinished:
         accepted = [act for act in self._clients.accepted if act.id == workflow_id]
         signals = [(act.name, act.arguments) for act in accepted if isinstance(act, Signal)]
-        return Unfinished(waits_at, tuple(signals), len(signals) < len(accepted))
+        was_cancelled = len(signals) < len(accepted)  # all other accepted acts are cancellations
+        return Unfinished(waits_at, tuple(signals), was_cancelled)
 
 
 async def wait_until_idle(
@@ -578,8 +613,10 @@ def _unfinished(run: RunState, log_ns: int, *, is_busy: bool) -> str:
     """
     if run.status is RunStatus.PARKED:
         return f"is parked: {run.reason}"
-    if any(not (is_busy and is_actor_message(event)) for event in run.inbox.values()):
-        return "has unread events"
+    for event in run.inbox.values():
+        # A keyed actor handles one message at a time, so the others wait while it is busy.
+        if not (is_busy and is_actor_message(event)):
+            return "has unread events"
     for step in run.steps.values():
         if step.state is StepState.RUNNING or step.due_ns - log_ns <= NEAR_NS:
             return f"has not ended its step {step.command.name!r}"
@@ -618,22 +655,27 @@ class WindingDown:
     """Pauses each schedule after a few runs, and watches the queues become shorter."""
 
     def __init__(self) -> None:
+        # The ids of the schedules to pause. Each schedule is a keyed actor.
         self._paused: Final[set[str]] = set()
+        # The lowest nonzero number of queued runs so far, or None if no run was seen queued.
         self._fewest: int | None = None
 
     def go_on(
         self, leaders: Sequence[ExecutionGroup], ids: Iterable[str], *, is_late: bool
     ) -> bool:
-        """``ids`` are the ids of all runs. Returns True after progress that deserves new
-        patience.
+        """Pause the schedules that have started ``RUNS_MIN`` runs, or all of them if ``is_late``.
+
+        ``ids`` are the workflow ids of all runs. Returns True if the deadline for recovery should
+        start again, because another schedule is paused or the queues are shorter than ever.
         """
-        names = list(ids)
-        before = len(self._paused)
-        for actor in names:
+        workflow_ids = list(ids)
+        paused_before = len(self._paused)
+        for actor in workflow_ids:
             kind, name = actor_of(actor)
-            if kind == SCHEDULE_TYPE and (
-                is_late or sum(each.startswith(f"{name}@") for each in names) >= RUNS_MIN
-            ):
+            if kind != SCHEDULE_TYPE:
+                continue
+            # The ids of a schedule's runs begin with its name and "@".
+            if is_late or sum(each.startswith(f"{name}@") for each in workflow_ids) >= RUNS_MIN:
                 self._paused.add(actor)
         for actor in sorted(self._paused):
             # A schedule would start runs forever. Pause it with a declaration whose release number
@@ -651,4 +693,4 @@ class WindingDown:
         if queued and (self._fewest is None or queued < self._fewest):
             self._fewest = queued
             return True
-        return len(self._paused) > before
+        return len(self._paused) > paused_before

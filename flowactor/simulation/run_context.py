@@ -106,6 +106,7 @@ class RunContext:
         self.points = 0
         self._event_queue: Final = event_queue
         self._strike: Final = strike
+        # The faults and changes that still have to end, by their number from ``_begun``.
         self._active: Final[dict[int, Fault | Change]] = {}
         self._begun = 0
         self._target: FaultTarget
@@ -144,6 +145,7 @@ class RunContext:
         self.checkers.write(0, Kind.PHASE, "done")
 
     def _begin(self, one: Fault | Change) -> None:
+        """Begin a fault or change, and schedule its end unless it is instantaneous."""
         self._begun += 1
         number = self._begun
         last = self.scenario.seconds
@@ -155,13 +157,14 @@ class RunContext:
         self._target.begin(one)
 
     def _end(self, number: int) -> None:
+        """End a fault or change, unless ``heal`` has already ended it or made it permanent."""
         one = self._active.pop(number, None)
         if one is not None:
             self._tell(one, 0)
             self._target.end(one)
 
     def _tell(self, one: Fault | Change, begins: int) -> None:
-        """Write the event to the trace. Changes are recorded under the same kind as faults."""
+        """Trace the start (``begins`` is 1) or the end (0). Changes are recorded like faults."""
         if isinstance(one, Fault):
             self.checkers.write(0, Kind.FAULT, kind_of(one), source_of(one), begins)
         else:
@@ -173,6 +176,7 @@ class RunContext:
         strike = self._strike
         if strike is None or strike.point != self.points:
             return
+        # 0 means no node: prefer the named node, then the run's owner, then the reporting node.
         struck = strike.node or self.checkers.owner_of(run_id) or node
         at = self._event_queue.now_ns / NANOSECONDS
         if strike.kind == "partition":
@@ -189,6 +193,7 @@ class RunContext:
 
 
 def _concerned(one: Fault | Change) -> tuple[int, ...]:
+    """Return the nodes that decide whether ``heal`` ends this fault or change."""
     if isinstance(one, Restart | Replace):
         return (one.node,)
     if isinstance(one, Reshape):

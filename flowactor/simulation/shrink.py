@@ -256,7 +256,11 @@ def _key(scenario: Scenario) -> tuple[str, tuple[Invariant, ...]]:
 
 
 def _one_run(search: _Search) -> bool:
-    """Try the first run alone. Just after one of its effects, a node crashes or is cut off."""
+    """Try the first run alone, with a crash or a partition just after one of its effects.
+
+    Returns True if that reproduces the failure. The guess is skipped if the scenario is already
+    this small, or if one of flowactor's own invariants has failed.
+    """
     best = search.best
     start = next((act for act in best.acts if isinstance(act, Start)), None)
     if start is None or search.is_invariant or len(best.faults) + len(best.acts) <= 2:
@@ -277,27 +281,28 @@ def _one_run(search: _Search) -> bool:
         effects = search.effects(**small, nodes=nodes, faults=())[:GUESSED_EFFECTS_MAX]
         return [round(at + JUST_AFTER_SECONDS, 3) for at in effects]
 
-    if any(isinstance(fault, Crash | PowerCut) for fault in best.faults) and any(
-        search.keeps(**small, nodes=1, faults=(Crash(node=1, at=at),)) for at in moments(1)
-    ):
-        return True
-    cuts = (((1,), (2, 3)), ((2,), (1, 3)), ((3,), (1, 2)))
-    return any(isinstance(fault, Partition) for fault in best.faults) and any(
-        search.keeps(**small, nodes=3, faults=(Partition(sides, at),))
-        for at in moments(3)
-        for sides in cuts
-    )
+    if any(isinstance(fault, Crash | PowerCut) for fault in best.faults):
+        for at in moments(1):
+            if search.keeps(**small, nodes=1, faults=(Crash(node=1, at=at),)):
+                return True
+    if any(isinstance(fault, Partition) for fault in best.faults):
+        each_node_isolated = (((1,), (2, 3)), ((2,), (1, 3)), ((3,), (1, 2)))
+        for at in moments(3):
+            for sides in each_node_isolated:
+                if search.keeps(**small, nodes=3, faults=(Partition(sides, at),)):
+                    return True
+    return False
 
 
 def _alone(search: _Search) -> None:
     """Try a single node, without variables, that crashes just after one of the runs' effects."""
-    dies = any(isinstance(fault, Crash | PowerCut) for fault in search.best.faults)
-    if not dies or search.is_invariant:
+    has_crash = any(isinstance(fault, Crash | PowerCut) for fault in search.best.faults)
+    if not has_crash or search.is_invariant:
         return
-    runs = tuple(act for act in search.best.acts if not isinstance(act, OF_VARIABLES))
+    run_acts = tuple(act for act in search.best.acts if not isinstance(act, OF_VARIABLES))
     alone = {
         "nodes": 1,
-        "acts": runs,
+        "acts": run_acts,
         "changes": (),
         "core": (),
         "old": (),
@@ -313,7 +318,10 @@ def _alone(search: _Search) -> None:
 
 
 def _round(search: _Search) -> bool:
-    """Run every pass once. True if the scenario became simpler."""
+    """Run every pass once, and return True if the scenario became simpler.
+
+    The passes can ignore the result of ``fewest``, because ``search.keeps`` stores each success.
+    """
     before = search.best
     for one_pass in (_cut, _faults, _changes, _acts, _batches, _nodes, _details, _frame):
         one_pass(search)
@@ -351,11 +359,13 @@ def _batches(search: _Search) -> None:
 
 def _nodes(search: _Search) -> None:
     """Remove one node, or two: an even cluster may tolerate more than the next smaller odd one."""
-    fewer = not search.best.changes  # changes refer to machine numbers after the founders
-    while fewer:
+    may_shrink = not search.best.changes  # changes refer to machine numbers after the founders
+    while may_shrink:
         everyone = range(search.best.nodes, 0, -1)
-        gone = [*combinations(everyone, 1), *combinations(everyone, 2)]
-        fewer = any(search.keeps(**without_nodes(search.best, some)) for some in gone)
+        removals = [*combinations(everyone, 1), *combinations(everyone, 2)]
+        may_shrink = any(
+            search.keeps(**without_nodes(search.best, removed)) for removed in removals
+        )
 
 
 def _details(search: _Search) -> None:

@@ -44,7 +44,9 @@ def rounder(value: float) -> Iterator[float]:
     for fewer in range(digits):
         nearest = round(value, fewer)
         unit = 10.0**-fewer
-        candidates += [nearest, round(nearest + (unit if nearest < value else -unit), fewer)]
+        # Round in both directions: 1.26 gives 1 and 2, and then 1.3 and 1.2.
+        opposite = nearest + unit if nearest < value else nearest - unit
+        candidates += [nearest, round(opposite, fewer)]
     candidates += [round(value * share, digits) for share in SHRINKING]
     if not digits and abs(value) <= 10:
         candidates.append(value - 1 if value > 0 else value + 1)
@@ -73,8 +75,8 @@ def simpler_faults(fault: Fault) -> Iterator[Fault]:
         moved = {"at": at} if until is None else {"at": at, "until": _add(until, at - fault.at)}
         yield _changed(fault, **moved)
     if until is not None:
-        for spell in rounder(_add(until, -fault.at)):
-            yield _changed(fault, until=_add(fault.at, spell))
+        for duration in rounder(_add(until, -fault.at)):
+            yield _changed(fault, until=_add(fault.at, duration))
     for name in ("seconds", "odds", "rate", "place"):
         if name in fields_dict(type(fault)):
             for value in rounder(getattr(fault, name)):
@@ -175,23 +177,29 @@ def without_nodes(scenario: Scenario, gone: tuple[int, ...]) -> dict[str, Any]:
     return {
         "nodes": len(stay),
         "faults": tuple(fault for fault in faults if fault is not None),
+        # ``core`` lists the nodes that are healed, and ``old`` the nodes with an older version.
         "core": tuple(numbers[node] for node in scenario.core if node in numbers),
         "old": tuple(numbers[node] for node in scenario.old if node in numbers),
     }
 
 
 def _renumbered(fault: Fault, numbers: dict[int, int]) -> Fault | None:
+    """Map the fault's nodes from old to new ``numbers``. Return None if it has no target left."""
     match fault:
         case PowerCut(nodes=nodes):
-            left = tuple(numbers[node] for node in nodes if node in numbers)
-            return evolve(fault, nodes=left) if left else None
+            remaining = tuple(numbers[node] for node in nodes if node in numbers)
+            return evolve(fault, nodes=remaining) if remaining else None
         case Partition(sides=sides):
-            cut = (tuple(numbers[node] for node in side if node in numbers) for side in sides)
-            still = tuple(dict.fromkeys(side for side in cut if side))
-            return evolve(fault, sides=still) if _cut_links(still) else None
+            renumbered_sides = (
+                tuple(numbers[node] for node in side if node in numbers) for side in sides
+            )
+            distinct_sides = tuple(dict.fromkeys(side for side in renumbered_sides if side))
+            return evolve(fault, sides=distinct_sides) if _cut_links(distinct_sides) else None
+        # An empty ``nodes`` means all nodes, so a fault that loses its last node must be dropped.
         case WorkerPartition(nodes=nodes):
-            left = tuple(numbers[node] for node in nodes if node in numbers)
-            return evolve(fault, nodes=left) if left or not nodes else None
+            remaining = tuple(numbers[node] for node in nodes if node in numbers)
+            return evolve(fault, nodes=remaining) if remaining or not nodes else None
+        # ``through`` lists the nodes that backups connect to.
         case Disaster(through=through):
             return evolve(fault, through=tuple(numbers[n] for n in through if n in numbers))
     if any(node not in numbers for node in nodes_of(fault)):

@@ -47,7 +47,10 @@ def _check_task_options(**_: object) -> list[checks.CheckMessage]:
 
 
 def _check_pools(config: conf.Config) -> Iterator[checks.CheckMessage]:
-    """One node may run all tasks, and each keeps its connection until it ends."""
+    """Warn about connection pools that are smaller than the total concurrency of the queues.
+
+    One node may run all tasks, and each task keeps its connection until it ends.
+    """
     tasks = sum(queue.concurrency or 0 for queue in config.queues)
     for alias, database in settings.DATABASES.items():
         if pool := database.get("OPTIONS", {}).get("pool"):
@@ -65,10 +68,14 @@ def _check_pools(config: conf.Config) -> Iterator[checks.CheckMessage]:
 
 
 def _check_sqlite(config: conf.Config) -> Iterator[checks.CheckMessage]:
-    """A deferred transaction that has read cannot wait for the write lock, whatever its timeout.
-    A concurrency of 1 would not help, because views and the outbox write too.
+    """Warn about SQLite databases with deferred transactions, if the project has tasks.
+
+    A deferred transaction that has read cannot wait for the write lock, whatever its timeout. A
+    concurrency of 1 would not help, because views and the outbox write too.
     """
-    for alias, database in settings.DATABASES.items() if config.has_tasks else ():
+    if not config.has_tasks:
+        return
+    for alias, database in settings.DATABASES.items():
         is_sqlite = database.get("ENGINE", "").endswith(("sqlite3", "spatialite"))
         is_file = database.get("NAME") != ":memory:"
         mode = database.get("OPTIONS", {}).get("transaction_mode") or "DEFERRED"

@@ -96,6 +96,7 @@ class Backend(BaseTaskBackend):
             # The nodes still run a release without this queue, or without any tasks.
             if not (databases := conf.load().databases):
                 raise
+            # Leave the start in the outbox, where it waits for the deploy.
             routing.tables_of(databases[0]).add("starts", attrs.asdict(row))
         result: Any = result_of(job, result_id, Progress())
         for signal in signals_named("task_enqueued"):
@@ -110,7 +111,8 @@ class Backend(BaseTaskBackend):
             TaskResultDoesNotExist: there is no such task, or its retention period is over.
             WorldError: the cluster does not answer.
         """
-        if not _RESULT_ID.fullmatch(result_id := str(result_id)):
+        result_id = str(result_id)
+        if not _RESULT_ID.fullmatch(result_id):
             raise TaskResultDoesNotExist(result_id)
         try:
             job, progress = _in_outbox(result_id) or _in_cluster(result_id)
@@ -122,15 +124,19 @@ class Backend(BaseTaskBackend):
 def _in_outbox(result_id: str) -> tuple[Job, Progress] | None:
     for alias in conf.load().databases:
         tables = Tables(alias)
-        is_it: outbox.Condition = ("key", "exact", result_id)
-        for (data,) in tables.select("starts", ["call"], is_it) if tables.has("starts") else ():
+        if not tables.has("starts"):
+            continue
+        has_key: outbox.Condition = ("key", "exact", result_id)
+        for (data,) in tables.select("starts", ["call"], has_key):
             call = fa.Call.from_bytes(bytes(data))
             if call.name == run_task.name:
-                return fa.decode_value(call.arguments, _ARGUMENTS)[0], Progress()
+                job = fa.decode_value(call.arguments, _ARGUMENTS)[0]
+                return job, Progress()
     return None
 
 
 def _in_cluster(result_id: str) -> tuple[Job, Progress]:
+    """Reconstruct a task's call and its progress from the history of its run."""
     view = conf.get_client().get_handle(result_id).describe()
     if view.workflow_type != run_task.name:
         raise fa.NotFound(f"{result_id} is a run of {view.workflow_type}")
@@ -141,6 +147,7 @@ def _in_cluster(result_id: str) -> tuple[Job, Progress]:
     inputs = [event.value_as(_ARGUMENTS)[0] for event in events if event.kind == "input"]
     job = inputs[-1]  # a debounce replaces the input
     progress = Progress()
+    # A stored call, such as a schedule's, only has a placeholder for this time.
     if job.enqueued_at == NOT_ENQUEUED:
         job = replace(job, enqueued_at=_time(view.started_ns, job))
     if attempts := [event for event in events if event.kind in _ATTEMPTS]:
@@ -194,6 +201,7 @@ def _with_original_classes(failure: Any) -> Any:
 
 
 def _traceback_lines(failure: Any) -> Iterator[str]:
+    """Format a stored failure like a Python traceback, with its causes and group members."""
     if failure.cause is not None:
         yield from _traceback_lines(failure.cause)
         yield "\nThe above exception led to the following exception:\n\n"

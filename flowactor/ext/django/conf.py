@@ -1,4 +1,8 @@
-"""Reads the setting ``FLOWACTOR``, and the ``OPTIONS`` of flowactor's backends in ``TASKS``."""
+"""Reads the setting ``FLOWACTOR``, and the ``OPTIONS`` of flowactor's backends in ``TASKS``.
+
+All of these sources are merged into one ``Config``. None overrides another, so an option that is
+given twice must have the same value.
+"""
 
 import functools
 import warnings
@@ -144,9 +148,11 @@ def get_client() -> "fa.sync.Client":
 
 
 def _warn_in_transaction() -> None:
+    """Warn if a transaction is open, other than the one that wraps a Django ``TestCase``."""
     for connection in connections.all(initialized_only=True):
         blocks = [x for x in connection.atomic_blocks if not getattr(x, "_from_testcase", False)]
         if blocks or not connection.settings_dict["AUTOCOMMIT"]:
+            # Skip flowactor's frames, so that the warning points to the user's line.
             callers = takewhile(_is_our_frame, (frame for frame, _ in walk_stack(currentframe())))
             warnings.warn(
                 f"get_client() is changing something inside a transaction on {connection.alias!r}."
@@ -200,6 +206,7 @@ def _checked(where: str, given: object) -> Mapping[str, Any]:
                 f"{where} has the unknown option {name!r}. The options are: {', '.join(_KINDS)}"
             )
         kind, description = _KINDS[name]
+        # ``True`` is an instance of ``int``, but it is not a valid number here.
         is_misplaced_bool = isinstance(value, bool) and issubclass(int, kind)
         if not isinstance(value, kind) or is_misplaced_bool:
             raise ImproperlyConfigured(
@@ -209,6 +216,7 @@ def _checked(where: str, given: object) -> Mapping[str, Any]:
 
 
 def _queues(concurrency: int | Mapping[str, int]) -> tuple[fa.Queue, ...]:
+    """Return the queues of all our backends, each with its limit from ``concurrency``."""
     names = {name for each in _backends().values() for name in each.get("QUEUES") or ["default"]}
     if isinstance(concurrency, Mapping) and any(_allows_any_queue(x) for x in _backends().values()):
         names.update(concurrency)
@@ -217,6 +225,7 @@ def _queues(concurrency: int | Mapping[str, int]) -> tuple[fa.Queue, ...]:
         raise ImproperlyConfigured(
             f"the option 'concurrency' names the queue {unknown[0]!r}: add it to QUEUES in TASKS"
         )
+    # ``str.__str__`` turns a member of a string enum into its plain value.
     return tuple(
         fa.Queue(str.__str__(name), concurrency=limits.get(name, CONCURRENCY))
         for name in sorted(names)
@@ -229,6 +238,7 @@ def _is_queue(queues: tuple[fa.Queue, ...], name: str) -> bool:
 
 
 def _allows_any_queue(backend: Mapping[str, Any]) -> bool:
+    """True if ``QUEUES`` is given and empty, which turns off Django's check of queue names."""
     return not backend.get("QUEUES", ["default"])
 
 
@@ -254,7 +264,12 @@ def _databases(given: list[str] | None) -> tuple[str, ...]:
 
 
 def _migrated(aliases: list[str]) -> list[str]:
+    """Return the databases that the routers allow. This runs in a temporary thread."""
     try:
-        return [x for x in aliases if router.allow_migrate(x, "flowactor", model_name="start")]
+        return [
+            alias
+            for alias in aliases
+            if router.allow_migrate(alias, "flowactor", model_name="start")
+        ]
     finally:
         connections.close_all()  # this thread ends

@@ -61,7 +61,11 @@ def set_up() -> None:
 
 
 def _in_new_process(test_databases: dict[str, str]) -> OwnConnections:
-    """The test runner renames the databases only in its own process."""
+    """Set up Django in a process that unpickles the hook, and return the hook.
+
+    ``test_databases`` maps aliases to the names of the test databases, because the test runner
+    renames the databases only in its own process. Outside tests, it is empty.
+    """
     for alias, name in test_databases.items():
         db.connections.settings[alias]["NAME"] = name
     set_up()
@@ -105,6 +109,7 @@ async def _in_event_loop() -> AsyncIterator[None]:
                 yield
             finally:
                 context = SyncToAsync.thread_sensitive_context.get()
+                # Do not create the thread just to find that it has no connections.
                 if context in SyncToAsync.context_to_thread_executor:
                     await sync_to_async(_close_connections)()
 
@@ -122,12 +127,14 @@ def _keeping_the_tests_tenant() -> Iterator[None]:
 
 
 def _borrow_connections() -> None:
+    """Make this thread use the connections that a test shares with its node, if any."""
     for node in under_test.NODES:
         for alias, connection in node.shared.items():
             db.connections[alias] = connection
 
 
 def _close_connections(foreign: Collection[object] = ()) -> None:
+    """Release this thread's connections, except for ``foreign``, which the step does not own."""
     # The test runner cannot drop a database that has spare connections.
     leave_django_connections(foreign, may_reuse=not under_test.is_testing())
     for connection in db.connections.all(initialized_only=True):

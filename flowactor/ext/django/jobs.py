@@ -101,9 +101,11 @@ def job_of(
 ) -> Job:
     """Describe a call of a task. Raises like Django's backends if the arguments are not JSON."""
     queue = task.queue_name
-    routed = conf.load().tasks.of(task.module_path, queue).queue
-    if routed and queue == find_task(task.module_path).queue_name:  # ``using`` takes precedence
-        queue = routed
+    configured_queue = conf.load().tasks.of(task.module_path, queue).queue
+    if (
+        configured_queue and queue == find_task(task.module_path).queue_name
+    ):  # ``using`` takes precedence
+        queue = configured_queue
     return Job(
         task.module_path,
         portable(args),
@@ -148,6 +150,7 @@ def options_of(job: Job, task: "Task[..., Any]", config: conf.Config) -> TaskOpt
     """Return a job's options. If its queue has been renamed, the task's present queue counts."""
     options = config.tasks.of(task.module_path, job.queue)
     is_declared = any(queue.name == job.queue for queue in config.queues)
+    # A backend without a list of queues accepts any name, so there the name is not outdated.
     if is_declared or not task.get_backend().queues:
         return options
     return config.tasks.of(task.module_path, options.queue or task.queue_name)
@@ -161,7 +164,11 @@ def project_time(time: datetime) -> datetime:
 
 
 def _as_enqueued(job: Job) -> "Task[..., Any]":
-    """``Task.using`` would refuse a queue or a backend that has since left the settings."""
+    """Return a copy of the task with the options that it had when it was enqueued.
+
+    The copy bypasses the constructor, because ``Task.using`` would refuse a queue or a backend that
+    has since been removed from the settings.
+    """
     declared = find_task(job.task)
     backend = job.backend if job.backend in settings.TASKS else declared.backend
     values = {each.name: getattr(declared, each.name) for each in fields(declared)}
@@ -207,6 +214,7 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
     options = options_of(job, task, conf.load())
     info = fa.step_info()
     now = timezone.now()
+    # Django counts the attempts by the length of ``worker_ids``.
     attempts = [socket.gethostname()] * info.attempt
     progress = Progress(TaskResultStatus.RUNNING, now, now, worker_ids=attempts)
     running = result_of(job, info.workflow_id, progress)
@@ -232,6 +240,7 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         encode_value(value, Any, f"result of task {job.task}")
         progress.value = value
     except BaseException as error:
+        # Behind a decorator, a misfit only shows when the task is called.
         if checks_arguments and is_refusal_of_arguments(error, task, job.args, job.kwargs):
             _wait_for_code(error)
         is_retried = (

@@ -1,4 +1,9 @@
-"""Finds the database whose transaction decides about a row, and its bookkeeping tables."""
+"""Finds the database whose transaction decides about a row, and its bookkeeping tables.
+
+A start or a message is written as a row to the *outbox*, a table in the project's database. A
+transaction *decides* about the row if the row is inserted in it, and so is delivered only if it
+commits.
+"""
 
 from typing import Any
 
@@ -19,6 +24,8 @@ def deciding_alias(using: str | None) -> str | None:
         tables_of(using)
         return using if _is_in_transaction(using) else None
     databases = conf.load().databases
+    # Databases with an outbox come first. The others are searched too, so that ``tables_of`` can
+    # report a transaction that the row cannot join.
     for alias in (*databases, *connections):
         if _is_in_transaction(alias) and not _is_bystander(alias, databases):
             return alias
@@ -36,15 +43,18 @@ def _is_bystander(alias: str, databases: tuple[str, ...]) -> bool:
     connection = connections[alias]
     if _is_replica(connection):
         return True
-    is_of_request = (
+    is_request_transaction = (
         connection.settings_dict["ATOMIC_REQUESTS"] and len(connection.atomic_blocks) == 1
     )
     return bool(
-        is_of_request and alias not in databases and any(map(_has_just_committed, databases))
+        is_request_transaction
+        and alias not in databases
+        and any(map(_has_just_committed, databases))
     )
 
 
 def _is_replica(connection: Any) -> bool:
+    """True if the database is a test mirror or is known to be read-only."""
     settings = connection.settings_dict
     if settings["TEST"]["MIRROR"]:
         return True
@@ -62,6 +72,7 @@ def _has_just_committed(alias: str) -> bool:
 
 
 def _is_in_transaction(alias: str) -> bool:
+    """True inside ``atomic``, or if autocommit is off. This never opens a connection."""
     connection = connections[alias]
     if connection.connection is None and not connection.in_atomic_block:
         return not connection.settings_dict["AUTOCOMMIT"]

@@ -1,4 +1,9 @@
-"""Leads queries to flowactor's own tables, whichever tenant is selected. See ``ext.home``."""
+"""Leads queries to flowactor's own tables, whichever tenant is selected. See ``ext.home``.
+
+With django-tenants, each tenant has a PostgreSQL schema, and a request selects one through the
+``search_path``. The *home* is the schema in which a new connection without a tenant finds
+flowactor's tables. Nodes look there, so every query must use it too.
+"""
 
 import re
 from collections.abc import Callable, Iterator
@@ -37,9 +42,13 @@ def at_home(alias: str) -> Iterator[None]:
 
 
 def home_prefix(connection: Any) -> str:
-    """What precedes the name of a table in a statement with parameters. Raises like ``at_home``."""
+    """Return ``"schema".`` to put before a table's name, or "". Raises like ``at_home``."""
     schema = _home_of(connection)
-    return "" if schema is None else '"{}".'.format(schema.replace('"', '""').replace("%", "%%"))
+    if schema is None:
+        return ""
+    # A single "%" would be taken for a parameter's placeholder.
+    escaped = schema.replace('"', '""').replace("%", "%%")
+    return f'"{escaped}".'
 
 
 def table_names(alias: str) -> list[str]:
@@ -67,7 +76,11 @@ def _home_of(connection: Any) -> str | None:
 
 
 def _visible_schema(connection: Any, table: str) -> str:
-    """Ask a connection from outside Django's pool, which may be exhausted."""
+    """Return the schema in which a new connection finds the table when no tenant is selected.
+
+    The connection bypasses Django's pool, which may be exhausted. ``without_tenant`` runs ``ask``
+    in another thread, so the caller's connection is not replaced.
+    """
 
     def ask() -> list[str]:
         options = {**connection.settings_dict["OPTIONS"], "pool": False}

@@ -108,21 +108,24 @@ async def asend(message: fa.Message, *, using: str | None = None) -> None:
 
 @async_unsafe("start() and enqueue() would block the event loop: await astart() or aenqueue()")
 def start_row(row: outbox.Start, using: str | None = None, *, is_new_id: bool = True) -> None:
-    """Start the run of a row, or insert the row. See ``start``."""
+    """Start the run of a row, or insert the row. See ``start``.
+
+    With ``is_new_id``, the workflow id was just generated, so no waiting row can have it.
+    """
     config = conf.load()
     # ``alias`` is set if the row must go to that database's outbox, as in an open transaction.
-    # ``in_line`` is the database that has earlier rows of the same line, if any.
+    # ``line_alias`` is the database that has earlier rows of the same line, if any.
     alias = routing.deciding_alias(using)
-    in_line = None
+    line_alias = None
     if not (alias or under_test.is_testing()):
         aliases = [using] if using else config.databases
         if not is_new_id:
             alias = _alias_where(reading.has_rows_for, row.id, aliases)
         if not alias and (line := keys.line_in(row.key)):
-            in_line = _alias_where(reading.has_rows_in, line, aliases)
-    unsent = row if alias else _send_directly(config, row, is_behind=bool(in_line))
+            line_alias = _alias_where(reading.has_rows_in, line, aliases)
+    unsent = row if alias else _send_directly(config, row, is_behind=bool(line_alias))
     if unsent is not None:
-        alias = alias or in_line or using or config.databases[0]
+        alias = alias or line_alias or using or config.databases[0]
         routing.tables_of(alias).add("starts", asdict(unsent))
 
 
@@ -140,9 +143,11 @@ def _alias_where(
 def _send_directly(
     config: conf.Config, row: outbox.Start, *, is_behind: bool
 ) -> outbox.Start | None:
-    """Returns the row to insert if the outbox has to take over. If the start may have arrived after
-    all, the row says so, which keeps the relay from starting a second run. ``is_behind``
-    means that the outbox has earlier starts of the same line.
+    """Try to start the run now. Return None on success, or the row to insert into the outbox.
+
+    If the start may have arrived after all, the row says so, which keeps the relay from starting a
+    second run. ``is_behind`` means that the outbox has earlier starts of the same line. A project
+    without ``config.databases`` has no outbox to fall back on, so errors are raised there.
     """
     if under_test.is_testing():
         if config.databases:
@@ -185,6 +190,7 @@ def _start(client: fa.sync.Client, row: outbox.Start) -> fa.AlreadyExists | None
             if obstacle := row.obstacle(client.get_handle(row.id).describe()):
                 return obstacle
     run = row.send(client)
+    # Another run id means that the cluster has answered with an existing run.
     if not row.policies and run.run_id != row.run_id:
         with suppress(fa.NotFound):
             return row.obstacle(run.describe())

@@ -66,16 +66,22 @@ class Tables:
         return await sync_to_async(self._call)(function)
 
     def _call(self, function: Callable[[outbox.Tables], R]) -> R:
-        """The transaction begins with the first write, so that polling never locks SQLite."""
+        """Call ``function`` with tables whose writes form one transaction.
+
+        The transaction begins with the first write, so that polling never locks SQLite. On MySQL,
+        the isolation level can only be chosen before a transaction's first query. With autocommit,
+        ``begin`` does that. Without it, a transaction may be open already, so it is committed
+        first.
+        """
         connection = connections[self.alias]
         is_mysql = connection.vendor == "mysql"
         is_in_test_case = connection.in_atomic_block
 
         def begin() -> None:
             if not connection.in_atomic_block:
-                is_new = is_mysql and connection.get_autocommit()
+                needs_isolation_level = is_mysql and connection.get_autocommit()
                 stack.enter_context(transaction.atomic(self.alias))
-                if is_new:
+                if needs_isolation_level:
                     raw_query(connection, databases.READ_COMMITTED)
 
         with ExitStack() as stack:
@@ -86,6 +92,7 @@ class Tables:
                     connection.commit()
                     raw_query(connection, databases.READ_COMMITTED)
             result = function(Tables(self.alias, begin))
+        # With autocommit off, ``atomic`` has only made a savepoint.
         if not (connection.in_atomic_block or connection.get_autocommit()):
             connection.commit()
         return result
@@ -97,6 +104,7 @@ class Tables:
             yield wait
 
     def _subscribe(self) -> Any:
+        """Listen for PostgreSQL's notifications. Return the driver's connection if that works."""
         connection = connections[self.alias]
         if connection.vendor == "postgresql" and connection.get_autocommit():
             driver = connection.connection
@@ -115,16 +123,19 @@ class Tables:
         connection = connections[self.alias]
         sql = _Statement(connection)
         clock = databases.CLOCKS.get(connection.vendor)
-        values = {
-            sql.column(name): clock if clock and name == "created" else sql.listed([value])
-            for name, value in {**_DEFAULTS[table], **row}.items()
-        }
+        values: dict[str, str] = {}
+        for name, value in {**_DEFAULTS[table], **row}.items():
+            if clock and name == "created":  # the server's clock is the same for all writers
+                values[sql.column(name)] = clock
+            else:
+                values[sql.column(name)] = sql.listed([value])
         columns, expressions = ", ".join(values), ", ".join(values.values())
         sql.write("INSERT INTO", sql.rows(table), f"({columns}) VALUES ({expressions})")
         # Tests may count the callbacks, and without autocommit Django may never call them.
         if connection.vendor == "postgresql" and not under_test.is_testing():
             is_atomic = connection.in_atomic_block
-            if connection.commit_on_exit if is_atomic else connection.get_autocommit():
+            django_commits = connection.commit_on_exit if is_atomic else connection.get_autocommit()
+            if django_commits:
                 vars(connection)["flowactor_has_rows"] = True
                 connection.on_commit(wake, robust=True)
 
@@ -137,6 +148,7 @@ class Tables:
         """See ``outbox.Tables``. Some databases, such as another system's, are never migrated."""
         connection = connections[self.alias]
         name = _name(table)
+        # A missing table is looked up again each time, because a migration may have added it.
         if name not in _SEEN.get(connection, ()):
             _SEEN[connection] = table_names(self.alias)
         return name in _SEEN[connection]
@@ -152,15 +164,23 @@ class Tables:
         """See ``outbox.Tables``."""
         sql = _Statement(connections[self.alias])
         chosen = ", ".join(
-            f"LENGTH({sql.column(outbox.PAYLOADS[table])})" if x == outbox.SIZE else sql.column(x)
-            for x in columns
+            f"LENGTH({sql.column(outbox.PAYLOADS[table])})"
+            if name == outbox.SIZE
+            else sql.column(name)
+            for name in columns
         )
-        keys = ", ".join(
-            f"{sql.column(x[1:])} DESC" if x[0] == "-" else sql.column(x) for x in order
+        # As in Django's ``order_by``, a leading "-" means descending.
+        sort_keys = ", ".join(
+            f"{sql.column(name[1:])} DESC" if name[0] == "-" else sql.column(name) for name in order
         )
-        end = sql.connection.ops.limit_offset_sql(0, limit)
+        limit_clause = sql.connection.ops.limit_offset_sql(0, limit)
         return sql.read(
-            "SELECT", chosen, "FROM", sql.rows(table, where), keys and f"ORDER BY {keys}", end
+            "SELECT",
+            chosen,
+            "FROM",
+            sql.rows(table, where),
+            sort_keys and f"ORDER BY {sort_keys}",
+            limit_clause,
         )
 
     def count(self, table: outbox.Table, *where: outbox.Condition) -> int:
@@ -173,11 +193,11 @@ class Tables:
         self._before_write()
         rows = [{**_DEFAULTS.get(table, {}), **row} for row in rows]
         names = list(rows[0])
-        for first in range(0, len(rows), count := _PARAMETERS_MAX // len(names)):
+        batch_size = _PARAMETERS_MAX // len(names)
+        for first in range(0, len(rows), batch_size):
             sql = _Statement(connections[self.alias])
-            tuples = ", ".join(
-                [sql.listed([row[x] for x in names]) for row in rows[first : first + count]]
-            )
+            batch = rows[first : first + batch_size]
+            tuples = ", ".join([sql.listed([row[name] for name in names]) for row in batch])
             columns = ", ".join(map(sql.column, names))
             sql.write("INSERT INTO", sql.rows(table), f"({columns}) VALUES", tuples)
 
@@ -193,9 +213,11 @@ class Tables:
         self._before_write()
         connection = connections[self.alias]
         # With several keys, MySQL may scan the table and wait for other transactions' rows.
-        for some in [[key] for key in keys] if connection.vendor == "mysql" else [keys]:
+        is_mysql = connection.vendor == "mysql"
+        batches: list[Sequence[str]] = [[key] for key in keys] if is_mysql else [keys]
+        for batch in batches:
             sql = _Statement(connection)
-            sql.write("DELETE FROM", sql.rows(table, [("key", "in", some), *where]))
+            sql.write("DELETE FROM", sql.rows(table, [("key", "in", batch), *where]))
 
     def commit_durably(self) -> None:
         """See ``outbox.Tables``."""
@@ -205,22 +227,29 @@ class Tables:
 
 
 class _Statement:
-    """Builds the parts of one statement, in the order of their parameters, and executes it."""
+    """Builds the parts of one statement, and executes it.
+
+    Building a part also collects its parameters in ``_values``. So the parts must be built in the
+    order in which they appear in the SQL, and each must be used exactly once.
+    """
 
     def __init__(self, connection: Any) -> None:
         self.connection: Final = connection
         self._values: Final[list[object]] = []
 
     def column(self, name: str) -> str:
+        """Return the SQL for a column. The outbox's ``id`` is stored as ``workflow_id``."""
         if name == LINE:
             return f"SUBSTR({self.column('key')}, 1, {LINE_LENGTH})"
         return str(self.connection.ops.quote_name("workflow_id" if name == "id" else name))
 
     def listed(self, values: Sequence[object]) -> str:
+        """Add parameters, and return their placeholders, such as ``(%s, %s)``."""
         self._values.extend(values)
         return f"({', '.join(['%s'] * len(values))})"
 
     def rows(self, table: outbox.Table, where: Sequence[outbox.Condition] = ()) -> str:
+        """Return the table's qualified name, followed by a WHERE clause if there are conditions."""
         return (
             f"{home_prefix(self.connection)}{self.column(_name(table))} {self.where(where)}".strip()
         )
@@ -242,10 +271,12 @@ class _Statement:
         if isinstance(given, outbox.Subquery):
             rows = self.rows(given.table, given.where)
             value = f"(SELECT {compared(self.column(given.column))} FROM {rows})"  # noqa: S608
-        elif values := [given] if how in _SIGNS else given:
-            value = self.listed([x.encode() for x in values] if is_binary else values)
         else:
-            return "1 = 0" if how == "in" else "1 = 1"
+            # The operators in ``_SIGNS`` take one value. "in" and "not in" take a list.
+            values = [given] if how in _SIGNS else given
+            if not values:  # an empty list is not portable SQL
+                return "1 = 0" if how == "in" else "1 = 1"
+            value = self.listed([x.encode() for x in values] if is_binary else values)
         return f"{compared(self.column(name))} {_SIGNS.get(how, how)} {value}"
 
     def read(self, *parts: str) -> list[Any]:
@@ -264,6 +295,7 @@ class _Statement:
 
 
 def _force_index(execute: Callable[..., Any], statement: str, *rest: object) -> Any:
+    """Make MySQL's UPDATE statements find their rows through the index on ``key``."""
     return execute(databases.with_forced_index(statement, "`key`"), *rest)
 
 

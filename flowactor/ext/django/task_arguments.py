@@ -54,6 +54,7 @@ def is_refusal_of_arguments(
     if not (isinstance(error, TypeError) and _has_surplus(task, args, kwargs)):
         return False
     function = inspect.unwrap(task.func)
+    # Python names the function when it refuses arguments, but never enters its frame.
     entered = [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
     return str(error).startswith(f"{function.__qualname__}()") and function.__code__ not in entered
 
@@ -70,6 +71,7 @@ def _binding_error(
     args: Sequence[Any],
     kwargs: Mapping[str, Any],
 ) -> str:
+    """Return the message with which a signature's ``bind`` refuses the arguments, or ""."""
     context = [None] if task.takes_context else []
     try:
         bind(*context, *args, **kwargs)
@@ -80,7 +82,11 @@ def _binding_error(
 
 @functools.cache
 def _signatures(function: Any) -> tuple[inspect.Signature, inspect.Signature | None]:
-    """The signatures of the function that gets the arguments, and of the one that it wraps."""
+    """Return the signatures of the outermost wrapper and of the innermost function.
+
+    Wrappers in ``_TRANSPARENT`` are skipped. The second signature is None if no wrapper is left, or
+    if the wrapped object is not a Python function.
+    """
     while getattr(function, "__code__", None) in _TRANSPARENT:
         function = function.__wrapped__
     inner = inspect.unwrap(function)

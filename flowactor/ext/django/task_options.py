@@ -134,6 +134,7 @@ def checked_settings(
 
 
 def _specificity(name: str) -> tuple[bool, int]:
+    """The sort key of entries: shorter patterns, then longer patterns, then exact paths."""
     return not is_pattern(name), len(name.replace("*", ""))
 
 
@@ -147,6 +148,7 @@ def _check_entry(pattern: object, entry: object, is_queue: Callable[[str], bool]
         where = f"the option {name!r} of the task {pattern!r}"
         if name not in _KINDS:
             raise ImproperlyConfigured(f"{where} is unknown. The options are: {', '.join(_KINDS)}")
+        # None resets an option that a less specific entry or the queue has set.
         if value is None:
             continue
         _check_value(where, name, value)
@@ -166,13 +168,13 @@ def _check_value(where: str, name: str, value: Any) -> None:
 
 def _error_class(given: object) -> type[Exception]:
     try:
-        found = import_string(given) if isinstance(given, str) else given
+        error_class = import_string(given) if isinstance(given, str) else given
     except ImportError as error:
         raise ImproperlyConfigured(
             f"the option 'retry_on' names {given!r}, which cannot be imported: {error}"
         ) from error
-    if not (isinstance(found, type) and issubclass(found, Exception)):
+    if not (isinstance(error_class, type) and issubclass(error_class, Exception)):
         raise ImproperlyConfigured(
             f"the option 'retry_on' contains {given!r:.80}, which is not an exception class"
         )
-    return found
+    return error_class

@@ -89,6 +89,7 @@ def _schedule(path: str, given: object) -> fa.Schedule:
     if "cron" in options:
         options.setdefault("timezone", settings.TIME_ZONE or "UTC")
     call = task_call(find_task(path), args, kwargs)
+    # This attribute lets any deploy change or remove the schedule, without a higher ``release``.
     return fa.Schedule(
         name, call.with_options({"attributes": {"follows_deploys": True}}), **options
     )

@@ -53,11 +53,14 @@ def task_workflow(config: conf.Config) -> object:
     @fa.workflow(name=run_task.name)
     async def django_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         find = functools.partial(step_for, job, checks_arguments=fitted_at_enqueue(job.task))
+        # If ``find`` fails, the run is parked. Only the replay of an older run continues, and it
+        # must still call a step of the same name.
         step = require_code(find) or run_task
         if job.enqueued_at == NOT_ENQUEUED:
             job = _with_times(job)
         return await step(job)
 
+    # Steps are otherwise built on demand, but a worker must know its steps in advance.
     for_workers = [
         _placed_step(label, process=process)
         for label in sorted(set(config.tasks.values_of("on")))
@@ -77,6 +80,7 @@ def _with_times(job: Job) -> Job:
 
 
 def _step(options: TaskOptions) -> fa.Step[[Job], Any]:
+    """Return ``run_task`` with the task's placement, retry policy and timeout."""
     # A timeout cannot stop a thread, so the next attempt has to wait for its end.
     could_overlap = (
         options.start_to_close is not None
@@ -108,8 +112,8 @@ def _recorded_policy(options: TaskOptions) -> fa.RetryPolicy:
     unseen: list[type[Exception]] = [fa.StepTimedOut]
     if options.process:
         unseen.append(fa.Unavailable)
-    final = [error for error in unseen if not options.retries(error)]
+    not_retried = [error for error in unseen if not options.retries(error)]
     policy = options.policy or fa.RetryPolicy()
     return attrs.evolve(
-        policy, non_retryable_error_types=[*policy.non_retryable_error_types, *final]
+        policy, non_retryable_error_types=[*policy.non_retryable_error_types, *not_retried]
     )

@@ -48,38 +48,48 @@ class LocalNode:
             self._empty_the_outbox()
 
     def _empty_the_outbox(self) -> None:
-        """The relay runs once in each skip. This repeats, because steps may add rows, and a message
-        may have to wait until its run has reached a promise.
+        """Let the relay, which delivers the outbox's rows, run until no row is left.
+
+        It runs once in each skip of the clock. One round is not enough, because steps may add rows,
+        and a message may have to wait until its run has reached a promise.
         """
         before = None
         while True:
             self.clock.skip_blocking()
-            every = [each for each in map(Tables, conf.load().databases) if each.has("starts")]
-            left = [
+            outboxes = [each for each in map(Tables, conf.load().databases) if each.has("starts")]
+            remaining = [
                 (tables, table, key, error)
-                for tables in every
+                for tables in outboxes
                 for table in filter(tables.has, _OUTBOX)
                 for key, error in tables.select(table, ["key", "error"], order=["created"])
             ]
-            if not left:
+            if not remaining:
                 return
-            if left == before:
-                self._raise_refusal(*next((row for row in left if row[3]), left[0]))
-            for tables, table, key, _ in left:
+            if remaining == before:
+                # No progress. Prefer a row with an error, since the others may wait behind it.
+                failed = (
+                    (tables, table, key, error) for tables, table, key, error in remaining if error
+                )
+                self._raise_refusal(*next(failed, remaining[0]))
+            # Let the relay retry the rows without waiting for their backoff.
+            for tables, table, key, _ in remaining:
                 tables.update(table, ("key", "exact", key), IS_WAITING, due=0)
-            before = left
+            before = remaining
 
     def _raise_refusal(self, tables: Tables, table: outbox.Table, key: str, error: str) -> None:
         """Remove a row that the relay could not deliver, and give the test its error."""
-        is_it: outbox.Condition = ("key", "exact", key)
-        starts = load(tables, "starts", outbox.Start, is_it)
-        is_given_up = not tables.count(table, is_it, IS_WAITING)
+        has_key: outbox.Condition = ("key", "exact", key)
+        starts = load(tables, "starts", outbox.Start, has_key)
+        is_given_up = not tables.count(table, has_key, IS_WAITING)
         tables.delete(table, [key])
         if table == "messages":
             raise fa.Refused(f"a message could not be delivered: {error or 'no relay has run'}")
         if is_given_up:
             raise fa.Refused(f"a start could not be delivered: {error}")
-        if obstacle := starts[0].obstacle(starts[0].send(self.client).describe()):
+        # The row only has the text of the error. Send the start again to get the real exception.
+        start = starts[0]
+        run = start.send(self.client).describe()
+        if obstacle := start.obstacle(run):
             raise obstacle
 
 

@@ -97,6 +97,7 @@ def _is_in_step() -> bool:
 
 
 def _transact(tables: Tables, call: OnceCall, function: Callable[[], Any]) -> Any:
+    """Run the function and commit its result, or load the result of an earlier attempt."""
     alias = tables.alias
     # Filled by the first callback after the commit, so any later error comes from a callback.
     commits = list[bool]()
@@ -114,6 +115,7 @@ def _transact(tables: Tables, call: OnceCall, function: Callable[[], Any]) -> An
         if commits:
             raise call.callback_error(error) from error
         raise
+    # The claim has failed, so an earlier attempt has committed the result.
     with at_home(alias):
         return call.load(tables.steps.get(key=call.key).result)
 
@@ -159,6 +161,7 @@ def _durably(connection: Any) -> Iterator[None]:
         return
 
     def notice(execute: Callable[..., Any], statement: Any, parameters: Any, *rest: Any) -> Any:
+        """Show each statement to ``settings``, which tracks the session settings to undo."""
         render = getattr(statement, "as_string", None)  # for the objects of ``psycopg.sql``
         settings.notice(render(connection.connection) if render else str(statement), parameters)
         return execute(statement, parameters, *rest)
@@ -184,15 +187,16 @@ def _claim(tables: Tables, call: OnceCall) -> bool:
             with transaction.atomic(tables.alias):
                 tables.steps.create(**_row_of(call))
         except IntegrityError:
-            own = tables.steps.filter(key=call.key)
+            existing = tables.steps.filter(key=call.key)
             # A fork with another id takes over the row, so that pruning sees it is still needed.
-            if call.workflow_id not in own.values_list("workflow_id", flat=True):
-                own.update(workflow_id=call.workflow_id, run_id=call.run_id)
+            if call.workflow_id not in existing.values_list("workflow_id", flat=True):
+                existing.update(workflow_id=call.workflow_id, run_id=call.run_id)
             return False
     return True
 
 
 def _store(tables: Tables, call: OnceCall, result: object) -> None:
+    """Write the result to the claimed row. Fail if the transaction can no longer commit it."""
     if transaction.get_rollback(tables.alias):
         raise fa.NonRetryableError(
             f"step {call.step} returned, but its transaction is marked for rollback, so"

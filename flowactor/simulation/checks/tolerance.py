@@ -31,8 +31,12 @@ class ToleranceChecker:
 
     def __init__(self, members: Callable[[GroupId], Configuration | None]) -> None:
         self._members: Final = members
+        # The results of the previous check: how many machines could be lost, and whether any one
+        # zone could be lost.
         self._failures = 0
         self._survives_zones = False
+        # Checking begins once every group has reported its planned version, and ends once
+        # ``_may_be_lower`` has been true. Neither flag is ever reset.
         self._has_begun = self._was_lowered = False
 
     def violations(self, topology: Topology) -> Iterator[str]:
@@ -51,23 +55,32 @@ class ToleranceChecker:
         nodes = topology.nodes.values()
 
         def survives(lost: Collection[NodeId]) -> bool:
-            there = {node.id for node in nodes if node.machine not in lost}
-            return all(is_quorum(there, members) for members in groups if members is not None)
+            surviving_nodes = {node.id for node in nodes if node.machine not in lost}
+            return all(
+                is_quorum(surviving_nodes, members) for members in groups if members is not None
+            )
 
-        machines = {node.machine: topology.zone_of(node.id) for node in nodes}
+        zone_by_machine = {node.machine: topology.zone_of(node.id) for node in nodes}
+        # The largest number of machines that may fail, whichever machines they are.
         failures = max(
             count
-            for count in range(len(machines))
-            if all(map(survives, combinations(machines, count)))
+            for count in range(len(zone_by_machine))
+            if all(map(survives, combinations(zone_by_machine, count)))
         )
         survives_zones = all(
-            survives([machine for machine, own in machines.items() if own == zone])
-            for zone in set(machines.values())
+            survives(
+                [
+                    machine
+                    for machine, machine_zone in zone_by_machine.items()
+                    if machine_zone == zone
+                ]
+            )
+            for zone in set(zone_by_machine.values())
         )
-        stated = tolerance_of(topology).failures
-        if failures < max(self._failures, stated):
-            before = max(self._failures, stated)
-            yield f"the cluster tolerates {failures} failures, and no longer {before}"
+        reported_failures = tolerance_of(topology).failures
+        promised = max(self._failures, reported_failures)
+        if failures < promised:
+            yield f"the cluster tolerates {failures} failures, and no longer {promised}"
         if any(node.liveness is Liveness.DEAD for node in nodes):
             self._survives_zones = False  # the other zones may replace it
         if self._survives_zones and not survives_zones:

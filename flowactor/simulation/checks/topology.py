@@ -40,16 +40,22 @@ class TopologyChecker:
         self._marks: Final = marks
         self._members: Final = members
         self._tolerance: Final = ToleranceChecker(members)
+        # The highest log index that any node has applied.
         self._applied = 0
+        # Log index -> the first result and state digest seen there. All nodes must match them.
         self._outcomes: Final[dict[int, ApplyResult]] = {}
         self._digests: Final[dict[int, bytes]] = {}
+        # The data directory that each node first had, and the final state of each removed node.
         self._disks: Final[dict[NodeId, str]] = {}
         self._gone: Final[dict[NodeId, NodeState]] = {}
+        # The groups that no longer exist, and all groups that have ever existed.
         self._ended: Final[set[GroupId]] = set()
         self._known: Final[set[GroupId]] = set()
         # The highest ids of a node, a group and a move so far.
         self._last = (0, 0, 0)
+        # Version of the slot table -> the group of each slot.
         self._tables: Final[dict[int, tuple[GroupId, ...]]] = {}
+        # The latest phase of each slot move, so that entering a phase is counted once.
         self._phases: Final[dict[MoveId, MovePhase]] = {}
 
     def applied(
@@ -73,6 +79,11 @@ class TopologyChecker:
     # -- rules ------------------------------------------------------------------------------------
 
     def _violations(self, topology: Topology) -> None:
+        """Raise ``CheckFailed`` for the first broken rule, or count the new phases of moves.
+
+        The order matters: ``_lost_majorities`` only examines nodes that ``_reused_ids`` has not yet
+        added to ``_gone``.
+        """
         for broken in (
             *self._slots_without_group(topology),
             *self._lost_majorities(topology),
@@ -85,8 +96,8 @@ class TopologyChecker:
         for move in topology.moves.values():
             before = self._phases.get(move.id)
             self._phases[move.id] = move.phase
-            if before is not move.phase and move.phase in _TURNS:
-                self._marks[_TURNS[move.phase]] += 1
+            if before is not move.phase and move.phase in _PHASE_MARKS:
+                self._marks[_PHASE_MARKS[move.phase]] += 1
 
     def _slots_without_group(self, topology: Topology) -> Iterator[str]:
         table = tuple(topology.slots)
@@ -101,14 +112,15 @@ class TopologyChecker:
         """
         if topology.feature_level == 1 and MANAGEMENT_GROUP not in topology.reports:
             return  # a known fault of that level
-        there = {node.id for node in topology.nodes.values() if not node.state.is_gone}
-        for node in sorted(topology.nodes.keys() - there - self._gone.keys()):
+        present = {node.id for node in topology.nodes.values() if not node.state.is_gone}
+        newly_gone = topology.nodes.keys() - present - self._gone.keys()
+        for node in sorted(newly_gone):
             for group in (MANAGEMENT_GROUP, *sorted(set(topology.slots) - {MANAGEMENT_GROUP})):
                 members = self._members(group)
                 if (
                     members is not None
                     and node in (*members.voters, *members.outgoing)
-                    and not is_quorum(there, members)
+                    and not is_quorum(present, members)
                 ):
                     yield f"node {node} was removed, and with it the majority of group {group}"
 
@@ -138,7 +150,7 @@ class TopologyChecker:
         self._known.update(topology.groups)
 
 
-_TURNS: Final = {
+_PHASE_MARKS: Final = {
     MovePhase.FREEZE: "slots frozen",
     MovePhase.ACTIVATE: "slots moved",
     MovePhase.THAW: "move given up",
@@ -147,6 +159,7 @@ _TURNS: Final = {
 
 
 def _removed_members(topology: Topology) -> Iterator[str]:
+    """Describe each reference to a node or a group that no longer exists."""
     present = {node.id for node in topology.nodes.values() if not node.state.is_gone}
     for group in topology.groups.values():
         if not present.issuperset(group.members):
@@ -158,6 +171,7 @@ def _removed_members(topology: Topology) -> Iterator[str]:
 
 
 def _conflicting_moves(topology: Topology) -> Iterator[str]:
+    """Describe each slot move that contradicts another move, the groups or the slot table."""
     moving: set[int] = set()
     for move in topology.moves.values():
         if not {move.source, move.target} <= set(topology.groups):
@@ -167,7 +181,7 @@ def _conflicting_moves(topology: Topology) -> Iterator[str]:
         if not moving.isdisjoint(move.slots):
             yield f"a slot of move {move.id} is part of another move"
         moving.update(move.slots)
-        after = move.phase in (MovePhase.ACTIVATE, MovePhase.FORGET)
-        home = move.target if after else move.source
-        if any(topology.slots[slot] != home for slot in move.slots):
+        has_switched = move.phase in (MovePhase.ACTIVATE, MovePhase.FORGET)
+        expected_group = move.target if has_switched else move.source
+        if any(topology.slots[slot] != expected_group for slot in move.slots):
             yield f"the slots of move {move.id} are not in the group that its phase requires"

@@ -41,6 +41,7 @@ from flowactor.simulation.scenario import AskQuery, Cancel, Resolve, Update
 from flowactor.workflow import WorkflowDefinition
 from flowactor.workflow.engine.prechecks import PRECHECK, CheckPromise
 
+# The pause between polls for an update's answer doubles until it exceeds the second value.
 _FIRST_LOOK_NS: Final = 2_000_000
 _LAST_LOOK_NS: Final = 600_000_000
 
@@ -48,7 +49,7 @@ _LAST_LOOK_NS: Final = 600_000_000
 def update_of(
     life: NodeProcess, definition: WorkflowDefinition, act: Update, update_id: str
 ) -> UpdateRun:
-    """The request. Raises ``Unavailable`` if the group cannot take it yet."""
+    """Build an update request. Raises ``Unavailable`` if the group's feature level is too low."""
     if life.group.machine.level < UPDATES:
         raise Unavailable("the level of the group is too low")
     arguments = definition.update_named(act.name).signature.encode_json(list(act.arguments))
@@ -76,13 +77,17 @@ def cancellation_of(life: NodeProcess, act: Cancel) -> CancelOnce:
 def await_answer(
     heap: Heap, life: NodeProcess, update: UpdateRun, answer: Callable[[Any], None], reply: Reply
 ) -> None:
-    """Look for the answer of an accepted update, for about a second. Then the client asks again."""
+    """Poll for the result of an update for about a second, and pass it to ``answer``.
+
+    ``reply`` only says whether the update was accepted into the log. A rejection is passed on
+    immediately. If no result appears in time, the client gets ``DeadlineExceeded`` and retries.
+    """
 
     def look(pause_ns: int) -> None:
         machine = life.group.machine
         run = machine.find(update.workflow_id, "") if life.alive else None
-        if run is not None and (found := machine.updates.answer_of(run.run_id, update.id)):
-            answer(heard_of(life.keys.opened(found)))
+        if run is not None and (stored := machine.updates.answer_of(run.run_id, update.id)):
+            answer(heard_of(life.keys.opened(stored)))
         elif pause_ns > _LAST_LOOK_NS:
             answer(Rejected("DeadlineExceeded", "no answer yet", outcome_unknown=True))
         else:
@@ -108,6 +113,7 @@ def check_value(
     run = life.group.machine.find(act.id, "")
     if run is not None and not run.status.is_open:
         raise AlreadyClosed(f"{act.id} has ended")
+    # A dormant run is only on disk, so its code cannot check the value. Wake it for the retry.
     if run is not None and run.run_id in life.group.machine.dormant:
         life.group.propose(records.encode(WakeRuns((run.run_id,))))
         raise Unavailable(f"{act.id} is waking")

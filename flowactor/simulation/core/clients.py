@@ -10,6 +10,8 @@ repeated request and applies it only once. So a retry after an unknown outcome m
 A request passes through ``perform``, ``_send``, ``_arrive`` at the node, ``_answer``, ``_received``
 and ``_settle``. Scheduled callbacks are never cancelled. They carry the number of their attempt,
 and are ignored once ``request.attempt`` has moved on.
+
+An empty run id, as in ``SignalRun(act.id, "", ...)``, means the current run of that workflow id.
 """
 
 from collections import deque
@@ -69,6 +71,7 @@ from flowactor.workflow import App, WorkflowDefinition
 
 LATENCY_NS_MAX: Final = 1_000_000
 ATTEMPT_NS: Final = 2 * NANOSECONDS
+# A request that fails after this long is no longer retried.
 PATIENCE_NS: Final = 30 * NANOSECONDS
 FOR_EVER_SECONDS: Final = 365 * 86_400.0
 PAUSE_NS: Final = 100_000_000
@@ -152,13 +155,18 @@ class CoreClient:
         self._rng: Final = rng
         self._trace: Final = trace
         self._session = SessionId(rng.randbytes(8).hex())
+        # True once the cluster has opened ``_session``. Until then, changes wait in ``_queued``.
         self._is_open = False
         self._queued: Final[deque[_Request]] = deque()
+        # The requests that were sent and have not finished, by request number.
         self._outstanding: Final[dict[int, _Request]] = {}
         # The sequence numbers of unfinished changes, as an ordered set with the lowest first.
         self._unsettled: Final[dict[int, None]] = {}
+        # The last version seen of each variable. The next compare-and-set expects it.
         self._versions: Final[dict[str, int]] = {}
+        # The last request number and the last sequence number that were handed out.
         self._requests = self._sequences = 0
+        # The nodes that may be asked, and the node that gets all requests until one is retried.
         self._nodes = tuple(cluster.machines)
         self._node = rng.choice(self._nodes)
         self._is_patient: Final = rng.random() < 1 / 2
@@ -182,8 +190,9 @@ class CoreClient:
             act: the request.
             done: if given, repeat the request until it succeeds, then call this.
         """
-        changes = not isinstance(act, scenario.Read | scenario.AskQuery)
-        self._sequences += changes
+        is_change = not isinstance(act, scenario.Read | scenario.AskQuery)
+        if is_change:
+            self._sequences += 1
         self._requests += 1
         run_id = (
             self._rng.randbytes(8).hex() if isinstance(act, scenario.Start | scenario.Fork) else ""
@@ -192,7 +201,7 @@ class CoreClient:
             self._requests,
             act,
             self._heap.now_ns,
-            self._sequences if changes else 0,
+            self._sequences if is_change else 0,
             run_id,
             done=done,
         )
@@ -201,7 +210,6 @@ class CoreClient:
         self._tell(Kind.ASKED, request, word_of_act(act))
         if request.sequence:
             self._unsettled[request.sequence] = None
-        if request.sequence:
             self._change(request)
         else:
             self._send(request)
@@ -213,6 +221,7 @@ class CoreClient:
             self._send(request)
             return
         self._queued.append(request)
+        # Only the first waiting change asks for the session.
         if len(self._queued) == 1:
             self._requests += 1
             self._send(
@@ -246,6 +255,7 @@ class CoreClient:
             self._failed(request, attempt)
 
     def _later(self) -> int:
+        """Draw the arrival time of a message that is sent now."""
         return self._heap.now_ns + 1 + int(self._rng.random() * LATENCY_NS_MAX)
 
     def _failed(self, request: _Request, attempt: int) -> None:
@@ -255,17 +265,20 @@ class CoreClient:
         if self._heap.now_ns - request.asked_ns > PATIENCE_NS:
             self._settle(request, None)
         else:
+            # Ignore a late answer to the failed attempt during the pause.
             request.attempt += 1
             pause = int(PAUSE_NS * (1 + self._rng.random()))
             self._heap.post(self._heap.now_ns + pause, self._again, request, request.attempt)
 
     def _again(self, request: _Request, attempt: int) -> None:
+        """Resend a request after its pause, unless it has finished or was resent meanwhile."""
         if request.attempt == attempt and request.number in self._outstanding:
             self._send(request)
 
     # -- at a node --------------------------------------------------------------------------------
 
     def _arrive(self, request: _Request, attempt: int, node: int) -> None:
+        """Hand the request to the node's process. The attempt fails if the node is down."""
         life = self._cluster.machines[node].life
         if request.attempt != attempt:
             return
@@ -282,6 +295,7 @@ class CoreClient:
         life.touched = True
 
     def _ask(self, life: NodeProcess, request: _Request, answer: Callable[[Any], None]) -> None:
+        """Do the work of the node's request handler, which eventually calls ``answer``."""
         if request.act is None and not life.liveness.is_announced:
             raise Unavailable("this process has no log time yet")
         match request.act:
@@ -296,6 +310,8 @@ class CoreClient:
                 barrier = life.group.ask_barrier()
                 life.watch(barrier, lambda _: self._query(life, request, answer))
             case scenario.Resolve() if request.settle is None:
+                # Resolving a promise takes two passes. This one validates the value, and the second
+                # falls through to the last case.
                 checked = partial(self._checked, request, request.attempt, life.node)
                 calls.check_value(life, request.act, checked, answer)
             case _:
@@ -313,6 +329,7 @@ class CoreClient:
                 self._propose(life, operation, answer)
 
     def _checked(self, request: _Request, attempt: int, node: int, settle: SettlePromise) -> None:
+        """Keep the validated value for a promise, and send the request to the same node again."""
         request.settle = request.settle or settle
         self._heap.post(self._later(), self._arrive, request, attempt, node)
 
@@ -325,6 +342,7 @@ class CoreClient:
         operation: ClientOperation | OpenSession,
         answer: Callable[[Reply], None],
     ) -> None:
+        """Propose an operation to the Raft group, and pass its reply or error to ``answer``."""
         seconds = FOR_EVER_SECONDS if self._is_patient else ATTEMPT_NS / NANOSECONDS
         waiting = life.group.ask(operation, seconds)
 
@@ -338,6 +356,7 @@ class CoreClient:
         life.watch(waiting.promise, settled)
 
     def _query(self, life: NodeProcess, request: _Request, answer: Callable[[Any], None]) -> None:
+        """Answer a query from a keyed actor, from a loaded run, or by replaying the history."""
         act = request.act
         assert isinstance(act, scenario.AskQuery)
         if actor := self._actor(act.id):
@@ -368,6 +387,7 @@ class CoreClient:
         life.watch(promise, settled)
 
     def _body(self, life: NodeProcess, request: _Request) -> ClientRequest:
+        """Translate the scenario's act into a request for the state machine."""
         act = request.act
         match act:
             case scenario.Start():
@@ -421,6 +441,7 @@ class CoreClient:
                 assert_never(act)
 
     def _actor(self, workflow_id: str) -> WorkflowDefinition | None:
+        """Return the type of the keyed actor with this id, or None if it is not an actor's id."""
         name, key = actor_of(workflow_id)
         return self._app.find(name, ACTOR_VERSION) if key else None
 
@@ -441,17 +462,17 @@ class CoreClient:
     def _received(self, request: _Request, attempt: int, answer: Any) -> None:
         if request.attempt != attempt or request.number not in self._outstanding:
             return
-        if isinstance(answer, Ending) or (
-            isinstance(answer, Rejected) and (answer.code in _RETRIED or request.act is None)
-        ):
+        # ``Ending`` means that the run accepts no signals until it has ended or continued as new.
+        if isinstance(answer, Ending):
             self._failed(request, attempt)
-        elif (
-            isinstance(answer, Rejected)
-            and answer.code == "NotFound"
-            and self._retries_not_found(request)
-        ):
+        elif not isinstance(answer, Rejected):
+            self._settle(request, answer)
+        elif answer.code in _RETRIED or request.act is None:
+            # Opening the session (no act) is retried after any rejection.
+            self._failed(request, attempt)
+        elif answer.code == "NotFound" and self._retries_not_found(request):
             self._retry_as_new(request)
-        elif isinstance(answer, Rejected) and answer.code == "SessionExpired":
+        elif answer.code == "SessionExpired":
             self._change_session(request, answer)
         else:
             self._settle(request, answer)
@@ -462,6 +483,7 @@ class CoreClient:
         If the request was sent once, it was refused and can be repeated. If it was sent more often,
         an earlier attempt may have succeeded, so its outcome stays unknown.
         """
+        # Another request may already have replaced the expired session.
         if request.session == self._session:
             self._session = SessionId(self._rng.randbytes(8).hex())
             self._is_open = False
@@ -508,6 +530,7 @@ class CoreClient:
                 request.done()
 
     def _opened(self, answer: Any) -> None:
+        """Send the changes that waited for the session, or reject them if it was not opened."""
         waiting = list(self._queued)
         self._queued.clear()
         self._is_open = isinstance(answer, Done)
@@ -519,6 +542,7 @@ class CoreClient:
                 self._settle(request, Rejected("Unavailable", "no session could be opened"))
 
     def _record_call(self, request: _Request, answer: Any) -> None:
+        """Record what the client learned from a call to a run or an actor, for the checkers."""
         act = request.act
         if isinstance(act, Keyed) and act.idempotency_key:
             if isinstance(answer, Started | Done | Heard):
@@ -574,6 +598,10 @@ class CoreClient:
         )
 
     def _heard(self, name: str, what: str, answer: Any) -> Any:
+        """Translate an answer about the variable ``name`` for the linearizability checker.
+
+        Returns None if the answer does not reveal the outcome. Also updates ``_versions``.
+        """
         match answer:
             case Written(version=version):
                 self._versions[name] = version
@@ -592,6 +620,7 @@ class CoreClient:
         raise AssertionError(f"{what} was answered with {answer!r}")
 
     def _tell(self, kind: str, request: _Request, what: str) -> None:
+        """Add a request or its answer to the trace. Only requests name a node."""
         node = self._node if kind == Kind.ASKED else 0
         self._trace.add(self._heap.now_ns, 0, kind, self._number, request.number, what, node)
 

@@ -97,7 +97,9 @@ class CoreCluster(Machines[CoreHost]):
         self._level_of: Final = level_of
         self._seed: Final = seed
         self._heap: Final = heap
+        # The number of messages that were handled by processes that have since died.
         self._handled = 0
+        # The changes of voters that have begun and not ended.
         self._shapes: Final[list[Reshape]] = []
         # True once a change has asked to remove nodes from the group. Healing adds them again.
         self._left_alone = False
@@ -188,12 +190,14 @@ class CoreCluster(Machines[CoreHost]):
         self._let_in()
 
     def _let_in(self) -> None:
+        """Keep asking the leaders to add removed nodes as learners, until the simulation ends."""
         if self._left_alone:
             self._ask_leaders(None)
             self._heap.post(self._heap.now_ns + RESHAPE_NS, self._let_in)
 
     @property
     def _strangers(self) -> list[int]:
+        """The nodes that are not members of the group."""
         members = self._checkers.consensus.members.members
         return [node for node in self.machines if node not in members]
 
@@ -206,6 +210,7 @@ class CoreCluster(Machines[CoreHost]):
     # -- events -----------------------------------------------------------------------------------
 
     def _deliver(self, sender: int, receiver: int, envelope: GroupMessage | Heartbeat) -> bool:
+        """Pass a message to the receiver's process. Return False if the node is down."""
         life = self.machines[receiver].life
         if life is not None:
             # Messages of an earlier process are lost with it, so this is from the current one.
@@ -247,13 +252,13 @@ class CoreCluster(Machines[CoreHost]):
             return
         machine.lives += 1
         rng = stream(self._seed, f"life {node}.{machine.lives}")
-        known = self._level_of(node, machine.lives)
+        supported_level = self._level_of(node, machine.lives)
         machine.life = NodeProcess(
             node,
             machine.lives,
             self._habitat,
             rng,
-            known,
+            supported_level,
             clock=machine.clock,
             disk=machine.disk,
             states=machine.states,
@@ -320,16 +325,19 @@ def next_shape(
     New members join as learners first. Then one voter changes at a time, or all with ``at_once``.
     """
     wanted, voters = set(map(NodeId, change.voters)), set(present.voters)
+    # With ``alone``, the other nodes leave the group. Otherwise they stay as learners.
     members = wanted if change.alone else set(everyone)
-    if strangers := members.difference(present.members):  # add as learners, so they catch up
-        return _with_learners(present.voters, {*present.learners, *strangers})
+    if newcomers := members.difference(present.members):  # add as learners, so they catch up
+        return _with_learners(present.voters, {*present.learners, *newcomers})
     if voters == wanted:
-        last = _with_learners(voters, members - voters)
-        return None if last.members == present.members else last
+        final = _with_learners(voters, members - voters)
+        return None if final.members == present.members else final
     if change.at_once:
         voters = wanted
-    else:  # first add all missing voters, then remove the others
-        voters ^= {min(wanted - voters or voters - wanted)}
+    elif missing_voters := wanted - voters:  # add all missing voters before removing any
+        voters.add(min(missing_voters))
+    else:
+        voters.remove(min(voters - wanted))
     return _with_learners(voters, members - voters)
 
 

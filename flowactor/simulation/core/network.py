@@ -48,7 +48,15 @@ REORDER_NS: Final = 300_000_000
 
 @define(eq=False)
 class _Path:
-    """One direction of a link. ``epoch`` increases when messages in flight are lost."""
+    """One direction of a link.
+
+    Attributes:
+        blocked, reorders: the number of active faults of each kind.
+        slow_seconds: the maximum extra delay of a message.
+        loss, duplicates: the probability that a message is lost, or arrives twice.
+        arrival_ns: when the latest message that keeps its order arrives.
+        epoch: counts broken connections. Messages sent in an earlier epoch are dropped.
+    """
 
     blocked: int = 0
     slow_seconds: float = 0.0
@@ -85,6 +93,7 @@ class CoreNetwork:
         self._trace: Final = trace
         self._deliver: Final = deliver
         self._paths: Final = {(a, b): _Path() for a, b in product(nodes, nodes) if a != b}
+        # Numbers the messages, so that the trace can match an arrival with its send.
         self._number = 0
 
     def send(self, sender: int, receiver: int, envelope: GroupMessage | Heartbeat) -> None:
@@ -108,6 +117,7 @@ class CoreNetwork:
         envelope: GroupMessage | Heartbeat,
         number: int,
     ) -> None:
+        """Draw a delay for one copy of a message, and schedule its arrival."""
         due_ns = self._time.now_ns + LATENCY_NS_MIN + int(self._random() * LATENCY_NS_JITTER)
         if path.slow_seconds:
             due_ns += int(self._random() * path.slow_seconds * NANOSECONDS)
@@ -157,6 +167,7 @@ class CoreNetwork:
         self._change(fault, -1)
 
     def _change(self, fault: LinkFault, sign: int) -> None:
+        """Apply a fault to its paths (``sign`` 1), or undo it (-1)."""
         match fault:
             case Partition(sides=sides):
                 for (a, b), path in self._paths.items():

@@ -97,6 +97,22 @@ class NodeProcess:
         rng: source of randomness.
         known: highest level that its version of flowactor supports.
         clock, disk, states, memory: these belong to its machine (``CoreHost``), and outlive it.
+
+    Attributes:
+        alive: False once the process has died. A restart creates a new ``NodeProcess``.
+        paused: True while the process is frozen. Messages still collect in its mailboxes.
+        woken: set when the current pause ends, or the process dies.
+        handled: the number of messages that its actors have handled.
+        place: the process as step bodies see it.
+        vigil: the failure detector, which notices silent peers.
+        liveness: announces this process to the group, and manages the leases of run owners.
+        instances: creates and finds the actors of runs.
+        _machine_of: builds a state machine from stored rows.
+        _founding: the group's first Raft configuration.
+        _watched: the promises passed to ``watch``, each with its callback.
+        _alarm_ns: the virtual time of the group's next wake-up, or -1 if none is scheduled.
+        _answers: delayed answers of workflow code, which the next ``settle`` delivers.
+        _ring: the encryption keys as ``_beat`` last saw them, to detect a change.
     """
 
     def __init__(
@@ -275,6 +291,7 @@ class NodeProcess:
         try:
             while self._answers:
                 self._answers.popleft()()
+            # The group and the runs give each other work, so alternate until both are idle.
             while (messages := mailbox.take()) or self.look_at_runs:
                 if messages:
                     self.handled += len(messages)
@@ -290,6 +307,7 @@ class NodeProcess:
         self._set_alarm()
 
     def _take_turns(self) -> None:
+        """Give a turn to each run actor that has messages, and close the actors that end."""
         for actor in list(self._actors):
             if messages := actor.mailbox.take():
                 self.handled += len(messages)
@@ -307,13 +325,16 @@ class NodeProcess:
         if wake_ns is None:
             return
         now_ns = self._heap.time.now_ns
+        # ``wake_ns`` is on the node's own clock, but the heap uses the simulation's time.
         left_ns = wake_ns - self._clock.monotonic_ns()
         wanted_ns = now_ns + left_ns if left_ns > 0 else now_ns
-        if not now_ns < self._alarm_ns <= wanted_ns:
+        wakes_in_time = now_ns < self._alarm_ns <= wanted_ns
+        if not wakes_in_time:
             self._alarm_ns = wanted_ns
             self._heap.post(wanted_ns, self._wake, wanted_ns)
 
     def _wake(self, alarm_ns: int) -> None:
+        """Wake the group, unless another alarm has replaced this one."""
         if self.alive and alarm_ns == self._alarm_ns:
             self._alarm_ns = -1
             self.group.wake()
@@ -359,15 +380,19 @@ class NodeProcess:
                 self.instances.keys_changed()
                 self.poke()
             for voter in self._context.voters:
-                sign = None if voter == self.node else self.vigil.heartbeat_for(voter)
-                if sign is not None:
-                    self._context.send(self.node, voter, self.clocks.with_reading(sign, voter))
+                heartbeat = None if voter == self.node else self.vigil.heartbeat_for(voter)
+                if heartbeat is not None:
+                    self._context.send(self.node, voter, self.clocks.with_reading(heartbeat, voter))
         self._heap.post(self._heap.now_ns + _BEAT_NS, self._beat)
 
     # -- queries and promises ---------------------------------------------------------------------
 
     def _on_mail(self) -> None:
-        # A body reports while it runs, either here or through the pool's task.
+        """Schedule a turn if a run's actor may have received a message outside ``settle``.
+
+        That happens when a running step reports something, either from its own task or, on a
+        worker, through the task of the worker pool.
+        """
         if current_step() is not None or (self._context.pools and not self.look_at_runs):
             self.poke()
 
@@ -387,10 +412,13 @@ class NodeProcess:
         self._watched.append((promise, done))
 
     def _answer(self) -> None:
-        for promise, done in [item for item in self._watched if item[0].done]:
+        """Call the callbacks of the watched promises that have settled."""
+        settled = [(promise, done) for promise, done in self._watched if promise.done]
+        for promise, done in settled:
             self._watched.remove((promise, done))
             done(promise)
-        if self.group.mailbox.waiting and not self.touched:  # the courier has gone on
+        # A callback, such as the courier's, may have given the group more work.
+        if self.group.mailbox.waiting and not self.touched:
             self.poke()
 
     def _open_code(self, rng: Random) -> UserCode:
@@ -434,6 +462,7 @@ class NodeProcess:
         self.instances.leader_changed()
 
     def _restored(self, before: StateMachine) -> None:
+        """Bring the run actors up to date after a snapshot has replaced the state ``before``."""
         self._go_on()
         self.look_at_runs = True
         self.instances.resync(before)
@@ -577,7 +606,7 @@ class NodeProcess:
 
     @property
     def current(self) -> "NodeProcess":
-        """See ``AppliedStates``."""
+        """See ``AppliedStates``. The process wraps the state, to drop writes after its death."""
         return self
 
     def copy(self, done: Callable[[CoreCopy | WorldError], None]) -> None:
@@ -620,7 +649,7 @@ class NodeProcess:
         self._go_on()
 
     def end_process(self, run_id: RunId) -> None:
-        """End this process, as a step of the run does."""
+        """End this process on behalf of a step, and tell the checkers which run did it."""
         if self.alive:
             self._checkers.killers.add(run_id)
             self._context.exited(self.node)

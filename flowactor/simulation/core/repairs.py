@@ -59,21 +59,34 @@ def request_of(
         raise Refused("bulk operations and imports need node depth")
     if isinstance(act, Redeliver):
         _check_level(life, FAILED_MESSAGES)
-        return (DiscardMessages if act.discard else RedeliverMessages)(act.id, "", act.number)
+        if act.discard:
+            return DiscardMessages(act.id, "", act.number)
+        return RedeliverMessages(act.id, "", act.number)
     if isinstance(act, Resume) and act.choice:
         _check_level(life, CHECKED_RETRIES)
         return decision_named(act.choice)(act.id, "", act.call)
-    if not isinstance(act, Fork):
-        return PauseRun(act.id, "", "") if isinstance(act, Pause) else ResumeRun(act.id, "")
+    if isinstance(act, Fork):
+        return _plan_fork(life, act, new_id)
+    if isinstance(act, Pause):
+        return PauseRun(act.id, "", "")
+    return ResumeRun(act.id, "")
+
+
+def _plan_fork(life: NodeProcess, act: Fork, new_id: RunId) -> ClientRequest:
+    """Read the original run's history, and build a fork request for the group's feature level."""
     run = life.group.machine.find(act.id, "")
     if run is None:
         raise NotFound(f"there is no run {act.id}")
+    # Make the newest history rows readable from the state store.
     life.group.hand_over_rows()
     rows = [records.decode(row[-1]) for row in kept_rows(life.group.state, run.run_id)]
     origin = ExportedHistory(run.run_id, run.started_ns, life.keys.opened(tuple(rows)))
     machine = life.group.machine
-    inherits = machine.level >= FAITHFUL_FORKS and era_of(origin)
-    answers = list(machine.updates.answers(run.run_id, "", PAGE_ITEMS_MAX)) if inherits else []
+    # The era is nonzero if the run has continued as new, which has emptied its history.
+    inherits_answers = machine.level >= FAITHFUL_FORKS and era_of(origin)
+    answers = (
+        list(machine.updates.answers(run.run_id, "", PAGE_ITEMS_MAX)) if inherits_answers else []
+    )
     answers = [life.keys.opened(answer) for answer in answers]
     fork = fork_request(origin, act.before or "", act.new_id or act.id, new_id, 0, None, answers)
     fork = fork.for_level(machine.level)

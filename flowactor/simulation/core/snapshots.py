@@ -74,8 +74,10 @@ class CoreIncoming:
         self._heap: Final = heap
         self._log: Final = log
         self._after: Final = after
+        # How many bytes have been received, and how many of them are sure to survive a crash.
         self._offset = 0
         self._synced = 0
+        # The time at which the last queued disk job finishes.
         self._busy_ns = 0
 
     def begin(self, image: Image, done: Callable[[int | WorldError], None]) -> None:
@@ -107,6 +109,7 @@ class CoreIncoming:
         if self._log.full:
             done(_no_space())
             return
+        # An interrupted transfer of the same snapshot resumes at ``_offset``.
         if image != self.image:
             self.image = image
             self._offset = 0
@@ -118,6 +121,7 @@ class CoreIncoming:
         if self._log.full:
             done(_no_space())
             return
+        # A chunk that is repeated or out of order is ignored.
         if offset == self._offset:
             self._offset += size
         done(self._offset)
@@ -162,6 +166,7 @@ class CoreStates:
         self._expect()
 
     def _expect(self) -> None:
+        """Prepare to receive the next snapshot."""
         self.incoming = CoreIncoming(self._heap, self._log, self._after)
 
     def _after(self, nanoseconds: int, action: Callable[..., None], *arguments: Any) -> None:
@@ -171,6 +176,7 @@ class CoreStates:
         self._heap.post(self._heap.now_ns + nanoseconds, self._move, self._life, action, arguments)
 
     def _move(self, life: int, action: Callable[..., None], arguments: tuple[Any, ...]) -> None:
+        """Run an action that is due, as soon as the disk is not stalled."""
         self._log.pace.when_moving(lambda: self._unless_dead(life, action, arguments))
 
     def _unless_dead(

@@ -73,7 +73,9 @@ class CoreLog:
         self._syncing: list[_Waiting] = []
         # Counts crashes. Callbacks carry this number, so those of a dead process are dropped.
         self._life = 0
-        self._measured = (0, 0, 0)  # first index, last index, and the bytes between them
+        # The last result of ``size``: (first index, last index, bytes). It lets ``size`` count
+        # only the new entries. Zeros force a full count, because no log begins at index 0.
+        self._measured = (0, 0, 0)
 
     def restored(self, applied: int, founding: Configuration) -> Restored:
         """The state that a new process reads. ``founding`` is the group's first configuration."""
@@ -101,14 +103,17 @@ class CoreLog:
         """See ``Log``."""
         size = 0
         chosen: list[Entry] = []
-        previous = self.durable.term_at(request.first - 1)
-        wanted = self.durable.between(request.first, request.last) if previous is not None else ()
+        previous_term = self.durable.term_at(request.first - 1)
+        wanted = (
+            self.durable.between(request.first, request.last) if previous_term is not None else ()
+        )
         for entry in wanted:
             size += size_bytes(entry)
+            # The first entry is returned even if it exceeds the limit.
             if chosen and size > request.bytes_max:
                 break
             chosen.append(entry)
-        self._answer(done, (previous or 0, tuple(chosen)))
+        self._answer(done, (previous_term or 0, tuple(chosen)))
 
     def snapshot_at(
         self, index: int, founding: Configuration, done: Callable[[Snapshot | None], None]
@@ -120,12 +125,12 @@ class CoreLog:
             self._answer(done, None)
             return
         members = durable.configuration or founding
-        since = durable.configuration_index
+        configuration_index = durable.configuration_index
         for entry in durable.between(durable.previous_index + 1, index):
             if entry.kind is EntryKind.CONFIGURATION:
                 members = decode(entry.data)
-                since = entry.index
-        self._answer(done, Snapshot(index, term, members, since))
+                configuration_index = entry.index
+        self._answer(done, Snapshot(index, term, members, configuration_index))
 
     def compact(self, index: int) -> None:
         """See ``Log``."""
@@ -150,6 +155,7 @@ class CoreLog:
         return LogSize(*self._measured)
 
     def _answer(self, done: Callable[[Any], None], answer: object) -> None:
+        """Call ``done(answer)`` after the time of a read, unless the process dies first."""
         due_ns = self._heap.now_ns + LOAD_NS
         self._heap.post(due_ns, self._unless_dead, self._life, done, answer)
 
@@ -170,13 +176,15 @@ class CoreLog:
             self.pace.when_moving(lambda: self._finish(life))
 
     def _finish(self, life: int) -> None:
+        """Complete the sync in progress. On a full disk, a sync with entries is retried later."""
         if life != self._life:
             return
         if self.full and any(write.entries for write, _ in self._syncing):
             self._heap.post(self._heap.now_ns + FULL_RETRY_NS, self._move, life)
             return
         if self.failing_syncs:
-            self.failing_syncs -= self.failing_syncs != ALWAYS
+            if self.failing_syncs != ALWAYS:
+                self.failing_syncs -= 1
             self._failed()
             return
         synced = self._syncing
@@ -192,7 +200,8 @@ class CoreLog:
         self.durable.persist(write)
         if write.truncate_from or write.snapshot is not None:
             self._measured = (0, 0, 0)
-        self.generation += write.snapshot is not None
+        if write.snapshot is not None:
+            self.generation += 1
 
     def flip_bit(self, place: float) -> None:  # noqa: ARG002  # the position makes no difference
         """See ``FaultyDisk``."""
@@ -230,7 +239,9 @@ class CoreState:
         self._heap: Final = heap
         self._stored: Final[_Rows] = {}
         self._newer: _Rows = {}
+        # The last log index that is reflected in ``_stored``, and in ``_newer``.
         self._applied_index = self._written_index = 0
+        # Counts crashes, so that the pending flush of a dead process is dropped.
         self._life = 0
 
     @property
@@ -255,9 +266,9 @@ class CoreState:
         """See ``RowReader``."""
         full_key = tuple(key)
         for rows in (self._newer, self._stored):
-            found = rows.get(table, {}).get(full_key[0], {})
-            if full_key in found:
-                return found[full_key]
+            rows_by_key = rows.get(table, {}).get(full_key[0], {})
+            if full_key in rows_by_key:
+                return rows_by_key[full_key]
         return None
 
     def candidates(self, prefixes: Mapping[str, tuple[Any, ...]]) -> set[str]:
@@ -317,6 +328,7 @@ def _put(rows: _Rows, writes: Sequence[RowWrite]) -> None:
 def _candidates(
     table: dict[Any, dict[_Key, tuple[Any, ...] | None]], start: _Key
 ) -> Iterator[tuple[_Key, tuple[Any, ...] | None]]:
+    """Yield the rows that match the first column of ``start``, or all rows if it is empty."""
     groups = [table.get(start[0], {})] if start else list(table.values())
     for group in groups:
         yield from group.items()

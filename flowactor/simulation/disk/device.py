@@ -82,7 +82,9 @@ class Device:
         self.memory: Final[dict[str, bytearray]] = {}
         self.watcher: Callable[[str, bytes], None] | None = None
         self._random = random
+        # The argument of a ``misdirect_next_write`` that has not taken effect yet.
         self._misdirected_place: float | None = None
+        # Only used during ``after_crash``: a countdown (0 is off), and the copy made at its end.
         self._operations_until_strike = 0
         self._struck: Device | None = None
 
@@ -109,6 +111,7 @@ class Device:
         if self.watcher is not None:
             names = (name for name, each in self.files.items() if each is file)
             self.watcher(next(names, "a deleted file"), bytes(data))
+        # A write of this size covers at least one whole sector, however it is aligned.
         if self._misdirected_place is not None and len(data) >= 2 * SECTOR_BYTES:
             self._misdirect(file, data, offset, self._misdirected_place)
         else:
@@ -129,7 +132,8 @@ class Device:
         """
         self.statistics.syncs += 1
         if self.failing_syncs:
-            self.failing_syncs -= self.failing_syncs > 0
+            if self.failing_syncs > 0:
+                self.failing_syncs -= 1
             self.statistics.syncs_failed += 1
             file.fail_sync()
             raise SyncFailed
@@ -155,14 +159,18 @@ class Device:
                 survives.
             dying: performs the work in progress. The crash interrupts it at a random operation.
         """
+        # Draw how many more operations reach the disk. See ``STRIKE_DOUBLINGS``.
         doublings = self._random.random() * self._random.choice(STRIKE_DOUBLINGS)
-        strike = int(2**doublings) - 1
-        if dying is not None and strike:
-            self._operations_until_strike = strike
+        operations = int(2**doublings) - 1
+        if dying is not None and operations:
+            self._operations_until_strike = operations
             dying()
             self._operations_until_strike = 0
+        # If the work has ended before the strike, all of its operations are kept.
         survivor = self._struck or self.copy(self._random)
         self._struck = None
+        # Let the dead process unwind without these faults, and keep ``seed`` on the old device from
+        # drawing from the survivor's generator.
         self.full = False
         self.failing_syncs = 0
         self._misdirected_place = None
@@ -222,6 +230,7 @@ class Device:
     # -- internals --------------------------------------------------------------------------------
 
     def _operated(self) -> None:
+        """Count one operation, and copy the device if the crash strikes now."""
         if self._operations_until_strike:
             self._operations_until_strike -= 1
             if not self._operations_until_strike:
@@ -230,19 +239,24 @@ class Device:
     def _misdirect(
         self, file: SectorFile, data: bytes | memoryview, offset: int, place: float
     ) -> None:
+        """Write ``data``, but put one of its sectors in the wrong place.
+
+        If this is not the log's WAL, or the damage would be undetectable, the write is normal and
+        the fault stays pending.
+        """
         target = guarded_place(self.files, place)
         if target is None or file is not self.files.get(WAL_FILE):
             file.write(data, offset)
             return
         # The first whole sector of this write is the one that goes astray.
         start = -(-offset // SECTOR_BYTES) * SECTOR_BYTES
-        before = bytes(file.content[start : start + SECTOR_BYTES]).ljust(SECTOR_BYTES, b"\0")
+        old_sector = bytes(file.content[start : start + SECTOR_BYTES]).ljust(SECTOR_BYTES, b"\0")
         sector = data[start - offset :][:SECTOR_BYTES]
         file.write(data, offset)
-        file.write(before, start)
+        file.write(old_sector, start)
         # The last whole sector up to the chosen byte; bytes after it must not be damaged.
-        name, place_chosen, _ = target
-        elsewhere = (max(place_chosen + 1, SECTOR_BYTES) // SECTOR_BYTES - 1) * SECTOR_BYTES
-        self.files[name].write(sector, elsewhere)
+        name, chosen_offset, _ = target
+        wrong_offset = (max(chosen_offset + 1, SECTOR_BYTES) // SECTOR_BYTES - 1) * SECTOR_BYTES
+        self.files[name].write(sector, wrong_offset)
         self._misdirected_place = None
         self.statistics.damaged += 1

@@ -1,4 +1,9 @@
-"""The content of a file, with the information which sectors a power cut could revert."""
+"""The content of a file, with the information which sectors a power cut could revert.
+
+For example, a write of 600 bytes at offset 0 changes ``content`` immediately, and saves the old
+bytes of sectors 0 and 1. ``sync`` discards the saved bytes. If ``cut_power`` comes first, it
+decides for each of the two sectors whether to put the old bytes back.
+"""
 
 from random import Random
 from typing import Final
@@ -62,12 +67,14 @@ class SectorFile:
             content.extend(bytes(size - len(content)))
         del content[size:]
         self.durable_bytes = size
-        last, kept = divmod(size, SECTOR_BYTES)
+        last_sector, bytes_in_last = divmod(size, SECTOR_BYTES)
         for unsynced in (self._sorted(), self._forsaken):
             for sector in [sector for sector in unsynced if sector * SECTOR_BYTES >= size]:
                 del unsynced[sector]
-            if last in unsynced:
-                unsynced[last] = unsynced[last][:kept].ljust(SECTOR_BYTES, b"\0")
+            if last_sector in unsynced:
+                unsynced[last_sector] = unsynced[last_sector][:bytes_in_last].ljust(
+                    SECTOR_BYTES, b"\0"
+                )
 
     def sync(self) -> None:
         """Make all writes durable, except those lost in an earlier failed sync."""
@@ -80,6 +87,7 @@ class SectorFile:
 
     def fail_sync(self) -> None:
         """Fail a sync: the kernel drops the pending writes and does not retry them."""
+        # If an earlier sync of a sector failed too, the device still has the older content.
         self._forsaken = self._sorted() | self._forsaken
         self._dirty = {}
 
@@ -93,26 +101,29 @@ class SectorFile:
 
         A file that has grown either ends after its last surviving sector or keeps its new size.
         """
-        odds = rng.choice((0.0, 0.5, 0.99, 1.0))
+        survival_odds = rng.choice((0.0, 0.5, 0.99, 1.0))
         lost = 0
-        end = self.durable_bytes
-        for sector, durable in (self._sorted() | self._forsaken).items():
+        surviving_size = self.durable_bytes
+        for sector, old_content in (self._sorted() | self._forsaken).items():
             start = sector * SECTOR_BYTES
             stop = min(start + SECTOR_BYTES, len(self.content))
-            if rng.random() < odds:
-                end = max(end, stop)
+            if rng.random() < survival_odds:
+                surviving_size = max(surviving_size, stop)
             else:
-                self.content[start:stop] = durable[: stop - start]
+                self.content[start:stop] = old_content[: stop - start]
                 lost += 1
         if rng.random() < 0.5:
-            del self.content[end:]
+            del self.content[surviving_size:]
         self._dirty.clear()
         self._forsaken.clear()
         self.durable_bytes = len(self.content)
         return lost
 
     def _sorted(self) -> dict[int, bytes]:
-        """Sector -> content on the device. Splits all pieces; the oldest one of a sector counts."""
+        """Split the pieces in ``_replaced`` into sectors, add them to ``_dirty``, and return it.
+
+        If a sector was written several times, its oldest saved content is what the device holds.
+        """
         dirty = self._dirty
         for first, stop, before in self._replaced:
             for sector in range(first, stop):

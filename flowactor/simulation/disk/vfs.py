@@ -101,6 +101,7 @@ class SimulatedVFS(apsw.VFS):
     def __init__(self, device: Device, clock: Clock) -> None:
         self._device: Final = device
         self._clock: Final = clock
+        # The handle that holds the lock of each file. Even a read lock has only one holder here.
         self._locks: Final[dict[SectorFile, _OpenFile]] = {}
         taken = apsw.vfs_names()
         names = (f"simulated-{number}" for number in count(1))
@@ -108,11 +109,13 @@ class SimulatedVFS(apsw.VFS):
         super().__init__(self.vfs_name, None)
 
     def xOpen(self, name: str | apsw.URIFilename | None, flags: list[int]) -> Any:
+        # SQLite's temporary files have no name.
         if name is None:
             return _OpenFile(self._device, SectorFile(), self._locks)
         path = name.filename() if isinstance(name, apsw.URIFilename) else name
         if path not in self._device.files and not flags[0] & apsw.SQLITE_OPEN_CREATE:
             raise apsw.exception_for(apsw.SQLITE_CANTOPEN)
+        # apsw passes [requested flags, granted flags], and reads the second item afterwards.
         flags[1] = flags[0]
         return _OpenFile(self._device, self._device.open(path), self._locks)
 
@@ -160,6 +163,7 @@ def seed_sqlite(seed: int) -> None:
     """
     rng = _SeededRandomness(seed)
     try:
+        # Asking for no bytes resets the generator. The next request seeds it from the default VFS.
         apsw.randomness(0)
         apsw.randomness(1)
     finally:

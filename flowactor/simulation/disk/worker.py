@@ -26,16 +26,20 @@ class SimulatedWorker:
         self._name: Final = name
         self._event_queue: Final = event_queue
         self._pace: Final = pace
+        # The jobs that have not run, with their callbacks. The first is the job in progress.
         self._jobs: Final[deque[tuple[Callable[[], Any], Callable[[Any], None]]]] = deque()
+        # The callbacks that are still to be called, each with its job's result or exception.
         self._outcomes: Final[deque[tuple[Callable[[Any], None], Any]]] = deque()
+        # ``_under_way`` is True while a ``_begin`` or ``_end`` is pending. ``_end`` then starts the
+        # next job, so ``submit`` must not.
         self._under_way = self._dead = self._closed = False
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """See ``ports.Worker``."""
         assert not self._closed, f"the worker {self._name} is closed"
         # ``done`` must run in the context of the caller, not in the event's context.
-        asking = copy_context()
-        self._jobs.append((job, lambda outcome: asking.run(done, outcome)))
+        caller_context = copy_context()
+        self._jobs.append((job, lambda outcome: caller_context.run(done, outcome)))
         if not self._under_way:
             self._under_way = True
             self._pace.when_moving(self._begin)
@@ -50,7 +54,10 @@ class SimulatedWorker:
         self._closed = True
 
     def run_under_way(self) -> None:
-        """Run the job in progress, if any. A crash interrupts it."""
+        """Run the job in progress now, if there is one, without calling its callback.
+
+        This is for crashes: ``Device.after_crash`` keeps a random prefix of the job's writes.
+        """
         if self._under_way and self._jobs:
             self._run()
 

@@ -45,7 +45,7 @@ _SAMPLES: Final = {
     datetime: "2024-01-01T00:00:00+00:00",
 }
 _DEPTH_MAX: Final = 5
-"""Of classes inside classes, which may contain themselves."""
+"""The limit for nesting in generated values. It ends the recursion if a class contains itself."""
 
 
 def draw_acts(
@@ -66,7 +66,9 @@ def draw_acts(
         cancels: also cancel or terminate some runs.
     """
     acts: list[Act] = []
-    for number in range(1, rng.randint(1, rng.choice((1, 1, 3, 8))) + 1):
+    runs_max = rng.choice((1, 1, 3, 8))
+    run_count = rng.randint(1, runs_max)
+    for number in range(1, run_count + 1):
         acts += _one_run(rng, definition, f"run-{number}", arguments, seconds, cancels=cancels)
     if rng.random() < 0.5:
         acts += _variables(rng, seconds)
@@ -100,6 +102,7 @@ def draw_answers(rng: Random, acts: tuple[Act, ...], value: Any, seconds: float)
     """Add an answer to the first promise of each run that ``acts`` start. It comes from a client
     of its own, as it waits for the promise.
     """
+    # Reversed, so that the first start of a workflow id overwrites its later starts.
     starts = {act.id: act.at for act in reversed(acts) if isinstance(act, Start)}
     client = max(CLIENTS) + 1
     answers = [
@@ -125,6 +128,7 @@ def _one_run(
     *,
     cancels: bool,
 ) -> Iterator[Act]:
+    """Draw the requests for one workflow id: a start, which may be repeated, and later calls."""
     client = rng.choice(CLIENTS)
     begin = rng.choice((0.0, _between(rng, 0, min(1, seconds)), _between(rng, 0, seconds)))
     yield Start(begin, definition.name, workflow_id, arguments, client=client)
@@ -171,10 +175,12 @@ def _variables(rng: Random, seconds: float) -> Iterator[Act]:
 
 
 def _between(rng: Random, low: float, high: float) -> float:
+    """Draw a time in this range, rounded to milliseconds."""
     return max(low, min(round(rng.uniform(low, high), 3), high))
 
 
 def _moments(rng: Random, begin: float, seconds: float, *, least: int) -> list[float]:
+    """Draw between ``least`` and three times, from ``begin`` to the time ``seconds``."""
     count = rng.randint(least, rng.choice((1, 1, 3)))
     return [_between(rng, begin, seconds) for _ in range(count)]
 
@@ -211,8 +217,10 @@ def _required_fields(hint: Any) -> dict[str, Any] | None:
 
 
 def _made_up(hint: Any, rng: Random, depth: int = 0) -> Any:
-    """Raises:
-    InvalidInput: no value can be generated for this type.
+    """Generate a JSON-like value of the type ``hint``.
+
+    Raises:
+        InvalidInput: no value can be generated for this type.
     """
     origin = typing.get_origin(hint)
     if origin in (typing.Union, types.UnionType):

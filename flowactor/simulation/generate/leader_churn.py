@@ -87,6 +87,7 @@ def draw_leader_churn(
     if not strikes:
         return ()
     faults = [fault for fault in _weakness(rng, nodes) if kind_of(fault) in kinds]
+    # Node -> the time at which its latest outage ends.
     up_from = dict.fromkeys(range(1, nodes + 1), 0.0)
     at = rng.uniform(0.2, 1.5)
     while at < seconds - 0.5:
@@ -94,9 +95,11 @@ def draw_leader_churn(
         node = rng.randint(1, nodes)
         end = round(min(until, seconds - LAST_SECONDS), 3)
         struck = _strike(rng.choice(strikes), nodes, node, round(at, 3), end)
-        if not isinstance(struck[0], (*DOWN, Pause)) or up_from[node] < at:
-            if isinstance(struck[0], (*DOWN, Pause)):
-                up_from[node] = until
+        stops_process = isinstance(struck[0], (*DOWN, Pause))
+        if not stops_process:
+            faults += struck
+        elif up_from[node] < at:  # a process that is still down cannot be stopped again
+            up_from[node] = until
             faults += struck
         at += rng.uniform(0.1, 1.2 * (until - at))
     return tuple(sorted(faults, key=lambda fault: fault.at))
@@ -195,21 +198,21 @@ def draw_handovers(
     first, second, *others = rng.sample(range(1, nodes + 1), nodes)
     faults: list[Fault] = [ClockDrift(first, 2.0, 0.0), ClockDrift(second, 1.4, 0.0)]
     begins = _rounds(seconds)
-    is_late = {"disk-stall", "disk-slow"} <= set(kinds) and rng.random() < 1 / 4
-    # ``away`` is the presumed leader, which is cut off. ``gone`` is its presumed successor.
-    for place, begin in enumerate(begins):
-        if is_late:
-            away, gone = ((first, second), (second, first))[place % 2]
-            faults += _late_writes(rng, away, tuple(sorted((gone, *others))), begin)
+    has_late_writes = {"disk-stall", "disk-slow"} <= set(kinds) and rng.random() < 1 / 4
+    # The roles are only presumed: a node with a fast clock tends to start its election first.
+    for round_number, begin in enumerate(begins):
+        if has_late_writes:
+            leader, successor = (first, second) if round_number % 2 == 0 else (second, first)
+            faults += _late_writes(rng, leader, tuple(sorted((successor, *others))), begin)
             continue
-        away, gone = rng.choice(((first, second), (first, second), (second, first)))
-        back = round(begin + rng.uniform(1.0, 1.8), 3)
-        rest = tuple(sorted((gone, *others)))
-        faults.append(Partition(((away,), rest), begin, back))
+        leader, successor = rng.choice(((first, second), (first, second), (second, first)))
+        reconnect_at = round(begin + rng.uniform(1.0, 1.8), 3)
+        majority = tuple(sorted((successor, *others)))
+        faults.append(Partition(((leader,), majority), begin, reconnect_at))
         if rng.random() < 0.6 and "disk-stall" in kinds:
-            faults.append(DiskStall(away, begin, round(back + 0.3, 3)))
+            faults.append(DiskStall(leader, begin, round(reconnect_at + 0.3, 3)))
         if rng.random() < 0.7 and "crash" in kinds:
-            faults.append(Crash(gone, round(back - 0.1, 3), round(begin + 2.5, 3)))
+            faults.append(Crash(successor, round(reconnect_at - 0.1, 3), round(begin + 2.5, 3)))
     return tuple(sorted(faults, key=lambda fault: fault.at)) if begins else ()
 
 
@@ -218,23 +221,24 @@ def _late_writes(rng: Random, away: int, rest: tuple[int, ...], begin: float) ->
     asked for its vote, and receives its successor's first entry while its own are still being
     written.
     """
-    back, writes = begin + rng.uniform(0.4, 0.8), begin + rng.uniform(0.6, 1.2)
+    reconnect_at, stall_end = begin + rng.uniform(0.4, 0.8), begin + rng.uniform(0.6, 1.2)
     return (
-        Partition(((away,), rest), begin, round(back, 3)),
-        DiskStall(away, begin, round(writes, 3)),
+        Partition(((away,), rest), begin, round(reconnect_at, 3)),
+        DiskStall(away, begin, round(stall_end, 3)),
         DiskSlow(away, 0.5, begin, round(begin + 2.0, 3)),
     )
 
 
 def draw_bursts(rng: Random, seconds: float) -> Iterator[Act]:
     """Bursts of writes, each at the moment when a leader is cut off."""
+    # One early write lets each client open its session before the first handover.
     for client in CLIENTS:
         yield Write(0.6, "x", FIRST_VALUE - client, client)
-    for place, begin in enumerate(_rounds(seconds)):
+    for round_number, begin in enumerate(_rounds(seconds)):
         for number in range(BURST):
             at = round(begin + 0.001 + 0.005 * number, 3)
             client = rng.choice(CLIENTS)
-            yield Write(at, rng.choice(KEYS), FIRST_VALUE + place * BURST + number, client)
+            yield Write(at, rng.choice(KEYS), FIRST_VALUE + round_number * BURST + number, client)
 
 
 def _rounds(seconds: float) -> list[float]:

@@ -118,22 +118,22 @@ def draw_scenario(
         UnknownWorkflowType: the app has no such workflow.
     """
     # Each part has its own stream of randomness, so changing one does not affect the others.
-    day = draw_fault_plan(seed, nodes=nodes, kinds=kinds, seconds=seconds)
+    plan = draw_fault_plan(seed, nodes=nodes, kinds=kinds, seconds=seconds)
     acts = draw_acts(
         Random(f"acts {seed}"), app.get(workflow), arguments, seconds=seconds, cancels=cancels
     )
     workers = list(worker_names(app, worker_app))
-    of_workers = draw_worker_faults(seed, workers, nodes=nodes, kinds=kinds, seconds=seconds)
+    worker_faults = draw_worker_faults(seed, workers, nodes=nodes, kinds=kinds, seconds=seconds)
     return Scenario(
         app=app,
         worker_app=worker_app,
         nodes=nodes,
         seed=seed,
-        acts=day.beside(acts),
-        faults=tuple(sorted((*day.faults, *of_workers), key=lambda fault: fault.at)),
+        acts=plan.beside(acts),
+        faults=tuple(sorted((*plan.faults, *worker_faults), key=lambda fault: fault.at)),
         seconds=seconds,
         healing_seconds=healing_seconds,
-        core=day.core,
+        core=plan.core,
         old=draw_old(Random(f"versions {seed}"), nodes) if upgrades else (),
         idle_runs=draw_idle_runs(Random(f"idle runs {seed}")),
         late_code=draw_late_code(Random(f"late code {seed}")),
@@ -178,13 +178,13 @@ def draw_fault_plan(seed: int, *, nodes: int, kinds: tuple[str, ...], seconds: f
     schedule = rng.choice(SCHEDULES)
     faults: tuple[Fault, ...] = ()
     acts: Iterable[Act] = ()
-    short = min(seconds, CHURN_SECONDS_MAX)
+    churn_seconds = min(seconds, CHURN_SECONDS_MAX)
     if schedule == "handovers":
-        faults = draw_handovers(rng, nodes=nodes, kinds=kinds, seconds=short)
-        acts = draw_bursts(rng, short)
+        faults = draw_handovers(rng, nodes=nodes, kinds=kinds, seconds=churn_seconds)
+        acts = draw_bursts(rng, churn_seconds)
     elif schedule == "churn":
-        faults = draw_leader_churn(rng, nodes=nodes, kinds=kinds, seconds=short)
-        acts = draw_traffic(rng, faults, short)
+        faults = draw_leader_churn(rng, nodes=nodes, kinds=kinds, seconds=churn_seconds)
+        acts = draw_traffic(rng, faults, churn_seconds)
     if not faults:  # the special schedule is impossible with these nodes or kinds
         schedule = "mixed"
         acts = ()
@@ -311,8 +311,8 @@ def draw_faults(
         kinds: permitted kinds of fault, from ``KINDS``.
         seconds: period in which all faults begin.
     """
-    hand = _FaultDrawer(rng, nodes, seconds, _draw_style(rng, nodes, kinds, seconds))
-    return tuple(sorted(hand.deal(), key=lambda fault: fault.at))
+    drawer = _FaultDrawer(rng, nodes, seconds, _draw_style(rng, nodes, kinds, seconds))
+    return tuple(sorted(drawer.deal(), key=lambda fault: fault.at))
 
 
 class _FaultDrawer:
@@ -323,7 +323,9 @@ class _FaultDrawer:
         self.everyone: Final = tuple(range(1, nodes + 1))
         self.seconds: Final = seconds
         self.style: Final = style
+        # Node -> (start, end) of each period in which it is down or paused.
         self.down: Final[dict[int, list[tuple[float, float]]]] = {n: [] for n in self.everyone}
+        # The start or the end of the previous fault, which the ``chasing`` rhythm follows.
         self.last = style.moment
 
     def deal(self) -> Iterable[Fault]:
@@ -331,15 +333,17 @@ class _FaultDrawer:
             return
         for _ in range(self.style.count):
             kind = self.rng.choice(self.style.kinds)
-            for _ in range(ATTEMPTS):
-                drawn = self._draw(kind)
-                if all(map(self._fits, drawn)):
-                    break
-            else:
-                continue
-            for fault in drawn:
+            for fault in self._draw_fitting(kind):
                 self._note(fault)
                 yield fault
+
+    def _draw_fitting(self, kind: str) -> list[Fault]:
+        """Draw faults that do not clash with earlier outages. Return none if all attempts clash."""
+        for _ in range(ATTEMPTS):
+            drawn = self._draw(kind)
+            if all(map(self._fits, drawn)):
+                return drawn
+        return []
 
     def _fits(self, fault: Fault) -> bool:
         """A node that is already down or paused cannot be stopped again."""
@@ -347,9 +351,9 @@ class _FaultDrawer:
             return True
         ends = end_of(fault, float("inf"))
         return all(
-            ends <= begun or over <= fault.at
+            ends <= outage_start or outage_end <= fault.at
             for node in nodes_of(fault)
-            for begun, over in self.down[node]
+            for outage_start, outage_end in self.down[node]
         )
 
     def _note(self, fault: Fault) -> None:
@@ -373,6 +377,7 @@ class _FaultDrawer:
         return min(_round(at), self.seconds)
 
     def _until(self, at: float) -> float | None:
+        """Draw the end of a fault. None means that it lasts until the fault phase ends."""
         until = _round(at + _skewed(self.rng, 0.02, self.style.longest))
         return until if at < until < self.seconds else None
 
@@ -408,6 +413,12 @@ class _FaultDrawer:
     # -- kinds of fault
 
     def _draw(self, kind: str) -> list[Fault]:
+        """Draw one disturbance of this kind, which may consist of several faults.
+
+        Each of the four methods returns None for a kind that it does not handle, and an empty list
+        if there is no possible target. Some draw random numbers even for other kinds, so changing
+        their order changes the scenarios of existing seeds.
+        """
         at = self._at()
         until = self._until(at)
         for draw in (self._process, self._network, self._clock, self._disk):
@@ -454,12 +465,12 @@ class _FaultDrawer:
 
     def _clock(self, kind: str, at: float, until: float | None) -> list[Fault] | None:
         rng = self.rng
-        wrong = _round(rng.choice((-1, 1)) * _skewed(rng, 0.01, 7200))
+        error_seconds = _round(rng.choice((-1, 1)) * _skewed(rng, 0.01, 7200))
         match kind:
             case "clock-offset":
-                return [ClockOffset(self._node(), wrong, at, until)]
+                return [ClockOffset(self._node(), error_seconds, at, until)]
             case "clock-jump":
-                return [ClockJump(self._node(), wrong, at)]
+                return [ClockJump(self._node(), error_seconds, at)]
             case "clock-drift":
                 rate = 2 ** rng.choice((rng.gauss(0, 0.01), rng.uniform(-2, 2)))
                 return [ClockDrift(self._node(), _round(rate), at, until)]
@@ -537,6 +548,7 @@ def _bridge(order: list[int]) -> Sides:
 
 def _ring(order: list[int]) -> Sides:
     """Every node reaches a majority, and no two nodes reach the same one."""
+    # Each node reaches this many neighbours in each direction around the ring.
     reach = (len(order) // 2 + 1) // 2
     if len(order) <= 2 * reach + 1:  # every node would reach all others
         return _bridge(order)
@@ -577,9 +589,11 @@ def draw_worker_faults(
     rng = Random(f"worker faults {seed}")
     classes = [WORKER_KINDS[kind] for kind in kinds if kind in WORKER_KINDS]
     faults: list[WorkerFault] = []
-    for _ in range(rng.choice(COUNTS) if workers and classes else 0):
+    count = rng.choice(COUNTS) if workers and classes else 0
+    for _ in range(count):
         cls, worker = rng.choice(classes), rng.choice(workers)
         at = min(round(rng.uniform(0, seconds), 3), seconds)
+        # The duration is log-uniform, up to 50 times the shortest.
         until = round(at + SHORTEST_SECONDS * math.pow(50, rng.random()), 3)
         fault = cls(worker, at, until if until < seconds else None)
         if isinstance(fault, WorkerPartition) and nodes > 1 and rng.random() < 0.5:

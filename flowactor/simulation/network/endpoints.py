@@ -104,10 +104,13 @@ class Endpoint:
         self.farewell: str | None = None
         self.error = 0
         self.chunks: Final[deque[bytes]] = deque()
+        # The total number of bytes in ``chunks``.
         self._unread = 0
+        # Both are set by ``join``.
         self._key = self._silence_ns = 0
         self._whole: Final = whole
         self._told: Final = told
+        # The tasks that wait for data and for room, and the bytes of room that the writer needs.
         self._reader: trio.lowlevel.Task | None = None
         self._writer: trio.lowlevel.Task | None = None
         self._wanted = 0
@@ -131,7 +134,7 @@ class Endpoint:
     def arrive(self, item: Item) -> None:
         """Handle an item from the other endpoint. Called by its flow."""
         if item is Sign.OPEN:
-            self._knock()
+            self._accept_or_refuse()
         elif not self.alive:
             if self.peer.alive:
                 self.send_error(errno.ECONNRESET)
@@ -147,6 +150,11 @@ class Endpoint:
             self.wake()
 
     def _take_in(self, data: bytes) -> None:
+        """Buffer received data for the reader.
+
+        After this side has closed, a byte stream resets the connection, as TCP does. A connection
+        of whole messages discards the data instead, and gives the sender its room back.
+        """
         self._told(self.peer.machine.number, self.machine.number, len(data), self.number)
         if not self.closed:
             self.chunks.append(data)
@@ -157,7 +165,7 @@ class Endpoint:
         else:
             self.abort()
 
-    def _knock(self) -> None:
+    def _accept_or_refuse(self) -> None:
         """Accept an incoming connection, or refuse it if nothing listens on the port."""
         listener = self.machine.listeners.get(self.port)
         if listener is None:
@@ -201,6 +209,7 @@ class Endpoint:
         if not self._whole and size > 1:
             draw = self.path.rng.random()
             if draw < SPLIT_ODDS:
+                # Scaled back to the range 0 to 1, the same draw also chooses where to split.
                 cut = 1 + int(draw / SPLIT_ODDS * (size - 1))
                 self.flow.put(data[:cut])
                 data = data[cut:]
@@ -217,6 +226,7 @@ class Endpoint:
         size = min(self._unread, bytes_max)
         draw = self.path.rng.random()
         if draw < FRAGMENT_ODDS:
+            # As in ``send``, the same draw also chooses the size.
             size = 1 + int(draw / FRAGMENT_ODDS * (size - 1))
         chunks = self.chunks
         if size == len(chunks[0]):
@@ -234,6 +244,7 @@ class Endpoint:
         return b"".join(parts)
 
     def _read(self, size: int) -> None:
+        """Account for ``size`` bytes that the process has consumed."""
         self._unread -= size
         self.peer.grant(size)
 
@@ -250,6 +261,7 @@ class Endpoint:
             event_queue.at(event_queue.now_ns + self._silence_ns, self._probe)
 
     def _probe(self) -> None:
+        """Send a keep-alive probe, unless items in flight already test the connection."""
         if self.alive and self.flow.idle:
             self.flow.put(Sign.PROBE)
 
@@ -352,16 +364,16 @@ class Endpoint:
         self._wake_writer()
 
     def _wake_reader(self) -> None:
-        if self._reader is not None and not self._oversleeps():
+        if self._reader is not None and not self._defer_wake_if_paused():
             trio.lowlevel.reschedule(self._reader)
             self._reader = None
 
     def _wake_writer(self) -> None:
-        if self._writer is not None and not self._oversleeps():
+        if self._writer is not None and not self._defer_wake_if_paused():
             trio.lowlevel.reschedule(self._writer)
             self._writer = None
 
-    def _oversleeps(self) -> bool:
+    def _defer_wake_if_paused(self) -> bool:
         """Return True if the process is paused, and note the wake-up for when it resumes."""
         if self.machine.frozen:
             self.machine.missed.append(self)

@@ -82,7 +82,8 @@ class Flow:
         # No new item may be due before this time, so that it cannot overtake an earlier item.
         self._last_ns = 0
         self._unheard_ns = NEVER
-        """Time of the first unacknowledged attempt."""
+        """Time of the first unacknowledged attempt, or ``NEVER`` if no attempt is unanswered."""
+        # The number of failed attempts since then. Each doubles the delay of the next.
         self._tries = 0
 
     @property
@@ -94,7 +95,10 @@ class Flow:
         """Send an item."""
         path = self._path
         due_ns = path.event_queue.now_ns + path.delay_ns(self._lag)
-        due_ns = self._last_ns = due_ns if due_ns > self._last_ns else self._last_ns
+        if due_ns > self._last_ns:
+            self._last_ns = due_ns
+        else:
+            due_ns = self._last_ns
         self._items.append((due_ns, item))
         if due_ns < self.wake_ns:
             self._wake(due_ns)
@@ -113,8 +117,10 @@ class Flow:
         if self._unheard_ns != NEVER and not items and not path.blocked:
             # A retransmission. The other kernel answers with a reset if it has forgotten the flow.
             target.arrive(Sign.PROBE)
-        while items and items[0][0] <= now_ns:
-            item = items[0][1]
+        while items:
+            due_ns, item = items[0]
+            if due_ns > now_ns:
+                break
             # If the answer to an opening is lost, treat the opening itself as lost.
             if path.loses() or (item is Sign.OPEN and path.back.blocked):
                 self._missed(now_ns, item)
@@ -130,16 +136,19 @@ class Flow:
             # call is harmless if items are left.
             self._source.settle()
         if items:
-            self._wake(items[0][0])
+            next_due_ns, _ = items[0]
+            self._wake(next_due_ns)
 
     def _missed(self, now_ns: int, lost: Item | None) -> None:
         """Schedule a retransmission with exponential backoff, or time the connection out.
 
         ``lost`` is the item that was lost, or None if only an acknowledgement was lost.
         """
-        if not self._source.alive:  # nobody can retransmit; the rest is still in flight
+        if not self._source.alive:
+            # Nobody can retransmit. Items in flight still arrive, unless they follow a lost item.
             if lost is None and self._items:
-                self._wake(self._items[0][0])
+                next_due_ns, _ = self._items[0]
+                self._wake(next_due_ns)
             else:
                 self.cut()
             return
@@ -150,16 +159,19 @@ class Flow:
         self._tries += 1
         # The silence limit is for established connections. Whoever connects has to limit that wait.
         if lost is not Sign.OPEN:
-            last_ns = self._unheard_ns + self._silence_ns
-            if now_ns >= last_ns:
+            timeout_ns = self._unheard_ns + self._silence_ns
+            if now_ns >= timeout_ns:
                 self._source.break_off(errno.ETIMEDOUT)
                 self._target.doubt()
                 return
-            retry_ns = min(retry_ns, last_ns)
+            retry_ns = min(retry_ns, timeout_ns)
         if lost is not None:
+            # New items must wait behind the retransmission.
             self._last_ns = max(self._last_ns, retry_ns)
         elif self._items:
-            retry_ns = min(retry_ns, self._items[0][0])
+            # Only the way back is blocked, so the next item still arrives on time.
+            next_due_ns, _ = self._items[0]
+            retry_ns = min(retry_ns, next_due_ns)
         self._wake(retry_ns)
 
     def _wake(self, due_ns: int) -> None:

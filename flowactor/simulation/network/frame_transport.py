@@ -95,6 +95,7 @@ class FrameConnection:
         if end.closed or not end.chunks:
             raise self._gone()
         frame = end.read_whole()
+        # Let other tasks run, but do not allow a cancellation to lose the frame that was read.
         if not waited:
             await trio.lowlevel.cancel_shielded_checkpoint()
         if len(frame) > self.frame_bytes_max:
@@ -110,6 +111,7 @@ class FrameConnection:
         await trio.lowlevel.checkpoint()
 
     def _gone(self) -> Unavailable:
+        """Build the error that says why the connection has ended."""
         end = self._end
         why = "connection lost"
         if end.closed:
@@ -161,6 +163,7 @@ class FrameTransport:
             raise Unavailable(f"cannot connect to {address}: {error.strerror}") from error
 
     async def _open(self, host: str, port: int, address: str) -> FrameConnection:
+        """Connect, and wait for the server's ``WELCOME`` frame."""
         end = await self._host.connect(host, port, whole=True)
         connection = FrameConnection(end, address)
         try:
@@ -217,6 +220,7 @@ class FrameTransport:
                 await connection.aclose(reason)
 
     async def _handle(self, handler: Handler, connection: FrameConnection) -> None:
+        """Serve one connection and close it. The peer only sees the text of flowactor's errors."""
         reason = "connection lost"
         try:
             await connection.send(WELCOME)
@@ -226,10 +230,10 @@ class FrameTransport:
             cause: BaseException = error
             while isinstance(cause, BaseExceptionGroup):
                 cause = cause.exceptions[0]
-            known = isinstance(cause, FlowactorError)
-            reason = str(cause) if known else "internal error"
+            is_flowactor_error = isinstance(cause, FlowactorError)
+            reason = str(cause) if is_flowactor_error else "internal error"
             if not isinstance(cause, Unavailable):
-                shown = str(cause) if known else repr(cause)
+                shown = str(cause) if is_flowactor_error else repr(cause)
                 self._observe(ConnectionRefused(connection.remote, shown))
         finally:
             self._connections -= 1

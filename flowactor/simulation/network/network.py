@@ -80,10 +80,10 @@ class Network:
         """Start a process on this machine and return its view of the network. Turns the machine's
         power on. An earlier process must have been killed.
         """
-        place = self._machine(machine)
-        assert place.host is None, f"a process runs on machine {machine}"
-        place.off = False
-        place.host = host = HostNetwork(partial(self._pair, place), place)
+        kernel = self._machine(machine)
+        assert kernel.host is None, f"a process runs on machine {machine}"
+        kernel.off = False
+        kernel.host = host = HostNetwork(partial(self._pair, kernel), kernel)
         return host
 
     # -- processes --------------------------------------------------------------------------------
@@ -94,12 +94,12 @@ class Network:
         The other sides see a reset if it gets through. With ``silent`` they see nothing: the power
         is off until the next call of ``host``.
         """
-        place = self._machine(machine)
-        place.off = silent
-        place.host = None
+        kernel = self._machine(machine)
+        kernel.off = silent
+        kernel.host = None
         self.thaw(machine)
-        place.listeners.clear()
-        for end in list(place.ends.values()):
+        kernel.listeners.clear()
+        for end in list(kernel.ends.values()):
             if silent:
                 end.peer.doubt()
             elif end.connected:
@@ -112,12 +112,12 @@ class Network:
 
     def thaw(self, machine: int) -> None:
         """Resume a paused process."""
-        place = self._machine(machine)
-        if place.frozen:
-            place.frozen = False
-            place.thawed.unpark_all()
-            missed = place.missed[:]
-            place.missed[:] = []
+        kernel = self._machine(machine)
+        if kernel.frozen:
+            kernel.frozen = False
+            kernel.thawed.unpark_all()
+            missed = kernel.missed[:]
+            kernel.missed[:] = []
             for end in missed:
                 end.wake()
 
@@ -165,6 +165,7 @@ class Network:
                 assert_never(fault)
 
     def _cut_by(self, fault: Partition) -> list[Path]:
+        """Return the paths between machines that share no side of the partition."""
         named = sorted({*self._nodes, *(node for side in fault.sides for node in side)})
         return [
             self._path(source, target)
@@ -176,6 +177,7 @@ class Network:
         return self._path(fault.source, fault.target)
 
     def _block(self, path: Path) -> None:
+        """Block a path, and schedule keep-alive probes so that idle connections notice it too."""
         path.blocks += 1
         one = path.source.number
         other = path.target.number
@@ -217,10 +219,12 @@ class Network:
         path = self._paths.get((source, target))
         if path is None:
             path = self._paths[source, target] = self._make_path(source, target)
+            # The recursion ends because this path is already registered.
             path.back = self._path(target, source)
         return path
 
     def _make_path(self, source: int, target: int) -> Path:
+        # Sorting gives both directions the same usual latency.
         low, high = sorted((source, target))
         usual_seconds = Random(f"{self._seed} pair {low} {high}").uniform(*self._latency_seconds)
         return Path(

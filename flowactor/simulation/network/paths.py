@@ -1,4 +1,8 @@
-"""Paths: one direction between two machines, with its latency and faults."""
+"""Paths: one direction between two machines, with its latency and faults.
+
+A *flow* is one direction of one TCP connection. All flows from one machine to another share a path.
+A flow keeps its own data, and calls ``wake`` to be told when to deliver it.
+"""
 
 from heapq import heappop, heappush
 from random import Random
@@ -69,8 +73,11 @@ class Path:
         self.slow_seconds: Final[list[float]] = []
         self.losses: Final[list[float]] = []
         self._usual_ns: Final = usual_ns
+        # A heap of (due time, number, flow). The number breaks ties in the order of the calls.
         self._arrivals: Final[list[tuple[int, int, Sender]]] = []
         self._number = 0
+        # When ``_arrive`` is next scheduled, or ``NEVER``. While it runs, this is ``BUSY``, which
+        # is lower than any time, so that ``wake`` schedules no further event.
         self._armed_ns = NEVER
 
     @property
@@ -91,6 +98,7 @@ class Path:
         in the order that a reordering path imposes.
         """
         draw = self.rng.random()
+        # The tail is ``draw ** 32``, which is close to zero for all but the highest draws.
         square = draw * draw
         eighth = square * square * square * square
         delay_ns = int(self._usual_ns * (1.0 + draw / 2 + TAIL * (eighth * eighth) ** 2))
@@ -107,6 +115,7 @@ class Path:
             self.event_queue.at(due_ns, self._arrive)
 
     def _arrive(self) -> None:
+        """Call the flows that are due, and schedule an event for the next arrival."""
         arrivals = self._arrivals
         now_ns = self.event_queue.now_ns
         self._armed_ns = BUSY
@@ -116,5 +125,5 @@ class Path:
                 flow.attempt(now_ns)
         self._armed_ns = NEVER
         if arrivals:
-            self._armed_ns = arrivals[0][0]
+            self._armed_ns, _, _ = arrivals[0]
             self.event_queue.at(self._armed_ns, self._arrive)

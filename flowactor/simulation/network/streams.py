@@ -32,7 +32,7 @@ class SimulatedStream(trio.abc.Stream):
         """Send all data. Waits while the window is full."""
         await trio.lowlevel.checkpoint()
         end = self.end
-        rest = data if len(data) <= end.room else memoryview(data)  # avoids copying each piece
+        unsent = data if len(data) <= end.room else memoryview(data)  # avoids copying each piece
         while True:
             if end.writing:
                 raise trio.BusyResourceError("another task sends on this stream")
@@ -41,15 +41,16 @@ class SimulatedStream(trio.abc.Stream):
             if end.machine.frozen:
                 await end.machine.thawed.park()
                 continue
-            if 0 < len(rest) <= end.room:
-                end.send(bytes(rest))
+            if 0 < len(unsent) <= end.room:
+                end.send(bytes(unsent))
                 return
-            if (size := min(len(rest), end.room)) > 0:
-                end.send(bytes(rest[:size]))
-                rest = rest[size:]
-            if not rest:
+            if (size := min(len(unsent), end.room)) > 0:
+                end.send(bytes(unsent[:size]))
+                unsent = unsent[size:]
+            if not unsent:
                 return
-            await end.wait_room(min(len(rest), end.window_bytes // 2))
+            # Wait for up to half a window, rather than waking for every byte that the peer reads.
+            await end.wait_room(min(len(unsent), end.window_bytes // 2))
 
     def send_some(self, data: bytes) -> int:
         """Send what fits into the window, and return its size. ``send_all`` reports any error."""
@@ -87,6 +88,7 @@ class SimulatedStream(trio.abc.Stream):
             data = b""
         else:
             raise end.trouble()
+        # Let other tasks run, but do not allow a cancellation to lose the data that was read.
         if not waited:
             await trio.lowlevel.cancel_shielded_checkpoint()
         return data
@@ -216,5 +218,6 @@ class HostNetwork:
         return format_address(host_of(end.machine.number), end.port)
 
     def _check_alive(self) -> None:
+        """Refuse to use the network for a killed process, whose tasks may still be unwinding."""
         if self._machine.host is not self:
             raise OSError(errno.ENETDOWN, os.strerror(errno.ENETDOWN))

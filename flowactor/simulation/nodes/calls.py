@@ -84,16 +84,19 @@ async def send_with_key(client: Client, app: App, act: Keyed) -> ObservedKey:
         definition = app.get(act.workflow, act.version)
         call = Call(act.workflow, definition.run.encode_json(values), Any, act.version)
         options = {name: getattr(act, name) for name in _START_OPTIONS}
-        return ObservedKey(act, (await calls.start(call, act.id, options, key, fingerprint)).run_id)
+        started = await calls.start(call, act.id, options, key, fingerprint)
+        return ObservedKey(act, started.run_id)
+    # The id of a keyed actor contains its type. For a workflow, ask the cluster for the type.
     actor_type, actor_key = actor_of(act.id)
-    if not (actor_key and (found := app.find(actor_type, ACTOR_VERSION))):
+    receiver = app.find(actor_type, ACTOR_VERSION) if actor_key else None
+    if not receiver:
         view = await client.get_handle(act.id).describe()
-        found = app.get(view.workflow_type, view.version)
+        receiver = app.get(view.workflow_type, view.version)
     if isinstance(act, Signal):
-        arguments = found.signal_named(act.name).signature.encode_json(values)
+        arguments = receiver.signal_named(act.name).signature.encode_json(values)
         await calls.signal((act.id, ""), act.name, arguments, key, fingerprint)
     else:
-        arguments = found.update_named(act.name).signature.encode_json(values)
+        arguments = receiver.update_named(act.name).signature.encode_json(values)
         await calls.update((act.id, ""), act.name, arguments, key, ANSWER_SECONDS, fingerprint)
     return ObservedKey(act)
 
@@ -101,7 +104,9 @@ async def send_with_key(client: Client, app: App, act: Keyed) -> ObservedKey:
 async def cancel_with_key(client: Client, act: Cancel) -> bool:
     """Send a cancellation as an outbox does. Returns whether it has changed a run."""
     body = CancelOnce(act.id, "", "asked by the simulation", act.idempotency_key, insists=True)
-    return expect(await client._sender.change(body), Done).changed  # noqa: SLF001  # ``deliver`` does not tell
+    # The client's ``deliver`` does not say whether a run has changed, so use its sender directly.
+    reply = await client._sender.change(body)  # noqa: SLF001
+    return expect(reply, Done).changed
 
 
 async def execute(client: Client, app: App, act: Start) -> ObservedEnd | None:
@@ -113,9 +118,9 @@ async def execute(client: Client, app: App, act: Start) -> ObservedEnd | None:
         try:
             result = await client.execute(call, id=act.id, **options)
         except tuple(_ENDS) as error:
-            return ObservedEnd(
-                act, next(_ENDS[each] for each in type(error).mro() if each in _ENDS)
-            )
+            # The most specific class of the error decides.
+            status = next(_ENDS[cls] for cls in type(error).mro() if cls in _ENDS)
+            return ObservedEnd(act, status)
         return ObservedEnd(
             act, RunStatus.COMPLETED, payload_to_json(encode_payload(result, None, "result"))
         )
@@ -129,7 +134,8 @@ async def resolve(client: Client, act: Resolve) -> ObservedResolve:
         raise (NotFound if run.status.is_open else AlreadyClosed)(f"{act.id} has no open promise")
     token = run.calls.promises[0].token
     was_first = await client.resolve_json(token, exact_json(act.value))
-    return ObservedResolve(act, parse_token(token)[1], was_first)
+    _, promise_key = parse_token(token)
+    return ObservedResolve(act, promise_key, was_first)
 
 
 async def reimport(client: Client, act: Reimport) -> str:

@@ -143,8 +143,8 @@ class NodeClients:
         """See ``SimulatedClients``."""
         self.waiting += len(acts)
         for number in sorted({act.client for act in acts}):
-            own = [act for act in acts if act.client == number]
-            self._spawn(number, partial(_Client.live, acts=own))
+            client_acts = [act for act in acts if act.client == number]
+            self._spawn(number, partial(_Client.live, acts=client_acts))
 
     def heal(self, nodes: Collection[int]) -> None:
         """See ``SimulatedClients``. Does nothing: clients find a working node by themselves."""
@@ -185,6 +185,7 @@ class NodeClients:
     async def _connected(
         self, number: int, machine: int, live: Callable[["_Client"], Awaitable[None]]
     ) -> None:
+        """Connect a client, retrying until a node answers, and run its main function ``live``."""
         entropy = SeededEntropy(self._runtime.random(f"client {number}"))
         transport = transport_of(self._network.host(machine), sockets=self._sockets)
         for attempt in count(number):
@@ -212,6 +213,7 @@ class NodeClients:
         nodes = list(self._serving().items())
         if not nodes:
             return await use(remote)
+        # Only clients with even numbers get here. Halving spreads them over all nodes.
         machine, node = nodes[number // 2 % len(nodes)]
         answer = Promise[str]()
         scope = trio.CancelScope()
@@ -239,15 +241,23 @@ class NodeClients:
 
     def told(self, kind: str, client: int, number: int, what: str) -> None:
         """Write a line to the trace."""
-        self._checkers.write(0, kind, client, number, what, *([0] if kind == Kind.ASKED else []))
+        if kind == Kind.ASKED:
+            # The last field is the node that is asked, which the client library does not reveal.
+            self._checkers.write(0, kind, client, number, what, 0)
+        else:
+            self._checkers.write(0, kind, client, number, what)
 
 
 class _Client:
+    """One connected client. It adds its observations to the lists of ``NodeClients``."""
+
     def __init__(self, number: int, client: Client, all_clients: NodeClients) -> None:
         self._number: Final = number
         self._client: Final = client
         self._all: Final = all_clients
+        # The last version seen of each variable. The next compare-and-set expects it.
         self._versions: Final[dict[str, int]] = {}
+        # The number of the latest request, which pairs it with its answer in the trace.
         self._asked = 0
 
     async def live(self, acts: Sequence[Act]) -> None:
@@ -351,6 +361,7 @@ class _Client:
             await trio.sleep(RETRY_SECONDS)
 
     async def _ask_once(self, number: int, act: _RunAct) -> str:
+        """Make the client call for an act, record it, and return a label for the trace."""
         handle = self._client.get_handle(act.id)
         match act:
             case Start():
@@ -393,11 +404,14 @@ class _Client:
             case Pause():
                 return str(await handle.pause())
             case Resume():
-                decided = act.choice and await handle.decide(act.choice, call=act.call)
-                return str(decided if act.choice else await handle.resume())
+                if act.choice:
+                    return str(await handle.decide(act.choice, call=act.call))
+                return str(await handle.resume())
             case Redeliver():
                 actor = self._client.get_actor(*actor_of(act.id))
-                return str(await (actor.discard if act.discard else actor.redeliver)(act.number))
+                if act.discard:
+                    return str(await actor.discard(act.number))
+                return str(await actor.redeliver(act.number))
             case Bulk():
                 selection = self._client.select(id_prefix=act.id)
                 return (await selection.begin(act.action, name=act.name)).id

@@ -164,7 +164,7 @@ class NodeCluster(Machines[NodeHost]):
         self.network: Final = Network(runtime.time, runtime.random("network"), nodes=count)
         machines = {number: NodeHost(number, runtime) for number in range(1, count + 1)}
         for number in range(nodes + 1, count + 1):
-            machines[number].held = 1
+            machines[number].held = 1  # until its ``Join``
         pace = draw_pace(runtime.random("pace"), CHUNK_BYTES)
         super().__init__(machines, self.network, checkers, pace)
         self._level_of: Final = level_of
@@ -187,9 +187,12 @@ class NodeCluster(Machines[NodeHost]):
         self.addresses: Final = tuple(map(address_of, self.machines))
         # True if a founder lost its disk before the cluster was founded. No group must recover
         # then.
-        self._founded_in_vain = False
-        self._late: Final[set[int]] = set()  # founders that may meet a disk the others never met
-        self._known_founders: Final = set(range(1, nodes + 1))  # those with their original disks
+        self._founding_has_failed = False
+        # The founders that had not voted when another founder's disk was replaced. They may
+        # mistake the replacement for the original.
+        self._late: Final[set[int]] = set()
+        # The founders that still have their original disks.
+        self._known_founders: Final = set(range(1, nodes + 1))
         self.removed: Final[list[NodeId]] = []
         self.remove: Callable[[NodeId], None] = lambda _: None
         self.order: Callable[[Order], None] = lambda _: None
@@ -220,13 +223,13 @@ class NodeCluster(Machines[NodeHost]):
         """See ``RecoveringCluster``. Lost machines are left out: they may still have groups that
         ended long ago.
         """
-        found: dict[GroupId, dict[int, ExecutionGroup]] = {}
+        by_group: dict[GroupId, dict[int, ExecutionGroup]] = {}
         for number, node in self.serving().items():
             if self.machines[number].lost:
                 continue
             for group, replica in node.groups.items():
-                found.setdefault(group, {})[number] = replica
-        return {group: found[group] for group in sorted(found)}
+                by_group.setdefault(group, {})[number] = replica
+        return {group: by_group[group] for group in sorted(by_group)}
 
     @property
     def awake(self) -> Collection[int]:
@@ -239,10 +242,12 @@ class NodeCluster(Machines[NodeHost]):
         has to work if it can be admitted: the management group must have a quorum, and the node it
         replaces must be dispensable.
         """
-        there = [n for n in super().sound if not self._is_out(n) and not self._is_shut_out(n)]
+        candidates = [
+            n for n in super().sound if not self._was_removed(n) and not self._is_shut_out(n)
+        ]
         if self._is_able(MANAGEMENT_GROUP):
-            return [number for number in there if not self._is_kept_out(number)]
-        return [number for number in there if not self.machines[number].is_fresh]
+            return [number for number in candidates if not self._cannot_be_replaced(number)]
+        return [number for number in candidates if not self.machines[number].is_fresh]
 
     def belongs(self, node: int, group: GroupId) -> bool:
         """See ``RecoveringCluster``. A former member deletes its replica when the management group
@@ -260,7 +265,7 @@ class NodeCluster(Machines[NodeHost]):
           different disks of one another cannot work together.
         - Every founder, until it has announced its level, if the nodes encrypt or compress values.
         """
-        if self._founded_in_vain:
+        if self._founding_has_failed:
             return False
         topology = self._checkers.topology.topology
         if topology is None:
@@ -271,16 +276,17 @@ class NodeCluster(Machines[NodeHost]):
             unannounced = {node.id for node in present if not node.announcements}
             if not (unannounced <= set(self._sound_nodes()) and self._is_able(MANAGEMENT_GROUP)):
                 return False
-        waits = topology.moves_of(group) or group not in topology.reports
-        return self._is_able(group) and (not waits or self._is_able(MANAGEMENT_GROUP))
+        needs_management = topology.moves_of(group) or group not in topology.reports
+        return self._is_able(group) and (not needs_management or self._is_able(MANAGEMENT_GROUP))
 
     def _is_able(self, group: GroupId) -> bool:
+        """True if the sound nodes can decide in this group, ignoring its other dependencies."""
         return self._checkers.of(group).consensus.is_able(self._sound_nodes())
 
     def unsettled(self) -> CheckFailed | None:
         """See ``RecoveringCluster``."""
-        outside = [str(n) for n in self.sound if not self._is_in(n)]
-        lingering = [str(n) for n in super().sound if self._is_out(n) and self.is_up(n)]
+        outside = [str(n) for n in self.sound if not self._is_member(n)]
+        lingering = [str(n) for n in super().sound if self._was_removed(n) and self.is_up(n)]
         if lingering and self._is_able(MANAGEMENT_GROUP):
             return CheckFailed("plan", f"machine {', '.join(lingering)} was removed but still runs")
         if outside and self._is_able(MANAGEMENT_GROUP):
@@ -288,13 +294,14 @@ class NodeCluster(Machines[NodeHost]):
         return unsettled(self._checkers, self._sound_nodes(), self.removed)
 
     def _sound_nodes(self) -> list[NodeId]:
-        """The nodes that must work now. A fresh disk does not hold the node that its machine was
-        before.
+        """Return the ids of the nodes that must work now, whereas ``sound`` lists machines.
+
+        A machine with a fresh disk is left out, because its former node was lost with the old disk.
         """
         return [
             NodeId(self._checkers.node_of(number))
             for number in super().sound
-            if not (self._is_out(number) or self.machines[number].is_fresh)
+            if not (self._was_removed(number) or self.machines[number].is_fresh)
             and not self._is_shut_out(number)
         ]
 
@@ -305,31 +312,34 @@ class NodeCluster(Machines[NodeHost]):
         known = None if topology is None else topology.nodes.get(NodeId(node))
         return None if known is None else known.state
 
-    def _has_taken_part(self, number: int) -> bool:
+    def _has_voted(self, number: int) -> bool:
         """True if this founder has voted. It then knows the original disks of all founders."""
-        known = self._checkers.of(MANAGEMENT_GROUP).consensus.disks.get(
-            self._checkers.node_of(number)
-        )
-        return known is not None and known.hard_state.term > 0
+        consensus = self._checkers.of(MANAGEMENT_GROUP).consensus
+        synced_log = consensus.disks.get(self._checkers.node_of(number))
+        return synced_log is not None and synced_log.hard_state.term > 0
 
     def _is_shut_out(self, number: int) -> bool:
-        """True if this founder may never take part, although others do.
+        """True if this founder may never be able to take part, although the others do.
 
-        It founded the cluster with a disk that they never met. Or it cannot meet all others, and
-        too few of them can tell it the result.
+        Before its first vote, a founder must learn the disks of all founders. It either meets each
+        of them, or is told by a majority of the others. For example, founders 1 and 2 have voted
+        and 3 has not, when 2 loses its disk. Founder 3 can no longer meet the original 2, and 1
+        alone is not a majority of the others, so 3 is not required to recover.
         """
-        if number not in self._known_founders or self._has_taken_part(number):
+        if number not in self._known_founders or self._has_voted(number):
             return False
-        sound = {other for other in super().sound if not self._is_out(other)} - {number}
-        others = len(self._founders) - 1
-        there = self._known_founders & sound
-        # A majority of the other founders has voted, and can tell this one the original disks.
-        is_told = 2 * sum(map(self._has_taken_part, there)) > others
+        sound = {other for other in super().sound if not self._was_removed(other)} - {number}
+        other_founders = len(self._founders) - 1
+        reachable = self._known_founders & sound
+        # Only a founder that has voted is sure to know the original disks.
+        have_voted = [other for other in reachable if self._has_voted(other)]
+        can_be_told = 2 * len(have_voted) > other_founders
         if number in self._late:
-            return not is_told or self._has_met_others(number)
-        return not (is_told or len(there) == others)
+            return not can_be_told or self._remembers_wrong_disks(number)
+        can_meet_all = len(reachable) == other_founders
+        return not (can_be_told or can_meet_all)
 
-    def _has_met_others(self, number: int) -> bool:
+    def _remembers_wrong_disks(self, number: int) -> bool:
         """True if this founder remembers other disks for the founders than the cluster does."""
         node = self.serving().get(number)
         topology = self._checkers.topology.topology
@@ -337,18 +347,19 @@ class NodeCluster(Machines[NodeHost]):
         nodes = {} if topology is None else topology.nodes
         return any(nodes[each].disk != disk for each, disk in known.items() if each in nodes)
 
-    def _is_in(self, number: int) -> bool:
+    def _is_member(self, number: int) -> bool:
+        """True if the cluster knows this machine's node, and the node is not gone."""
         state = self._state_of(number)
         return state is not None and not state.is_gone
 
-    def _is_out(self, number: int) -> bool:
+    def _was_removed(self, number: int) -> bool:
         """True if the node on this machine was removed, and the machine has not been reused for a
         new node.
         """
         state = self._state_of(number)
         return state in (NodeState.LEFT, NodeState.REMOVED) and not self.machines[number].is_fresh
 
-    def _is_kept_out(self, number: int) -> bool:
+    def _cannot_be_replaced(self, number: int) -> bool:
         """True if this machine lost its disk, and its former node cannot be removed without risking
         a quorum.
         """
@@ -357,7 +368,7 @@ class NodeCluster(Machines[NodeHost]):
         return (
             topology is not None
             and self.machines[number].is_fresh
-            and self._is_in(number)
+            and self._is_member(number)
             and quorum_at_risk(topology, node) is not None
         )
 
@@ -467,10 +478,13 @@ class NodeCluster(Machines[NodeHost]):
                 self._runtime.fail(error)
         except BaseExceptionGroup as errors:
             # A disk that failed while the simulation ended: the failure no longer matters.
-            ended, failed = errors.split(trio.Cancelled)
-            if ended is None or failed is None or failed.split(StoragePoisoned)[1]:
+            cancellations, failed = errors.split(trio.Cancelled)
+            if cancellations is None or failed is None:
                 raise
-            raise ended from None
+            _, unexpected = failed.split(StoragePoisoned)
+            if unexpected:
+                raise
+            raise cancellations from None
         finally:
             life.ended.set()
 
@@ -498,7 +512,7 @@ class NodeCluster(Machines[NodeHost]):
         """Handle the end of a node that was removed, refused, or not admitted yet."""
         if not life.alive:
             return
-        if self._is_out(machine.number):
+        if self._was_removed(machine.number):
             self._checkers.marks["removed node stopped"] += 1
             self._checkers.marks["removed node told"] += _was_told(life.node)
             self._ended(machine, life, str(error), restart_ns=None)
@@ -561,6 +575,7 @@ class NodeCluster(Machines[NodeHost]):
         self._checkers.write(node, Kind.STOPPED, why)
         life.scope.cancel()
         unshield(life.scope)  # a killed process cannot clean up
+        # The tasks of a paused process must run again in order to end.
         self.resume(node)
 
     def pause(self, node: int) -> None:
@@ -652,10 +667,10 @@ class NodeCluster(Machines[NodeHost]):
             return
         self._known_founders.remove(node)
         if self._checkers.topology.topology is None:
-            self._founded_in_vain = True
+            self._founding_has_failed = True
             return
         for number in self._known_founders:  # may meet the new disk before the others do
-            if not self._has_taken_part(number):
+            if not self._has_voted(number):
                 self._late.add(number)
 
 

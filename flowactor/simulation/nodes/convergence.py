@@ -1,5 +1,9 @@
 """Checks of an idle cluster against the topology: every group has the planned members, no
 configuration is joint (I35), slots are where the table says, and removed nodes are gone.
+
+The *topology* is the management group's plan of nodes, groups and hash slots. A Raft configuration
+is *joint* while a change of voters is half done. A returned ``CheckFailed`` only means "not yet":
+``recovery`` asks again, and raises it when its deadline has passed.
 """
 
 from collections.abc import Collection
@@ -12,7 +16,7 @@ from flowactor.raft import Configuration
 from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.failure import CheckFailed
 
-_GOING: Final = (NodeState.JOINING, NodeState.LEAVING)
+_TRANSITIONAL_STATES: Final = (NodeState.JOINING, NodeState.LEAVING)
 
 
 def unsettled(
@@ -30,13 +34,13 @@ def unsettled(
     if topology is None or not checkers.of(MANAGEMENT_GROUP).consensus.is_able(sound):
         return None  # without the management group nothing is promised
     for group in sorted(checkers.groups):
-        if checkers.groups[group].consensus.members.is_joint and _is_there(topology, group):
+        if checkers.groups[group].consensus.members.is_joint and _group_exists(topology, group):
             return CheckFailed("I35", f"group {group} is still in a joint configuration")
     present = [node for node in topology.nodes_in_order() if not node.state.is_gone]
     if not {node.id for node in present} <= set(sound):
         return None  # a node lost for good may hold up changes that involve it
     for node in present:
-        if node.state in _GOING or node.id in removed:
+        if node.state in _TRANSITIONAL_STATES or node.id in removed:
             return CheckFailed("plan", f"node {node.id} is still {node.state.value}")
     if topology.moves:
         return CheckFailed("plan", f"move {min(topology.moves)} of slots has not ended")
@@ -57,7 +61,7 @@ def unsettled(
     return None
 
 
-def _is_there(topology: Topology, group: GroupId) -> bool:
+def _group_exists(topology: Topology, group: GroupId) -> bool:
     return group == MANAGEMENT_GROUP or group in topology.groups
 
 

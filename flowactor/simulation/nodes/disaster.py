@@ -71,7 +71,9 @@ class DisasterDrill:
         self._store: Final = MemoryStore(now_ns=lambda: runtime.time.now_ns)
         self._rng: Final = runtime.random("backups")
         self._host: Final = cluster.network.host(OPERATOR)
+        # The number of ``make_backups`` calls that are making backups now.
         self._clients = 0
+        # Each successful backup, with the checker for a cluster that is restored from it.
         self._made: Final[list[tuple[Backup, Continuation]]] = []
         context.checkers.history = self._history
 
@@ -117,16 +119,16 @@ class DisasterDrill:
         while self._clients:  # noqa: ASYNC110  # virtual time
             await trio.sleep(LOOK_SECONDS)
         if not self._made:
-            if len(cluster.sound) < len(cluster.machines) or not all(
-                map(cluster.is_able, cluster.replicas())
-            ):
+            # No backup succeeded during the faults. Demand one now, if the cluster is intact.
+            has_lost_machines = len(cluster.sound) < len(cluster.machines)
+            if has_lost_machines or not all(map(cluster.is_able, cluster.replicas())):
                 return
             with trio.move_on_after(scenario.healing_seconds):
                 await self._make_backup(cluster.addresses)
         if not self._made:
             raise CheckFailed("backup", "no backup succeeds, although the cluster has recovered")
         cluster.close()
-        amid_moves = [made for made in self._made if made[1].is_moving]
+        amid_moves = [(made, checks) for made, checks in self._made if checks.is_moving]
         self._context.marks["backup restored during a move"] += bool(amid_moves)
         backup, continuation = self._rng.choice(amid_moves or self._made)
         restored = _RestoredCluster(self._runtime, self._context, cluster, continuation)
@@ -219,6 +221,7 @@ class _RestoredCluster:
             self._runtime.fail(failed)
 
     async def _wait_until_idle(self) -> CheckFailed | None:
+        """Repeat the checks until they pass, or return the failure that remains at the deadline."""
         deadline = trio.current_time() + self._context.scenario.healing_seconds
         await trio.sleep(RESTORED_SECONDS_MIN)
         for node in self._nodes[:1]:  # the scenario may have turned the planner off
@@ -240,19 +243,20 @@ class _RestoredCluster:
         if len(self._nodes) < len(NEW_MACHINES):
             raise CheckFailed("plan", "a node has not started or joined")
         topology = self._nodes[0].controller.topology
-        ids = {NodeId(0), *(node.node_id for node in self._nodes)}
+        # The owner 0 means that a run has no owner.
+        valid_owners = {NodeId(0), *(node.node_id for node in self._nodes)}
         if topology.moves:
             raise CheckFailed("plan", f"move {min(topology.moves)} of slots has not ended")
-        for key in sorted(topology.groups):
-            replicas = (node.groups.get(key) for node in self._nodes)
+        for group in sorted(topology.groups):
+            replicas = (node.groups.get(group) for node in self._nodes)
             leader = next((each for each in replicas if each and each.is_leader), None)
             if leader is None:
-                raise CheckFailed("I32", f"no node leads group {key}")
+                raise CheckFailed("I32", f"no node leads group {group}")
             if len(leader.status.configuration.voters) == 1:
-                raise CheckFailed("plan", f"group {key} has not spread to the new nodes")
-            if wrong := self._checks.slots.misplaced(key, topology.slots_of(key)):
+                raise CheckFailed("plan", f"group {group} has not spread to the new nodes")
+            if wrong := self._checks.slots.misplaced(group, topology.slots_of(group)):
                 raise CheckFailed("slots", wrong)
-            _check_runs(leader.machine, ids)
+            _check_runs(leader.machine, valid_owners)
 
 
 _AFTER: Final = "after the restore"

@@ -97,6 +97,7 @@ class _Request:
         outcome: wakes the body. The simulation's thread sets it.
         scope: cancelled if the body stops waiting.
         due_ns: when a crash point ends; None until the simulation has begun the request.
+        has_task: ``_serve`` has started an ``_answer`` task for it.
     """
 
     function: Callable[[], Awaitable[Any]] | None
@@ -113,6 +114,17 @@ class RealBody:
     Attributes:
         outcome: None until the body has ended.
         is_cancelled: the node no longer waits for the body.
+        _place: the simulated process that executes the step.
+        _loop: the event loop of an async body; None for a plain (``def``) body.
+        _requests: the unanswered requests. Each task or thread of the body may have one.
+        _woken: makes ``_serve`` look at the body again. It is replaced before each wait.
+        _cancel_task: cancels an async body. It must be called in the body's event loop.
+        _thread: the id of a plain body's thread once it runs, otherwise 0.
+        _unsettled: how often the body was resumed without its loop reporting idle since.
+        _reports: the number of heartbeats and stream values so far.
+        _is_killed: all further requests raise ``Killed``. Also set after a normal end.
+        _is_locked: the body is working although the simulation is not blocked for it. Usually
+            it seems to wait for a lock, but it may also have withdrawn a request.
     """
 
     def __init__(
@@ -158,7 +170,8 @@ class RealBody:
         try:
             await self._serve()
         except BaseExceptionGroup as group:
-            if group.split(trio.Cancelled)[1] is None:
+            is_only_cancellation = group.split(trio.Cancelled)[1] is None
+            if is_only_cancellation:
                 await self._wind_down()
             raise
         finally:
@@ -193,11 +206,15 @@ class RealBody:
                 self._woken = trio.Event()
                 with trio.move_on_after(LOOK_SECONDS) as looking:
                     await self._woken.wait()
-                if self._is_locked and not looking.cancelled_caught:
+                was_woken = not looking.cancelled_caught
+                if self._is_locked and was_woken:
+                    # The lock may be free now, so block for the body again.
                     self._resume(lambda: None)
-                elif self._is_locked:  # it may only be slow, so virtual time keeps the real pace
+                elif self._is_locked:
+                    # The body may only be slow, so give it as much real time as has passed here.
                     self._is_locked = not self._outside.wait(self._has_stopped, LOOK_SECONDS)
-                elif looking.cancelled_caught and self._loop is not None:
+                elif not was_woken and self._loop is not None:
+                    # Receive the requests that other tasks of an async body have posted.
                     self._outside.wait(lambda: False, LOOK_REAL_SECONDS)
             nursery.cancel_scope.cancel()
 
@@ -205,6 +222,7 @@ class RealBody:
         """Carry out one request in virtual time, then resume the body with its result."""
         settle: Callable[[], None]
         with request.scope:
+            # A crash point keeps its end time if ``_wind_down`` serves it a second time.
             if request.due_ns is None:
                 request.due_ns = self.now_ns() + round(request.seconds * NANOSECONDS)
                 self._outside.note_effect(self._place, self.info)
@@ -217,6 +235,7 @@ class RealBody:
                 except (Exception, Cancelled) as error:  # noqa: BLE001  # the body gets it
                     settle = partial(request.outcome.set_exception, error)
                 await self._pause(0.0)
+            # The request may have been withdrawn or interrupted meanwhile.
             if request in self._requests:
                 self._requests.remove(request)
                 self._resume(settle)
@@ -228,8 +247,11 @@ class RealBody:
         if self.outcome is not None or not self._place.is_alive:
             return
         self.is_cancelled = True
+        # The ``_answer`` tasks were cancelled with the attempt, so ``_serve`` must start new ones.
         for request in self._requests:
-            request.has_task, request.scope = False, trio.CancelScope()
+            request.has_task = False
+            request.scope = trio.CancelScope()
+        # Calls to the cluster fail now, whereas a plain body's crash point runs its course.
         calls = [request for request in self._requests if request.function is not None]
         self._resume(partial(self._interrupt, calls, Cancelled("the attempt was cancelled")))
         with trio.move_on_after(ABANDONED_SECONDS_MAX, shield=True):
@@ -237,10 +259,14 @@ class RealBody:
 
     def finish(self) -> None:
         """Let a cancelled body run to its end at once, because the simulated run is over."""
+        # The limit ends the loop if the body passes crash points forever.
         for _ in range(round(ABANDONED_SECONDS_MAX / LOOK_SECONDS)):
-            if self.outcome is not None or not self._requests or self._requests[0].function:
+            if self.outcome is not None or not self._requests:
                 return
-            self._resume(partial(self._requests.pop(0).outcome.set_result, None))
+            if self._requests[0].function:
+                return  # a call to the cluster would need virtual time
+            crash_point = self._requests.pop(0)
+            self._resume(partial(crash_point.outcome.set_result, None))
 
     def kill(self) -> None:
         """Stop the body where it waits, and wait until it has unwound."""
@@ -251,6 +277,7 @@ class RealBody:
             self._resume(partial(self._interrupt, self._requests[:], Killed()))
 
     def _interrupt(self, requests: list[_Request], error: BaseException) -> None:
+        """Cancel the task of an async body, and fail these requests with ``error``."""
         if self._loop is not None:
             self._loop.call_soon(lambda: self._cancel_task())  # noqa: PLW0108  # set in the loop
         for request in requests:
@@ -272,6 +299,7 @@ class RealBody:
         seconds = LOCKED_SECONDS if may_be_locked else REAL_SECONDS_MAX
         self._is_locked = not outside.wait(self._has_stopped, seconds, go)
         if self._is_locked and not may_be_locked:
+            # No other body is paused with a lock that could explain the delay.
             self._is_killed = True
             frame = current_frames().get(self._thread)
             where = f" It is at {user_line(frame)}." if frame and loop is None else ""
@@ -286,11 +314,7 @@ class RealBody:
             outside.wake_locked_bodies()
 
     def _has_stopped(self) -> bool:
-        """True if the body has ended or waits for the simulation, and its event loop is idle.
-
-        ``_unsettled`` counts the resumptions after which the loop has not reported being idle
-        yet.
-        """
+        """True if the body has ended or waits for the simulation, and its event loop is idle."""
         return not self._unsettled and (self.outcome is not None or self.is_paused)
 
     def wake_if_locked(self) -> None:
@@ -329,6 +353,7 @@ class RealBody:
     # -- in the body's thread ---------------------------------------------------------------------
 
     def _begin(self, context: Context) -> None:
+        """Start the body in its thread or event loop. The simulation's thread calls this."""
         context.run(OUTSIDE_BODY.set, self)
         loop = self._loop
         if loop is None:
@@ -343,6 +368,7 @@ class RealBody:
 
     @contextmanager
     def _in_step(self) -> Iterator[None]:
+        """Set up the step's context, with a reporter and a client that go via the simulation."""
         info = self.info
         reporter: Any = info.reporter and _Reporter(self, info.reporter)
         client = info.client and partial(self.call_now, info.client)
@@ -390,6 +416,7 @@ class RealBody:
             self._outside.post(function)
 
     async def _await(self, request: _Request) -> Any:
+        """Send a request from async code, and await its result. Cancellation withdraws it."""
         if self._is_killed:
             raise Killed
         here = current_loop()
@@ -412,6 +439,7 @@ class RealBody:
                 self._post(partial(self._withdraw, request))
 
     def _block(self, request: _Request) -> Any:
+        """Send a request, and block the body's thread until it is answered."""
         if self._is_killed:
             raise Killed
         self._post(partial(self._receive, request))
@@ -466,7 +494,12 @@ class RealBody:
             raise Killed
 
     def report(self, function: Callable[[], None], *, needs_time: bool) -> None:
-        """Send a heartbeat or a stream value, between two crash points."""
+        """Call ``function`` in the simulation, to send a heartbeat or a stream value.
+
+        The first ``REPORT_POINTS_MAX`` reports have a crash point on each side. With
+        ``needs_time``, later reports also let virtual time pass, unless they come from the body's
+        event loop.
+        """
         self._reports += 1
         is_point = self._reports <= REPORT_POINTS_MAX
         if is_point:
@@ -513,10 +546,10 @@ class _Reporter:
         self._reporter: Final = reporter
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._reporter, name)
-        if inspect.iscoroutinefunction(found):
-            return lambda *args: self._body.call(partial(found, *args))
-        return found
+        attribute = getattr(self._reporter, name)
+        if inspect.iscoroutinefunction(attribute):
+            return lambda *args: self._body.call(partial(attribute, *args))
+        return attribute
 
     def heartbeat(self, details: bytes) -> None:
         self._body.report(partial(self._reporter.heartbeat, details), needs_time=False)

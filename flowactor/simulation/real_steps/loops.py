@@ -40,9 +40,12 @@ class RealLoop(trio.abc.Instrument):
         self.has_ended = False
         self._kind: Final = kind
         self._when_idle: Final[list[Callable[[], None]]] = []
+        # The number of consecutive passes of the loop in which ``_when_idle`` was not empty.
         self._passes = 0
         self._nursery: trio.Nursery
+        # Keeps the tasks alive, because asyncio only holds weak references to them.
         self._tasks: Final[set[asyncio.Task[None]]] = set()
+        # The unfinished results of ``submit``, which get the error if the loop crashes.
         self._submitted: Final[set[Future[Any]]] = set()
         opened: Future[EventLoop] = Future()
         main = partial(self._run, opened)
@@ -51,7 +54,10 @@ class RealLoop(trio.abc.Instrument):
 
     def _run(self, opened: Future[EventLoop]) -> None:
         try:
-            (self._run_trio if self._kind == "trio" else self._run_asyncio)(opened)
+            if self._kind == "trio":
+                self._run_trio(opened)
+            else:
+                self._run_asyncio(opened)
         except BaseException as error:  # noqa: BLE001  # passed to all who wait
             self.has_ended = True
             for waiting in (opened, *self._submitted.copy()):
@@ -132,7 +138,9 @@ class RealLoop(trio.abc.Instrument):
     def before_io_wait(self, timeout: float | None) -> None:
         """See ``trio.abc.Instrument``."""
         self._passes = self._passes + 1 if self._when_idle else 0
-        if timeout != 0 or self._passes >= BUSY_PASSES_MAX:
+        # A loop that still has runnable tasks polls for I/O with a timeout of 0.
+        is_idle = timeout != 0
+        if is_idle or self._passes >= BUSY_PASSES_MAX:
             due = self._when_idle[:]
             self._when_idle[:] = ()
             for function in due:
@@ -153,6 +161,7 @@ class _Selector(selectors.DefaultSelector):
 
 def real_loop(kind: LoopKind) -> RealLoop:
     """This process's loop of that kind. The first call starts it."""
+    # A forked child inherits ``_LOOPS``, but not the threads.
     key = kind, os.getpid()
     if key not in _LOOPS or _LOOPS[key].has_ended:
         _LOOPS[key] = RealLoop(kind)

@@ -77,10 +77,12 @@ class Outside:
         self.invoke: Final = StepCall.invoke  # the simulation replaces it with a watched one
         self._app: Final = app
         self._worker_app: Final = worker_app or app
+        # The value that the lifespan of each app has yielded.
         self._resources: Final[dict[App, object]] = {}
         self._fault_seconds: Final = fault_seconds
         self._posted: Final[TimedQueue[Callable[[], None]]] = TimedQueue()
         self._bodies: Final[list[RealBody]] = []
+        # (run id, name of the step call) -> its latest attempt, and its number of failures.
         self._last: Final[dict[tuple[str, str], RealBody]] = {}
         self._failures: Final = Counter[tuple[str, str]]()
 
@@ -90,7 +92,9 @@ class Outside:
         self, call: StepCall, info: StepInfo, scope: trio.CancelScope, stops: Stops
     ) -> Outcome | None:
         """See ``RealSteps``."""
-        app = self._worker_app if call.on and call.on not in self._app.executors else self._app
+        runs_on_worker = call.on and call.on not in self._app.executors
+        app = self._worker_app if runs_on_worker else self._app
+        # Starting a loop needs a thread and sockets, which the sandbox would refuse.
         with lifted():
             loop = None if call.is_plain else real_loop(call.loop or app.loop)
         body = RealBody(self, current_place(), call, info, loop, self._resources.get(app))
@@ -108,17 +112,20 @@ class Outside:
         finally:
             self._bodies.remove(body)
             if not body.is_alive and body.outcome is not None:
-                self.crashed[info.step[1]] = None
-        return None
+                step_name = info.step[1]
+                self.crashed[step_name] = None
+        return None  # ``scope`` was cancelled
 
     def _begin(self, body: RealBody) -> None:
         """Register an attempt, and record why the step is repeated, for the failure report."""
         info = body.info
         earlier = self._last.get((info.run_id, info.name))
-        if earlier is not None and earlier.outcome is not None and not earlier.is_alive:
-            self.crashed[info.step[1]] = None
-        elif earlier is not None and not self._failures[info.run_id, info.name]:
-            self.repeated[info.step[1]] = None
+        if earlier is not None:
+            step_name = info.step[1]
+            if earlier.outcome is not None and not earlier.is_alive:
+                self.crashed[step_name] = None
+            elif not self._failures[info.run_id, info.name]:
+                self.repeated[step_name] = None
         self._last[info.run_id, info.name] = body
         self.attempts[info.workflow_id, info.name] += 1
         self._bodies.append(body)
@@ -178,11 +185,11 @@ class Outside:
         """Call ``go``, then block the simulation and call posted functions until ``is_done()``.
         Return False if that takes more than ``seconds`` of real time.
         """
-        turns = RUNTIME.get().turns
-        with lifted(), turns.suspended():
+        loop_guard = RUNTIME.get().turns
+        with lifted(), loop_guard.suspended():
             deadline_ns = _CLOCK.monotonic_ns() + seconds * NANOSECONDS
             go()
-            while not is_done() and not turns.interrupted:
+            while not is_done() and not loop_guard.interrupted:
                 left_seconds = (deadline_ns - _CLOCK.monotonic_ns()) / NANOSECONDS
                 if left_seconds <= 0:
                     return False
@@ -203,6 +210,7 @@ class Outside:
     def opened(self, app: App, lifespan: Lifespan) -> Iterator[None]:
         """Keep the lifespan of an app open in the block."""
         loop = real_loop(app.loop)
+        # Once the lifespan is open, this future holds the function that closes it.
         is_open: Future[Callable[[], object]] = Future()
 
         async def keep() -> None:
@@ -226,6 +234,7 @@ class Outside:
 
 
 def _result(future: Future[T], what: str, seconds: float | None = None) -> T:
+    """Wait for the future in real time, by default for ``REAL_SECONDS_MAX``."""
     wait([future], bodies.REAL_SECONDS_MAX if seconds is None else seconds)
     if not future.done():
         raise TimeoutError(f"{what} is still running after {bodies.REAL_SECONDS_MAX:g} s")

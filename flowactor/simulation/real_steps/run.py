@@ -84,7 +84,10 @@ class _Played:
         return steps | {f"the wait of {workflow_id!r}" for workflow_id in self.world.unfinished}
 
     def mishaps(self) -> Iterator[tuple[str, str]]:
-        """The kind and the description of each run that has failed or is still waiting."""
+        """Yield (kind, description) for each workflow that has failed or is still waiting.
+
+        The kind is the name of the error's class, or "" for a workflow that waits.
+        """
         assert self.world is not None, "the run has passed"
         for workflow_id, result in self.world.results.items():
             if isinstance(result, BaseException) and not _is_delay(result):
@@ -121,9 +124,9 @@ def simulate_real(
 
     Args:
         scenario: what to simulate.
-        run: simulates it, with its strike if it has one.
+        run: simulates it, with the extra fault of an exhaustive search (a *strike*), if any.
         run_plainly: simulates it without a strike.
-        references: used and extended.
+        references: a cache of the runs without faults. New runs are added to it.
 
     Raises:
         ConfigurationError: the setup function, the lifespan or the state function failed, or runs
@@ -141,10 +144,31 @@ def simulate_real(
     has_suffered = bool(outside.crashed or outside.repeated) and any(played.mishaps())
     if scenario.state is None and not has_suffered:
         return outcome
-    known = world.results.keys() | world.unfinished.keys()
-    lost = {act.id for act in scenario.acts if isinstance(act, Start)} - known
+    return _compare_with_reference(
+        scenario, played, run_plainly, references, has_suffered=has_suffered
+    )
+
+
+def _compare_with_reference(
+    scenario: Scenario,
+    played: _Played,
+    run_plainly: Simulate,
+    references: References,
+    *,
+    has_suffered: bool,
+) -> Outcome:
+    """Return the outcome of ``played``, as a failure if it differs from a run without faults.
+
+    The states are compared first. The workflows' outcomes are compared only with ``has_suffered``,
+    which means that a step crashed or was repeated, and a workflow failed or hangs.
+    """
+    outcome = played.outcome
+    world = played.world
+    assert world is not None, "the run has passed"
+    started_ids = world.results.keys() | world.unfinished.keys()
+    unstarted_ids = {act.id for act in scenario.acts if isinstance(act, Start)} - started_ids
     # A client may have given up before its run had started.
-    acts = tuple(act for act in scenario.acts if getattr(act, "id", None) not in lost)
+    acts = tuple(act for act in scenario.acts if getattr(act, "id", None) not in unstarted_ids)
     reference = _reference(evolve(scenario, acts=acts), run_plainly, references)
     if (failure := reference.played.outcome.failure) is not None:
         return _failed(outcome, evolve(failure, message=f"without faults, {failure.message}"))
@@ -154,7 +178,7 @@ def simulate_real(
     # at-most-once step was interrupted.
     if reference.ignored is None or has_raced or outcome.marks.get(OUTCOME_UNKNOWN):
         return evolve(outcome, marks={**outcome.marks, NOT_COMPARED: 1})
-    cause = _cause(outside)
+    cause = _cause(played.outside)
     expected = reference.played.state
     found = played.state
     if difference := describe_difference(expected or {}, found or {}, reference.ignored, cause):
@@ -167,20 +191,30 @@ def simulate_real(
 
 
 def _new_mishap(expected: _Played, found: _Played) -> str:
-    """Runs that compete may swap their outcomes, so only the number of each kind counts."""
-    usual, extra = (Counter(kind for kind, _ in each.mishaps()) for each in (expected, found))
-    return next((text for kind, text in found.mishaps() if extra[kind] > usual[kind]), "")
+    """Describe a failed or hanging workflow that the reference does not have, or return "".
+
+    Workflows that compete may swap their outcomes, so only the number of each kind counts.
+    """
+    expected_counts = Counter(kind for kind, _ in expected.mishaps())
+    found_counts = Counter(kind for kind, _ in found.mishaps())
+    for kind, description in found.mishaps():
+        if found_counts[kind] > expected_counts[kind]:
+            return description
+    return ""
 
 
 def _is_delay(error: BaseException) -> bool:
+    """True if the error, one of its causes or a member of its group is among ``_DELAYS``."""
     inner = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
     causes = filter(None, (*inner, error.__cause__))
     return isinstance(error, _DELAYS) or any(map(_is_delay, causes))
 
 
 def _play(scenario: Scenario, run: Simulate) -> _Played:
-    """The invariants and the state function are called after the simulation, in the caller's
-    thread, so that they can use the same connections as the setup function.
+    """Reset the test systems, simulate once, check the invariants and read the state.
+
+    The invariants and the state function are called after the simulation, in the caller's thread,
+    so that they can use the same connections as the setup function.
     """
     assert scenario.setup is not None, "real steps have a setup function"
     worlds: list[World] = []
@@ -235,6 +269,7 @@ def _unsteady(one: _Played, other: _Played) -> tuple[str, ...]:
 
 
 def _generated(one: _Played, other: _Played) -> Ignored:
+    """Find the generated columns. If that fails, name the steps that only one run had."""
     try:
         return generated_parts(one.state or {}, other.state or {})
     except ConfigurationError as error:
@@ -244,7 +279,9 @@ def _generated(one: _Played, other: _Played) -> Ignored:
 
 
 def _without_faults(scenario: Scenario) -> Scenario:
-    """If the scenario only starts runs, they start one after the other on a single node. That is
+    """Return the scenario for the reference run.
+
+    If the scenario only starts runs, they start one after the other on a single node. That is
     faster, they do not race each other, and many scenarios share the result.
     """
     acts = tuple(act for act in scenario.acts if not isinstance(act, _Unrelated))
@@ -285,6 +322,7 @@ def _names(steps: dict[str, None]) -> str:
 
 
 def _failed(outcome: Outcome, failure: Failure) -> Outcome:
+    """Add a failure to the outcome, and to its trace if the trace was kept."""
     at_ns = round(outcome.virtual_seconds * NANOSECONDS)
     line = (at_ns, 0, Kind.FAILED, (failure.checker, failure.recorded))
     return evolve(outcome, failure=failure, lines=outcome.lines and (*outcome.lines, line))

@@ -34,7 +34,7 @@ from flowactor.errors import ConfigurationError
 SHOWN_ROWS_MAX: Final = 3
 _PAIRED_ROWS_MAX: Final = 20
 DEPTH_MAX: Final = 20
-"""Of nested values. Objects that refer to each other would never end."""
+"""The limit for nested values. It ends the recursion if objects refer to each other."""
 RECENT_SECONDS: Final = 86_400
 """A number this close to the current Unix time counts as a timestamp."""
 
@@ -58,6 +58,7 @@ class _Cell:
 
 
 _Row = dict[str, _Cell]
+"""Cells by column. A tuple has the columns "0", "1" and so on, and a bare value the column ""."""
 _Compared = tuple[tuple[str, str], ...]
 """A row as (column, text) pairs."""
 State = dict[str, list[_Row] | _Cell]
@@ -176,6 +177,7 @@ def _fields_of(value: Any, depth: int) -> Mapping[Any, Any] | None:
     if dataclasses.is_dataclass(kind):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
     has_no_repr = not any("__repr__" in vars(base) for base in kind.__mro__[:-1])
+    # These attributes mark the models of Pydantic, SQLAlchemy and Django.
     is_model = any(hasattr(kind, mark) for mark in ("model_fields", "__table__", "_meta"))
     if is_model or (has_no_repr and hasattr(value, "__dict__")):
         return {name: item for name, item in vars(value).items() if not name.startswith("_")}
@@ -202,29 +204,39 @@ def generated_parts(one: State, other: State) -> Ignored:
 
 
 def varying_columns(one: State, other: State) -> tuple[Ignored, Ignored]:
-    """The columns that differ between two runs without faults: those that look generated, and those
-    with other numbers, which may be measured, random, or left over from the earlier run.
+    """Return the columns that differ between two runs without faults, as (generated, measured).
+
+    Generated columns look like ids or tokens. The other columns may be measured, random, or left
+    over from the earlier run.
     """
     generated = set[tuple[str, str]]()
     measured = set[tuple[str, str]]()
     for name, column in columns_of(one) | columns_of(other):
         if name not in one or name not in other:
             continue
-        tables = [_as_rows(state[name]) for state in (one, other)]
-        cells = [[row[column] for row in rows if column in row] for rows in tables]
-        if _masked(cells[0]) == _masked(cells[1]):
+        rows = _as_rows(one[name])
+        cells = [row[column] for row in rows if column in row]
+        other_cells = [row[column] for row in _as_rows(other[name]) if column in row]
+        if _masked(cells) == _masked(other_cells):
             continue
-        is_number = any(cell.is_number for cell in (*cells[0], *cells[1]))
-        is_single = isinstance(one[name], _Cell)
-        is_alone = all(row.keys() == {"0"} for row in tables[0])  # such as a count
-        is_serial = (column == "0" or _KEY.search(column or name)) and not is_alone
-        (generated if is_serial or not (is_number or is_single) else measured).add((name, column))
+        # The first item of a tuple is usually its key, unless it is the only item, as in a count.
+        looks_like_key = column == "0" or _KEY.search(column or name)
+        is_only_item = all(row.keys() == {"0"} for row in rows)
+        is_serial = looks_like_key and not is_only_item
+        has_numbers = any(cell.is_number for cell in (*cells, *other_cells))
+        is_text_column = not has_numbers and not isinstance(one[name], _Cell)
+        if is_serial or is_text_column:
+            generated.add((name, column))
+        else:
+            measured.add((name, column))
     return frozenset(generated), frozenset(measured)
 
 
 def columns_of(state: State) -> Ignored:
     """All (table, column) pairs."""
-    return frozenset((x, column) for x in state for row in _as_rows(state[x]) for column in row)
+    return frozenset(
+        (table, column) for table in state for row in _as_rows(state[table]) for column in row
+    )
 
 
 def size_of(state: State, table: str) -> int:
@@ -267,15 +279,20 @@ def changed_columns(expected: State, found: State, table: str, ignored: Ignored)
 
 def row_texts(state: State, table: str) -> frozenset[str]:
     """The rows of a table, in the form in which they are compared."""
-    return frozenset(_text(_compared(table, x, frozenset())) for x in _as_rows(state.get(table)))
+    return frozenset(
+        _text(_compared(table, row, frozenset())) for row in _as_rows(state.get(table))
+    )
 
 
 def only_rows(state: State, table: str, texts: frozenset[str]) -> State:
     """The state with a placeholder for each row of the table that is not among these texts."""
-    other = {"": _Cell("<generated>")}
+    placeholder = {"": _Cell("<generated>")}
     rows = _as_rows(state.get(table))
     return state | {
-        table: [x if _text(_compared(table, x, frozenset())) in texts else other for x in rows]
+        table: [
+            row if _text(_compared(table, row, frozenset())) in texts else placeholder
+            for row in rows
+        ]
     }
 
 
@@ -298,18 +315,27 @@ def without_frames(text: str) -> str:
 
 
 def without_serials(state: State, sequences: Mapping[str, range]) -> State:
-    """The state with a placeholder for each number that may come from one of these sequences.
+    """Return the state with a placeholder for each number that may come from a database sequence.
 
-    A counter can have such a value by coincidence. So a column of numbers counts only if it is
-    named like a key, or like the sequence.
+    ``sequences`` maps the name of each sequence to the range of its numbers. A counter can have
+    such a value by coincidence. So a column of numbers counts only if it is named like a key, or
+    like the sequence.
     """
 
     def masked(column: str, cell: _Cell) -> _Cell:
-        word = column.rpartition(".")[2].lower()
-        is_any = not cell.is_number or _KEY.search(column) or word.endswith("number")
-        spans = [x for name, x in sequences.items() if is_any or (word and name.startswith(word))]
-        replaced = lambda x: "<id>" if any(int(x[0]) in span for span in spans) else x[0]  # noqa: E731
-        return _Cell(re.sub(r"\d{1,19}", replaced, _mask(cell)), cell.is_number)
+        field = column.rpartition(".")[2].lower()
+        fits_any_sequence = not cell.is_number or _KEY.search(column) or field.endswith("number")
+        spans = [
+            span
+            for name, span in sequences.items()
+            if fits_any_sequence or (field and name.startswith(field))
+        ]
+
+        def mask_number(match: re.Match[str]) -> str:
+            digits = match[0]
+            return "<id>" if any(int(digits) in span for span in spans) else digits
+
+        return _Cell(re.sub(r"\d{1,19}", mask_number, _mask(cell)), cell.is_number)
 
     return {
         name: [{column: masked(column, row[column]) for column in row} for row in _as_rows(entry)]
@@ -323,9 +349,11 @@ def _row_counts(
     found: list[_Row] | _Cell | None,
     ignored: Ignored,
 ) -> tuple[Counter[_Compared], Counter[_Compared]]:
-    one, other = _as_rows(expected), _as_rows(found)
-    ignored |= {(table, column) for column in _renumbered(one, other)}
-    before, after = (Counter(_compared(table, x, ignored) for x in rows) for rows in (one, other))
+    """Count how often each row is expected and how often it is found, with ids masked."""
+    expected_rows, found_rows = _as_rows(expected), _as_rows(found)
+    ignored |= {(table, column) for column in _renumbered(expected_rows, found_rows)}
+    before = Counter(_compared(table, row, ignored) for row in expected_rows)
+    after = Counter(_compared(table, row, ignored) for row in found_rows)
     return before, after
 
 
@@ -335,13 +363,26 @@ def _renumbered(expected: list[_Row], found: list[_Row]) -> Iterator[str]:
     Without a schema, a serial key is a column with the numbers from 1 to n. It is either named like
     a key, or it is the first of several columns and has a different number in each of several rows.
     """
-    for place, column in enumerate(expected[0] if expected else ()):
-        texts = [[row[column].text for row in rows if column in row] for rows in (expected, found)]
-        before, after = ({int(x) for x in each if x.isdecimal()} for each in texts)
-        is_first = place == 0 and len(expected[0]) > 1 and len(before) == len(expected) > 1
+    if not expected:
+        return
+    columns = list(expected[0])
+    for column in columns:
+        before = _integers_in(expected, column)
+        after = _integers_in(found, column)
+        # For example, {1, 2, 3} has become {1, 3, 4}: as many numbers, but with a gap.
         counts_up = before == set(range(1, len(after) + 1)) and 0 not in after
-        if before != after and counts_up and (is_first or _KEY.search(column)):
+        if before == after or not counts_up:
+            continue
+        is_first_of_several = column == columns[0] and len(columns) > 1
+        is_unique = len(expected) > 1 and len(before) == len(expected)
+        if (is_first_of_several and is_unique) or _KEY.search(column):
             yield column
+
+
+def _integers_in(rows: list[_Row], column: str) -> set[int]:
+    """Return the distinct non-negative integers in a column."""
+    texts = [row[column].text for row in rows if column in row]
+    return {int(text) for text in texts if text.isdecimal()}
 
 
 def _difference(
@@ -370,6 +411,7 @@ def _difference(
 
 
 def _as_rows(entry: list[_Row] | _Cell | None) -> list[_Row]:
+    """Treat a single value as a table with one row, and a missing entry as an empty table."""
     return [{"": entry}] if isinstance(entry, _Cell) else entry or []
 
 
@@ -382,13 +424,18 @@ def _masked(cells: list[_Cell]) -> Counter[str]:
 
 
 def _compared(table: str, row: _Row, ignored: Ignored) -> _Compared:
+    """Return a hashable row with ids masked. Named columns are sorted, and tuples keep order."""
     columns = row if all(map(str.isdigit, row)) else sorted(row)
-    return tuple((x, "<id>" if (table, x) in ignored else _mask(row[x])) for x in columns)
+    return tuple(
+        (column, "<id>" if (table, column) in ignored else _mask(row[column])) for column in columns
+    )
 
 
 def _text(row: _Compared) -> str:
+    """Format a row as ``5``, ``(5, 'a')`` or ``(amount=5, name='a')``."""
     if [column for column, _ in row] == [""]:
-        return row[0][1]
+        [(_, only_text)] = row
+        return only_text
     if all(column.isdigit() for column, _ in row):
         return f"({', '.join(text for _, text in row)})"
     return f"({', '.join(f'{column}={text}' for column, text in row)})"
@@ -396,19 +443,27 @@ def _text(row: _Compared) -> str:
 
 def _changed(missing: Counter[_Compared], extra: Counter[_Compared]) -> set[str]:
     """The columns in which a missing row differs from the most similar extra row."""
-    rows = islice(missing, _PAIRED_ROWS_MAX) if extra else ()
-    cells = (min(({*row} ^ {*other} for other in extra), key=len) for row in rows)
-    return {column for each in cells for column, _ in each}
+    columns: set[str] = set()
+    if extra:
+        for row in islice(missing, _PAIRED_ROWS_MAX):
+            differing_cells = min((set(row) ^ set(other) for other in extra), key=len)
+            columns.update(column for column, _ in differing_cells)
+    return columns
+
+
+def _only_columns(rows: Counter[_Compared], columns: set[str]) -> Counter[_Compared]:
+    return Counter(
+        tuple((column, text) for column, text in row if column in columns)
+        for row in rows.elements()
+    )
 
 
 def _replacement(missing: Counter[_Compared], extra: Counter[_Compared]) -> str:
-    """Show only the columns that differ, unless they have no names."""
+    """Say which rows were found instead of which, without the named columns that are equal."""
     columns = _changed(missing, extra)
     if columns and not any(map(str.isdigit, columns)):
-        missing, extra = (
-            Counter(tuple(x for x in row if x[0] in columns) for row in rows.elements())
-            for rows in (missing, extra)
-        )
+        missing = _only_columns(missing, columns)
+        extra = _only_columns(extra, columns)
     return f"found {_listed(extra) or 'nothing'} instead of {_listed(missing)}"
 
 
@@ -419,7 +474,8 @@ def _shown(entry: list[_Row] | _Cell | None) -> str:
 
 
 def _rows(count: int, kind: str = "") -> str:
-    return f"{count} {kind}row{'s' * (count != 1)}"
+    noun = "row" if count == 1 else "rows"
+    return f"{count} {kind}{noun}"
 
 
 def _listed(rows: Counter[_Compared]) -> str:

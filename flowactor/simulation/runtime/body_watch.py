@@ -6,9 +6,9 @@ body runs, and in all tasks that the body started, Python's profile hook checks 
 function, and the audit hook is active. The same hook detects the use of connections that were
 opened before the simulation (``open_connections``). The lifespan of the app is watched like a body.
 
-The profile hook makes code several times slower. So it is off while an activation is repeated that
-the same code has made, watched, as the owner. If a repetition has another outcome, that is found
-when its commands are compared.
+The profile hook makes code several times slower. So it is off during the replay of an activation
+(one turn of a workflow's code) if the run's owner has executed the same code under the hook. A
+replay that behaves differently is still detected, because its commands are compared.
 
 Such a call is an *escape*, because it makes the simulation depend on more than its seed. For
 example, a step calls ``datetime.now()``. The profile hook ``_Watch.look`` finds the function in
@@ -139,6 +139,7 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
         if interpreter.live or work.recorded is None or owners_code.get(run_id) is not code:
             watch.watch()
         else:
+            # This is a replay of code that the profile hook has already seen.
             watch.listen()
         try:
             consume(interpreter, work)
@@ -166,8 +167,10 @@ class _Watch(trio.abc.Instrument):
     """
 
     def __init__(self, on_escape: Callable[[SimulationEscape], None]) -> None:
+        # The profiler to restore whenever user code stops running.
         self._usual: Final = sys.getprofile()
         self._on_escape: Final = on_escape
+        # The number of open ``body`` blocks in each task.
         self._bodies: Final[Counter[trio.lowlevel.Task]] = Counter()
         EARS.open()
 
@@ -228,6 +231,7 @@ class _Watch(trio.abc.Instrument):
             SimulationEscape: in code that calls a forbidden function.
         """
         try:
+            # "call" is the entry into a Python function. In C events, ``called`` is the function.
             if event == "call":
                 module = frame.f_globals.get("__name__")
                 if module in PYTHON_ENTRIES:
@@ -235,6 +239,8 @@ class _Watch(trio.abc.Instrument):
             elif event not in C_EVENTS:
                 return
             elif called in _CURES:
+                # Some Python versions would crash if we raised before certain calls, so there the
+                # error waits for the call's return.
                 if may_raise(frame, event):
                     self._refuse(frame, name_of(called), _CURES[called])
             elif getattr(called, "__name__", "") in C_METHODS and may_raise(frame, event):

@@ -45,6 +45,8 @@ class LoopGuard:
         self._seconds: Final = seconds
         self._steps: Final = steps
         self._fail: Final = fail
+        # The last (task steps, turns of a workflow's loop), and how many timer signals have found
+        # them unchanged. The -1 makes the first signal count as progress.
         self._seen = (-1, 0)
         self._looks = 0
         self._is_suspended = False
@@ -89,7 +91,8 @@ class LoopGuard:
             yield  # the platform has no such timer, or a profiler uses it
             return
         signal.signal(signal.SIGPROF, self._look)
-        signal.setitimer(signal.ITIMER_PROF, *[self._seconds / LOOKS] * 2)
+        interval = self._seconds / LOOKS
+        signal.setitimer(signal.ITIMER_PROF, interval, interval)
         try:
             yield
         finally:
@@ -118,7 +121,8 @@ class LoopGuard:
             return
         users = user_frames(frame)
         if users:
-            self._fail(Endless(self._explain(frame, users[-1][0])))
+            outermost, _ = users[-1]
+            self._fail(Endless(self._explain(frame, outermost)))
             raise _Ended
 
     def _explain(self, frame: FrameType | None, outermost: FrameType) -> str:

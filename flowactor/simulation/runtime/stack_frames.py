@@ -29,7 +29,7 @@ HARMLESS: Final = frozenset(
 )
 _LOOP: Final = "trio._core._run"
 _OURS: Final = frozenset({"", "flowactor", "trio"})
-"""Packages whose calls are explained by what they do."""
+"""Packages that ``library_behind`` does not report, so messages only name the forbidden call."""
 
 
 def _stack(frame: FrameType | None) -> Iterator[FrameType]:
@@ -57,14 +57,14 @@ def user_frames(frame: FrameType | None) -> list[tuple[FrameType, int]]:
     """The user's frames with their current lines, innermost first. In a task started by a library,
     the user's frames of its parent tasks.
     """
-    found = [(one, one.f_lineno) for one in _stack(frame) if _is_own(one)]
-    task = None if found else _present_task()
-    while task is not None and not found:
+    frames = [(one, one.f_lineno) for one in _stack(frame) if _is_own(one)]
+    task = None if frames else _present_task()
+    while task is not None and not frames:
         nursery = task.parent_nursery
         task = None if nursery is None else nursery.parent_task
         if task is not None:
-            found = [(one, one.f_lineno) for one in _await_frames(task.coro) if _is_own(one)][::-1]
-    return found
+            frames = [(one, one.f_lineno) for one in _await_frames(task.coro) if _is_own(one)][::-1]
+    return frames
 
 
 def _await_frames(coroutine: object) -> Iterator[FrameType]:
@@ -76,7 +76,8 @@ def _await_frames(coroutine: object) -> Iterator[FrameType]:
             return
         yield frame
         if frame.f_globals.get("__name__") == crash_tracking.__name__ and "body" in frame.f_locals:
-            waiting = frame.f_locals["body"]  # resumed by hand, which Python does not know
+            # This wrapper drives the body itself instead of awaiting it, so the chain has a gap.
+            waiting = frame.f_locals["body"]
         else:
             waiting = getattr(waiting, "cr_await", None) or getattr(waiting, "gi_yieldfrom", None)
 
@@ -90,9 +91,10 @@ def _present_task() -> trio.lowlevel.Task | None:
 
 def place_of(frame: FrameType | None) -> str:
     """``file:line`` of the innermost user frame, or of the frame itself if there is none."""
-    found = user_frames(frame)
-    if found:
-        return f"{found[0][0].f_code.co_filename}:{found[0][1]}"
+    frames = user_frames(frame)
+    if frames:
+        innermost, line = frames[0]
+        return f"{innermost.f_code.co_filename}:{line}"
     return "somebody" if frame is None else f"{frame.f_code.co_filename}:{frame.f_lineno}"
 
 

@@ -52,9 +52,12 @@ class VirtualClock(trio.abc.Clock, EventQueue):
         self._on_trouble: Final = on_trouble
         self._on_leap: Final = on_leap
         self._on_event: Final = on_event
+        # (due time, number, action). The number keeps simultaneous events in scheduling order.
         self._heap: Final[list[tuple[int, int, Callable[[], None]]]] = []
         self._number = 0
+        # The time for Trio. It is kept beside ``now_ns``, since rounding could miss a deadline.
         self._seconds = 0.0
+        # How often in a row Trio has asked to sleep with neither an event nor a deadline ahead.
         self._stuck = 0
         self._ended = False
 
@@ -101,6 +104,7 @@ class VirtualClock(trio.abc.Clock, EventQueue):
             due_ns = heap[0][0]
             self._leap(due_ns, due_ns / NANOSECONDS)
             self._call_due()
+            # ``runnable`` is Trio's live queue, so it shows whether an event has woken a task.
             if runnable:
                 return 0.0
             deadline = deadlines.next_deadline()
@@ -116,6 +120,7 @@ class VirtualClock(trio.abc.Clock, EventQueue):
         return 0.0
 
     def _leap(self, now_ns: int, seconds: float) -> None:
+        """Move both forms of the time forward. Neither ever goes back."""
         self._stuck = 0
         if now_ns > self.now_ns:
             self.now_ns = now_ns
@@ -127,7 +132,7 @@ class VirtualClock(trio.abc.Clock, EventQueue):
         """Run all events that are due now, including those they add."""
         heap = self._heap
         while heap and heap[0][0] <= self.now_ns:
-            action = heappop(heap)[2]
+            _, _, action = heappop(heap)
             self._on_event(1)
             try:
                 action()

@@ -51,6 +51,7 @@ class StepWatchdog:
         self._give_up: Final = give_up
         self._insist: Final = insist
         self._insisted = False
+        # ``_end`` is called when ``steps`` exceeds this. It moves on whenever time passes.
         self._bound = min(limits.steps_max, limits.instant_steps_max)
         self._gave_up: Deadlocked | None = None
 
@@ -58,10 +59,10 @@ class StepWatchdog:
         """Count ``tasks`` steps."""
         self.steps += tasks
         if self.steps > self._bound:
-            busy = self.steps <= self._limits.steps_max
+            is_busy_loop = self.steps <= self._limits.steps_max
             self._end(
                 f"{self._limits.instant_steps_max} steps without any virtual time passing"
-                if busy
+                if is_busy_loop
                 else f"{self._limits.steps_max} steps without an end"
             )
 
@@ -77,6 +78,7 @@ class StepWatchdog:
         self._end("every task waits, and no event is scheduled")
 
     def _end(self, why: str) -> None:
+        """Escalate by one stage for each call: cancel the run, remove its shields, then raise."""
         self._bound = self.steps + GRACE_STEPS
         if self._gave_up is None:
             self._gave_up = Deadlocked(f"{why}\n{task_tree()}")

@@ -50,7 +50,9 @@ class WorldReader:
         self._all_nodes: Final = tuple(range(1, nodes + 1))
         self._faults: Final = tuple(faults)
         self._known: Final = {source_of(fault): fault for fault in faults}
+        # Source -> the positions in ``_bands`` of the faults that have not ended, oldest first.
         self._open: Final[defaultdict[str, deque[int]]] = defaultdict(deque)
+        # (start, end or None, kind, source) of each fault, and (start, name) of each phase.
         self._bands: Final[list[tuple[int, int | None, str, str]]] = []
         self._phases: Final[list[tuple[int, str]]] = []
         self.workers: Final[dict[str, int]] = {}
@@ -59,22 +61,31 @@ class WorldReader:
     def take(self, at_ns: int, kind: str, details: tuple[Value, ...]) -> None:
         """Read a line. Ignores lines about nodes, runs and clients."""
         first, second, third = (*details, "", "", "")[:3]
-        if kind == Kind.FAULT and third:
-            self._open[str(second)].append(len(self._bands))
-            self._bands.append((at_ns, None, str(first), str(second)))
-        elif kind == Kind.FAULT and self._open[str(second)]:
-            number = self._open[str(second)].popleft()
-            begin_ns, _, word, source = self._bands[number]
-            self._bands[number] = (begin_ns, at_ns, word, source)
+        if kind == Kind.FAULT:
+            self._take_fault(at_ns, word=str(first), source=str(second), begins=bool(third))
         elif kind == Kind.PHASE:
             self._phases.append((at_ns, str(first)))
         elif kind == Kind.FAILED:
             self.failure = Failure(str(first), str(second), at_ns / 1e9)
 
+    def _take_fault(self, at_ns: int, *, word: str, source: str, begins: bool) -> None:
+        """Open a band for a fault of the kind ``word``, or end the oldest with this source."""
+        open_bands = self._open[source]
+        if begins:
+            open_bands.append(len(self._bands))
+            self._bands.append((at_ns, None, word, source))
+        elif open_bands:
+            position = open_bands.popleft()
+            begin_ns, _, first_word, _ = self._bands[position]
+            self._bands[position] = (begin_ns, at_ns, first_word, source)
+
     @property
     def over(self) -> bool:
         """True after the last phase. Nodes that stop now are stopped by the simulator."""
-        return bool(self._phases) and self._phases[-1][1] == DONE
+        if not self._phases:
+            return False
+        _, last_phase = self._phases[-1]
+        return last_phase == DONE
 
     def phases(self, end_ns: int) -> tuple[PhaseBand, ...]:
         """The phases in order; each ends where the next begins."""
@@ -89,10 +100,10 @@ class WorldReader:
         """Faults that happened. If the trace has none, the scenario's faults are assumed."""
         healed = [at_ns for at_ns, name in self._phases if name in {HEALING, DONE}]
         last_ns = min([*healed, end_ns])
-        told = self._bands or [self._planned(fault, last_ns) for fault in self._faults]
+        periods = self._bands or [self._planned(fault, last_ns) for fault in self._faults]
         bands = []
         rows = Rows(BAND_ROWS_MAX)
-        for begin_ns, until_ns, word, source in sorted(told, key=lambda band: band[0]):
+        for begin_ns, until_ns, word, source in sorted(periods, key=lambda band: band[0]):
             if begin_ns > end_ns:
                 continue
             band = self._band(begin_ns, until_ns, word, source, last_ns)
@@ -108,10 +119,14 @@ class WorldReader:
     def _band(
         self, begin_ns: int, until_ns: int | None, word: str, source: str, last_ns: int
     ) -> Band:
+        """Build the band of one fault. ``last_ns`` is the end of the fault phase.
+
+        A source that is not among the scenario's faults, such as a change, covers all nodes.
+        """
         fault = self._known.get(source)
         if until_ns is None:
-            lasts = last_ns if fault is None else round(end_of(fault, last_ns / 1e9) * 1e9)
-            until_ns = max(begin_ns, lasts)
+            planned_end_ns = last_ns if fault is None else round(end_of(fault, last_ns / 1e9) * 1e9)
+            until_ns = max(begin_ns, planned_end_ns)
         nodes = nodes_of(fault) if fault else self._all_nodes
         if isinstance(fault, WorkerFault):
             nodes = (self.workers[fault.worker],) if fault.worker in self.workers else ()

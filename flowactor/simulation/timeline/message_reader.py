@@ -1,4 +1,8 @@
-"""Reads messages: matches sent with received ones, and finds lost ones."""
+"""Reads messages: matches sent with received ones, and finds lost ones.
+
+The input is a simulation's trace, and the output is the ``Arrow`` objects that the timeline draws.
+A message that never arrived is drawn with the usual delay, which is the median of the arrivals.
+"""
 
 from statistics import median_low
 from typing import Final
@@ -19,6 +23,7 @@ class MessageReader:
     """Reads the trace lines about messages, in order."""
 
     def __init__(self) -> None:
+        # The messages that were sent, and that have arrived. Both use the key (sender, number).
         self._sent: Final[dict[tuple[int, int], Sent]] = {}
         self._came: Final[set[tuple[int, int]]] = set()
         self._arrows: Final[list[Arrow]] = []
@@ -42,8 +47,9 @@ class MessageReader:
                 late = sent_ns + PATIENCE * usual_ns < end_ns
                 fate = "lost" if late else "in flight"
                 due_ns = sent_ns + usual_ns
+                sender, _ = key
                 self._arrows.append(
-                    Arrow(key[0], receiver, sent_ns, due_ns, fate, what, term, number)
+                    Arrow(sender, receiver, sent_ns, due_ns, fate, what, term, number)
                 )
         return tuple(
             sorted(self._arrows, key=lambda a: (a.sent_ns, a.sender, a.number, a.received_ns))
@@ -55,7 +61,8 @@ class MessageReader:
         sent_ns, receiver, number, what, term = self._sent[key]
         fate = "again" if key in self._came else "received"
         self._came.add(key)
-        self._arrows.append(Arrow(key[0], receiver, sent_ns, at_ns, fate, what, term, number))
+        sender, _ = key
+        self._arrows.append(Arrow(sender, receiver, sent_ns, at_ns, fate, what, term, number))
 
     def _usual_delay_ns(self) -> int:
         delays = [arrow.received_ns - arrow.sent_ns for arrow in self._arrows]

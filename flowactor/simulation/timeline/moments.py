@@ -1,4 +1,9 @@
-"""A timeline as a sequence of sentences, without routine events."""
+"""A timeline as a sequence of sentences, without routine events.
+
+A timeline has a *lane* for each node, run and client. A *span* on a lane has a duration, and a
+*point* is a single event. Their ``form`` refines their ``kind``: a ``role`` span may have the form
+``leader``, for example. A *band* is a fault, and a *break* is an idle period.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -52,9 +57,12 @@ def moments_of(timeline: Timeline) -> list[Moment]:
         by_kind[span.kind] += _span(span, lanes[span.lane], timeline)
     for point in timeline.points:
         by_kind[point.kind] += _point(point, lanes)
-    told = (by_kind[kind] for kind in ORDER)
-    world = chain(_breaks(timeline), _phases(timeline), _bands(timeline))
-    return sorted(chain(world, *told, _failure(timeline)), key=lambda moment: moment.at_ns)
+    lane_events = (by_kind[kind] for kind in ORDER)
+    cluster_events = chain(_breaks(timeline), _phases(timeline), _bands(timeline))
+    # The sort is stable, so simultaneous events keep the order of this chain.
+    return sorted(
+        chain(cluster_events, *lane_events, _failure(timeline)), key=lambda moment: moment.at_ns
+    )
 
 
 def _breaks(timeline: Timeline) -> Iterator[Moment]:
@@ -85,24 +93,25 @@ def _span(span: Span, lane: Lane, timeline: Timeline) -> Iterator[Moment]:
     begin_ns = span.begin_ns
     end_ns = span.end_ns
     who = lane.title
-    over = end_ns < timeline.end_ns
+    has_ended = end_ns < timeline.end_ns
     match span.kind:
         case "role":
-            said = f"{who} is {span.form} of term {span.details[0]}"
-            shape = f"{span.form} {span.details[0]}"
-            yield Moment(begin_ns, said, shape, node=span.node, state=span.form)
+            term = span.details[0]
+            text = f"{who} is {span.form} of term {term}"
+            shape = f"{span.form} {term}"
+            yield Moment(begin_ns, text, shape, node=span.node, state=span.form)
         case "absence":
-            said = "" if span.form == PAUSED else f"{who} is down: {span.details[0]}"
-            yield Moment(begin_ns, said, node=span.node, state=span.form)
-            if over:
+            text = "" if span.form == PAUSED else f"{who} is down: {span.details[0]}"
+            yield Moment(begin_ns, text, node=span.node, state=span.form)
+            if has_ended:
                 yield Moment(end_ns, "", node=span.node, state=UP)
         case "step":
             _, step, attempt, outcome = span.details
-            said = f"{who}: step {step}, attempt {attempt}"
-            yield Moment(begin_ns, f"{said} starts", "step starts")
+            text = f"{who}: step {step}, attempt {attempt}"
+            yield Moment(begin_ns, f"{text} starts", "step starts")
             if span.form != "running":
                 shape = "step ends" if span.form == "completed" else ""
-                yield Moment(end_ns, f"{said}: {outcome}", shape)
+                yield Moment(end_ns, f"{text}: {outcome}", shape)
         case "operation":
             _, request, asked, node, answer = span.details
             to = f" of node {node}" if node != "" else ""
@@ -121,8 +130,8 @@ def _point(point: Point, lanes: dict[LaneKey, Lane]) -> Iterator[Moment]:
             yield Moment(point.at_ns, f"{who} starts", "starts", node=point.node, state=UP)
         case "effect":
             ledger, key = (*details, "", "")[:2]
-            said = f"{who}: effect on {ledger}" + (f", key {key}" if key != "" else "")
-            yield Moment(point.at_ns, said, "effect")
+            text = f"{who}: effect on {ledger}" + (f", key {key}" if key != "" else "")
+            yield Moment(point.at_ns, text, "effect")
         case "opened":
             yield Moment(
                 point.at_ns, f"run {who} ({details[1]}) opens on node {point.node}", "open"

@@ -1,4 +1,9 @@
-"""Reads what nodes did: processes, roles, entries, step bodies and their outside effects."""
+"""Reads what nodes did: processes, roles, entries, step bodies and their outside effects.
+
+The input is a simulation's trace, and the output is one horizontal *lane* of the timeline. A
+``Point`` is a single event. A ``Span`` is a period, which is added when it ends. Steps that overlap
+are placed in separate rows.
+"""
 
 from typing import Final
 
@@ -29,9 +34,13 @@ class NodeReader:
         self._node: Final = node
         self._key: Final = (NODE, node)
         self._rows: Final = Rows(STEP_ROWS_MAX)
+        # (start, row) of each running step.
         self._steps: Final[dict[StepKey, tuple[int, int]]] = {}
+        # (start, role, term, leader) of the current Raft role, if any.
         self._role: tuple[int, str, Value, Value] | None = None
+        # (start, reason) while the process is down.
         self._down: tuple[int, str] | None = None
+        # True after the first line about a start or a stop.
         self._lived = False
         self.spans: Final[list[Span]] = []
         self.points: Final[list[Point]] = []
@@ -88,6 +97,7 @@ class NodeReader:
         self._lived = True
 
     def _absence(self, at_ns: int) -> None:
+        """End the period in which the process was down, and add its span."""
         assert self._down is not None
         begin_ns, why = self._down
         self._down = None
@@ -96,10 +106,12 @@ class NodeReader:
 
     def _take_role(self, at_ns: int, details: tuple[Value, ...]) -> None:
         role, term, leader = (*details, "", "", "")[:3]
-        known = self._role
-        if known and (known[1], known[2]) == (role, term):
-            self._role = (known[0], known[1], term, leader or known[3])
-            return
+        if self._role:
+            begin_ns, known_role, known_term, known_leader = self._role
+            if (known_role, known_term) == (role, term):
+                # The span continues, but the node may have learned who leads.
+                self._role = (begin_ns, known_role, term, leader or known_leader)
+                return
         self._end_role(at_ns)
         self._role = (at_ns, str(role), term, leader)
 

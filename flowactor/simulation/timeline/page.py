@@ -27,7 +27,9 @@ from flowactor.simulation.timeline.model import Timeline, facts_of
 from flowactor.simulation.timeline.picture import render_svg
 from flowactor.simulation.timeline.wording import WORDING, seconds_text
 
+# A placeholder in ``page.html``, such as ``{{title}}``.
 SLOT: Final = re.compile(r"\{\{(\w+)\}\}")
+# A number, optionally in seconds. The first in each item of the summary is shown in bold.
 FIGURE: Final = re.compile(r"-?\d[\d,.]*( s\b)?")
 
 
@@ -94,7 +96,7 @@ def _failure(timeline: Timeline) -> str:
 def _data(timeline: Timeline) -> dict[str, Any]:
     texts = Texts()
     fates = Texts()
-    numbers = {lane.key: number for number, lane in enumerate(timeline.lanes)}
+    lane_numbers = {lane.key: number for number, lane in enumerate(timeline.lanes)}
     arrows = _arrows(timeline, texts, fates)
     axis = timeline.axis
     failure = timeline.failure
@@ -116,8 +118,8 @@ def _data(timeline: Timeline) -> dict[str, Any]:
             }
             for lane in timeline.lanes
         ],
-        "spans": [_spans(group, numbers, texts) for group in _by_row(timeline.spans)],
-        "points": [_points(group, numbers, texts) for group in _by_kind(timeline.points)],
+        "spans": [_spans(group, lane_numbers, texts) for group in _by_row(timeline.spans)],
+        "points": [_points(group, lane_numbers, texts) for group in _by_kind(timeline.points)],
         "arrows": arrows,
         "bands": [
             {

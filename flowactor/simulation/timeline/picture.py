@@ -46,7 +46,7 @@ ITEMS_MAX: Final = 4_000
 """Maximum number of messages and other elements shown before a failure."""
 LEFT_SHARE: Final = 80
 RIGHT_SHARE: Final = 16
-"""The window is extended by these fractions of its length, to leave space for labels at the end."""
+"""Each side of the window is extended by its length divided by this, to leave space for labels."""
 HEADINGS: Final = {NODE: "NODES", RUN: "RUNS", "client": "CLIENTS"}
 LINE_HEIGHT: Final = 18
 FAILURE_LINES_MAX: Final = 6
@@ -116,17 +116,18 @@ def _window(timeline: Timeline) -> tuple[int, int]:
 
 
 def _begin_of_last(times: Iterable[int], most: int, until_ns: int) -> int:
+    """Return when the last ``most`` events up to ``until_ns`` begin, or 0 if all events fit."""
     before = sorted(at_ns for at_ns in times if at_ns <= until_ns)
     return before[-most] if len(before) > most else 0
 
 
 def _lanes(timeline: Timeline, scale: Scale) -> tuple[list[Lane], int]:
     """The lanes to show, and the number of omitted runs. Shows the runs that were active last."""
-    seen: dict[LaneKey, int] = {}
+    last_active_ns: dict[LaneKey, int] = {}
     for span in timeline.spans:
         if span.lane[0] == RUN and scale.sees(span.begin_ns, span.end_ns):
-            seen[span.lane] = span.end_ns
-    runs = sorted(seen, key=lambda key: (-seen[key], key))
+            last_active_ns[span.lane] = span.end_ns
+    runs = sorted(last_active_ns, key=lambda key: (-last_active_ns[key], key))
     shown = set(runs[:RUNS_MAX])
     lanes = [lane for lane in timeline.lanes if lane.key[0] != RUN or lane.key in shown]
     return lanes, sum(lane.key[0] == RUN for lane in timeline.lanes) - len(shown)
@@ -166,6 +167,7 @@ def _caption(ink: Ink, timeline: Timeline) -> int:
 
 
 def _wrapped(text: str, width: float) -> list[str]:
+    """Break a failure message into at most ``FAILURE_LINES_MAX`` lines of ``width`` pixels."""
     lines = []
     line = ""
     for word in text.split():
@@ -181,6 +183,7 @@ def _wrapped(text: str, width: float) -> list[str]:
 
 
 def _ruler(ink: Ink, timeline: Timeline, scale: Scale, top: int, bottom: int) -> None:
+    """Draw the time axis with its phases, its grid and the flag of the failure."""
     ink.write("heading", EDGE, top + 36, "VIRTUAL TIME")
     ink.raw('<g clip-path="url(#window)">')
     flag_left = scale.right
@@ -204,18 +207,18 @@ def _ruler(ink: Ink, timeline: Timeline, scale: Scale, top: int, bottom: int) ->
 
 def _times(ink: Ink, scale: Scale, ticks: Iterable[tuple[float, str]], top: int) -> None:
     """Draw the lengths of breaks, and the times of ticks as far as there is space."""
-    taken: list[tuple[float, float]] = []
+    label_extents: list[tuple[float, float]] = []
     strips = list(scale.break_strips())
     breaks = [((strip.left + strip.right) / 2, strip.text, "break-name") for strip in strips]
     for strip in strips:
         ink.bar("break", strip.left, top + 24, strip.right - strip.left, RULER_HEIGHT - 24)
-    for x, text, look in chain(breaks, ((x, time, "time") for x, time in ticks)):
+    for x, text, css_class in chain(breaks, ((x, time, "time") for x, time in ticks)):
         half = text_width(text) / 2
         begin, end = x - half, x + half
-        crossing = any(begin < right + 5 and end > left - 5 for left, right in taken)
-        if begin > NAMES_WIDTH - 12 and end < WIDTH and not crossing:
-            taken.append((begin, end))
-            ink.write(look, x, top + 35, text, "middle")
+        overlaps = any(begin < right + 5 and end > left - 5 for left, right in label_extents)
+        if begin > NAMES_WIDTH - 12 and end < WIDTH and not overlaps:
+            label_extents.append((begin, end))
+            ink.write(css_class, x, top + 35, text, "middle")
 
 
 def _flag(ink: Ink, timeline: Timeline, scale: Scale, top: int) -> float:
@@ -234,6 +237,7 @@ def _flag(ink: Ink, timeline: Timeline, scale: Scale, top: int) -> float:
 
 
 def _names(ink: Ink, places: Sequence[LanePlace], top: int, bottom: int) -> None:
+    """Draw the left column, with the title of each lane."""
     ink.path("names-edge", f"M{NAMES_WIDTH - 8} {top}V{bottom}")
     for place in places:
         kind, node = place.lane.key
@@ -265,16 +269,17 @@ def _content(
     bands = [band for band in timeline.bands if scale.sees(band.begin_ns, band.end_ns)]
     arrows = [a for a in timeline.arrows if scale.sees(a.sent_ns, a.received_ns)]
     arrows = [a for a in arrows if {(NODE, a.sender), (NODE, a.receiver)} <= shown]
-    apart, dense = _apart(arrows)
+    single_arrows, dense = _apart(arrows)
     ink.raw('<g clip-path="url(#window)">')
     strokes.band_between(bands)
     strokes.density(dense)
-    strokes.arrows(apart)
+    strokes.arrows(single_arrows)
     x0, x1 = scale.within(0), scale.within(timeline.end_ns)
     for place in places:
-        if place.lane.key[0] == FAULTS:
+        lane_kind, _ = place.lane.key
+        if lane_kind == FAULTS:
             strokes.fault_bars(bands, place)
-        elif place.lane.key[0] != RUN:
+        elif lane_kind != RUN:
             ink.bar("body", x0, place.y, x1 - x0, place.height, 5)
     strokes.band_lanes(bands)
     if timeline.failure is not None:
@@ -306,8 +311,9 @@ def _apart(arrows: Sequence[Arrow]) -> tuple[list[Arrow], list[Arrow]]:
     kinds = Counter(arrow.what for arrow in arrows)
     rare = set()
     drawn = 0
-    for what, times in sorted(kinds.items(), key=lambda kind: (kind[1], kind[0])):
-        drawn += times
+    rarest_first = sorted(kinds, key=lambda what: (kinds[what], what))
+    for what in rarest_first:
+        drawn += kinds[what]
         if drawn <= RARE_ARROWS_MAX:
             rare.add(what)
     return [a for a in arrows if a.what in rare], [a for a in arrows if a.what not in rare]

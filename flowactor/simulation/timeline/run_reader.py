@@ -5,13 +5,21 @@ Each run and each client gets a horizontal *lane*, in order of appearance. A lan
 time during which one node owned the run, or the time from a request to its answer.
 """
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from flowactor.simulation.timeline.elements import CLIENT, RUN, Lane, Point, Span, Value
 from flowactor.simulation.timeline.rows import Rows
 from flowactor.simulation.trace import Kind
 
 OPERATION_ROWS_MAX: Final = 6
+
+
+class _Ownership(NamedTuple):
+    """Which node owns a run, and since when. ``epoch`` is "" until a trace line reports it."""
+
+    begin_ns: int
+    node: int
+    epoch: Value
 
 
 class RunReader:
@@ -28,7 +36,8 @@ class RunReader:
         self._run_id: Final = run_id
         self._title = run_id
         self._subtitle = ""
-        self._owner: tuple[int, int, Value] | None = None
+        self._owner: _Ownership | None = None
+        # The run's last reported position, which counts the turns of its code.
         self._position: Value = ""
         self._closed = False
         self.spans: Final[list[Span]] = []
@@ -58,33 +67,31 @@ class RunReader:
         return Lane(self._key, self._title, self._subtitle, 0)
 
     def _point(self, at_ns: int, kind: str, form: str, details: tuple[Value, ...]) -> None:
-        node = self._owner[1] if self._owner else 0
+        node = self._owner.node if self._owner else 0
         self.points.append(Point(self._key, at_ns, kind, form, node, details))
 
     def _open(self, at_ns: int, workflow_id: str, name: str, owner: Value, index: Value) -> None:
+        # The subtitle is empty until the first node has reported the start of the run.
         if self._subtitle:
             return
         self._title = workflow_id
         self._subtitle = f"{name} · {self._run_id}"
         if isinstance(owner, int) and owner and self._owner is None:
-            self._owner = (at_ns, owner, "")
+            self._owner = _Ownership(at_ns, owner, "")
         self._point(at_ns, Kind.OPENED, "", (workflow_id, name, owner, index))
 
     def _take_owner(self, at_ns: int, owner: Value, epoch: Value, index: Value) -> None:
-        """Start a new ownership span, unless the line repeats the current owner.
-
-        ``_owner`` holds (start time, node, epoch). The epoch is empty until a line reports it.
-        """
+        """Start a new ownership span, unless the line repeats the current owner."""
         if not isinstance(owner, int) or self._closed:
             return
         before = self._owner
-        if before and before[1] == owner and before[2] in {"", epoch}:
-            self._owner = (before[0], owner, epoch)
+        if before and before.node == owner and before.epoch in {"", epoch}:
+            self._owner = _Ownership(before.begin_ns, owner, epoch)
             return
         self._end_owner(at_ns)
-        self._owner = (at_ns, owner, epoch)
+        self._owner = _Ownership(at_ns, owner, epoch)
         if before:
-            self._point(at_ns, "moved", "", (before[1], owner, epoch, index))
+            self._point(at_ns, "moved", "", (before.node, owner, epoch, index))
 
     def _end_owner(self, at_ns: int) -> None:
         if self._owner:
@@ -107,19 +114,21 @@ class ClientReader:
         self._key: Final = (CLIENT, number)
         self._name: Final = name
         self._rows: Final = Rows(OPERATION_ROWS_MAX)
+        # Request number -> (start, row, description, node or "") while it is unanswered.
         self._asked: Final[dict[Value, tuple[int, int, str, Value]]] = {}
         self.spans: Final[list[Span]] = []
         self.points: Final[list[Point]] = []
 
     def take(self, at_ns: int, kind: str, details: tuple[Value, ...]) -> None:
         """Read a line without its client."""
-        number, second, third = (*details, "", "", "")[:3]
+        number, description, node = (*details, "", "", "")[:3]
         known = self._asked.get(number)
         if kind == Kind.ASKED:
+            # A repeated request keeps its start and its row.
             begin_ns, row = known[:2] if known else (at_ns, self._rows.take(at_ns))
-            self._asked[number] = (begin_ns, row, str(second), third or "")
+            self._asked[number] = (begin_ns, row, str(description), node or "")
         elif kind == Kind.ANSWERED and known:
-            self._end(number, at_ns, "answered", second)
+            self._end(number, at_ns, "answered", description)
 
     def finish(self, end_ns: int) -> Lane:
         """End everything that still lasts, at the end of the simulated run."""

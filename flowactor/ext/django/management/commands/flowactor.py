@@ -60,18 +60,26 @@ def _run(words: Sequence[str]) -> None:
 
 def _defaults(command: click.Command, config: conf.Config) -> dict[str, Any]:
     """The defaults for a command and its subcommands. Options and variables take precedence."""
-    names = {flag: each.name for each in command.params for flag in each.opts if each.name}
+    # Click looks defaults up by parameter name, so map each flag or argument to that name.
+    parameter_names = {
+        flag: each.name for each in command.params for flag in each.opts if each.name
+    }
     values: dict[str, Any] = dict.fromkeys(("--app", "app_path"), _APP)
     values |= {"--keys": config.keys, "--compress": config.compress}
     if command.name == "dev":
         values["target"] = _APP
-    if "--connect" in names:  # the certificate of a node is not the client's
+    if "--connect" in parameter_names:  # the certificate of a node is not the client's
         values |= {"--connect": config.connect, "--tls": config.tls, "--token": config.token}
     elif config.connect.startswith(("127.", "localhost:")) and "," not in config.connect:
+        # The settings name a single local node, so let it listen where the project connects.
         values["--listen"] = config.connect
     subcommands = command.commands if isinstance(command, click.Group) else {}
     return {
-        **{names[flag]: value for flag, value in values.items() if flag in names and value},
+        **{
+            parameter_names[flag]: value
+            for flag, value in values.items()
+            if flag in parameter_names and value
+        },
         **{name: _defaults(each, config) for name, each in subcommands.items()},
     }
 
