@@ -118,6 +118,7 @@ class OnceCall:
     step: str
     _once: Once
     _info: fa.StepInfo
+    # The digest of the arguments, not their encoding.
     _arguments: bytes
 
     def dump(self, result: object) -> bytes:
@@ -157,6 +158,7 @@ class OnceCall:
             )
         info = self._info
         (arguments, attempt) = _HEADER.unpack_from(data)
+        # The two keys differ in a fork that resumes the step.
         is_retry = info.original_key == info.idempotency_key and info.attempt > attempt
         if arguments != self._arguments and not is_retry:
             raise fa.NonRetryableError(

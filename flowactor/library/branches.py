@@ -1,4 +1,4 @@
-"""Nurseries for code that its users do not see."""
+"""A nursery for the library's own concurrency, which hides exception groups from users."""
 
 from types import TracebackType
 from typing import Final
@@ -7,8 +7,10 @@ from flowactor.workflow import Nursery, open_nursery
 
 
 class Branches:
-    """Like ``fa.open_nursery()``, but the first error leaves it as itself. So the type that users
-    catch does not depend on whether another branch failed at the same moment.
+    """Like ``fa.open_nursery()``, but raises the first error instead of an exception group.
+
+    The type that users catch then does not depend on whether another branch failed at the same
+    moment.
     """
 
     def __init__(self) -> None:
@@ -29,6 +31,8 @@ class Branches:
             if len(group.exceptions) > 1 and not isinstance(group, ExceptionGroup):
                 raise  # the run is cancelled, too
             single: BaseException = group.exceptions[0]
+        # Raising here would overwrite the error's ``__context__``, so it is restored afterwards.
+        # Deleting the locals avoids a reference cycle through the traceback.
         context = single.__context__
         try:
             raise single

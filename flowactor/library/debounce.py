@@ -25,12 +25,16 @@ class DebounceActor:
     @update
     async def call(self, start: bytes, quiet: float, at_latest: float | None) -> tuple[str, str]:
         """Return the run that will have these arguments, or later ones."""
+        # ``start`` is the encoded call. Its run begins after ``quiet`` seconds without another
+        # call, but at most ``at_latest`` seconds after the first call.
         call = Call.from_bytes(start)
         workflow_type, _, name = self.key.partition("/")
         if call.name != unquote(workflow_type):
             raise InvalidInput(f"{self.key} cannot start {call.name}")
         longest = float("inf") if at_latest is None else at_latest
         left = longest - (time_ns() - self.since_ns) / 1e9
+        # ``postpone`` replaces the arguments and the delay of the latest run. It returns False if
+        # that is no longer possible, and a new run is needed.
         if self.last and await postpone(*self.last, call, max(0, min(quiet, left))):
             return self.last
         self.since_ns = time_ns()

@@ -20,6 +20,8 @@ C = TypeVar("C", bound=Mapping[str, Any])
 
 @frozen(eq=False)
 class _DeclaredFlow:
+    """Adapts a flow's plan to the ``Declared`` protocol, which ``make_workflow`` expects."""
+
     plan: FlowPlan
 
     @property

@@ -12,8 +12,8 @@ def draw(name: str, nodes: Sequence[Node], results: tuple[Any, ...], prefix: str
     """The drawing of a graph.
 
     Args:
-        name: of the graph.
-        nodes: all of them, the input first.
+        name: the name of the graph.
+        nodes: all nodes in the order of their numbers. Node 0 is the graph's input.
         results: what it returns.
         prefix: makes the ids of the shapes unique.
     """
@@ -54,6 +54,7 @@ class _Drawing:
             exits = [f"{id}_result"]
         for number in node.after:
             self.connect(number, entry)
+        # Each of a node's ``ways`` is a function that it may call, such as a branch of a choice.
         for count, way in enumerate(node.ways, 1):
             target = f"{id}_{count}"
             self.shapes.append(Shape(target, name_of(way.function)))

@@ -15,6 +15,7 @@ from flowactor.workflow import must_await, query, signal, wait_condition, workfl
 I = TypeVar("I")  # noqa: E741  # as short as the others
 R = TypeVar("R")
 
+# The values of the signals that the current run has received but not yet consumed, by signal name.
 _SIGNALS: Final[contextvars.ContextVar[dict[str, list[Any]]]] = contextvars.ContextVar(
     "flowactor_graph_signals"
 )
@@ -176,6 +177,8 @@ def make_workflow(
 
 
 def _receiver(name: str, kind: Any) -> Callable[..., None]:
+    """Create a signal handler that queues values of the type ``kind`` for ``receive``."""
+
     def receiver(self: GraphWorkflow[Any, Any], value: Any) -> None:
         self._signals[name].append(value)
 

@@ -19,6 +19,7 @@ _MERMAID_CODES: Final = {
 class Form(enum.Enum):
     """A kind of shape: its brackets in Mermaid, and its attributes in Graphviz."""
 
+    # A terminal shape, such as the result of a graph. It is not an arrow.
     EDGE = ('(["{}"])', 'shape=box, style="rounded"')
     BOX = ('["{}"]', "shape=box")
     CHOICE = ('{{"{}"}}', "shape=diamond")
@@ -28,7 +29,7 @@ class Form(enum.Enum):
 
 
 class LineStyle(enum.Enum):
-    """The style of an arrow."""
+    """The style of an arrow: its symbol in Mermaid, and its attributes in Graphviz."""
 
     PLAIN = ("-->", "")
     FAILURE = ("-.->", "style=dotted, color=red")
@@ -102,7 +103,9 @@ def to_dot(picture: Picture) -> str:
     lines += _dot_shapes(picture, "    ")
     for arrow in picture.all_arrows():
         _, style = arrow.line.value
-        given = [f"label={_dot_text(arrow.label)}"] * bool(arrow.label) + [style] * bool(style)
+        given = [f"label={_dot_text(arrow.label)}"] if arrow.label else []
+        if style:
+            given.append(style)
         attributes = f" [{', '.join(given)}]" if given else ""
         lines.append(f"    {arrow.source} -> {arrow.target}{attributes};")
     return "\n".join([*lines, "}"]) + "\n"

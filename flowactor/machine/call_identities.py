@@ -56,12 +56,17 @@ def digest_of(*parts: object, payload: bytes = b"") -> bytes:
 
 
 def identity_of_call(run_id: str, key: StepKey, recorded: bytes) -> bytes:
-    """Return the identity of a call whose command has the identity ``recorded``, or none."""
+    """Return the identity ``recorded`` in a call's command. If that is empty, derive the identity
+    from the run id and the key.
+    """
     return recorded or digest_of(run_id, key)
 
 
 def new_cause(run: RunState, now_ns: int) -> bytes:
-    """Return a cause that no other message to this run has, even in a restored cluster."""
+    """Return a cause that no other message to this run has, even in a restored cluster.
+
+    A *cause* is the identity of a message, stored in its event if no id identifies the message.
+    """
     return encode_plain((now_ns, run.position, run.inbox_last))
 
 

@@ -105,10 +105,11 @@ class Batch:
     kept: tuple[bytes | None, ...]
 
 
+# A batch is the CBOR array [schema version, timestamp, operations].
 _BATCH_HEAD: Final = b"\x83" + records.encode_plain(SCHEMA_VERSION)
 """The start of an array with three items."""
 _STRING_HEADS: Final = {0x58: 2, 0x59: 3, 0x5A: 5}
-"""The length of the head of a byte string by its first byte, unless it is 1."""
+"""The header length of a CBOR byte string, by its first byte. Shorter strings have one byte."""
 
 
 def encode_kept(operation: Operation) -> bytes:
@@ -119,7 +120,7 @@ def encode_kept(operation: Operation) -> bytes:
 
 
 def kept_bytes(encoded: bytes) -> bytes:
-    """The bytes that the machine will keep of a result of ``encode_kept``."""
+    """Strip the CBOR header from a result of ``encode_kept``, leaving what the history stores."""
     return encoded[_STRING_HEADS.get(encoded[0], 1) :]
 
 

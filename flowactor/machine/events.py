@@ -120,6 +120,7 @@ class Origin:
     workflow_id: str
     run_id: RunId
     started_ns: int
+    # The seed of the origin's random numbers. For a fork of a fork, it is the first run's id.
     seed: RunId
     earlier: tuple[EarlierCall, ...] = since(8, default=())
 
@@ -299,6 +300,7 @@ class ReplyReceived:
     workflow_id: str
     run_id: RunId
     outcome: Outcome
+    # The keyed actor's handler that gets the reply. Empty if code is waiting for the reply.
     on_end: str = ""
     cause: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
 

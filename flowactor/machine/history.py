@@ -149,7 +149,11 @@ class Held:
 @record(733)
 @frozen
 class Released:
-    """The pause, the delay or the wait in a queue has ended. Since level 4."""
+    """The run is no longer held for one of the reasons in ``Held``. Since level 4.
+
+    With ``of_delay``, its delay has ended. With ``by_queue``, that queue has admitted it. With
+    neither, a pause has ended.
+    """
 
     of_delay: bool = False
     by_queue: str = ""
@@ -211,6 +215,7 @@ class HistoryJournal:
         self._ordinal = 0
         self._stamp_ns = 0
         self._rows: list[RowWrite] = []
+        # The data that the current log entry has added, which ``end`` hashes into the chain.
         self._unchained: list[bytes] = []
 
     def begin(self, index: int, stamp_ns: int) -> None:
@@ -228,6 +233,7 @@ class HistoryJournal:
         run.history_length += 1
         data = kept or records.encode(fact)
         key = (run.run_id, run.history_length)
+        # A run that came from a group with a faster clock must not go back in time.
         stamp_ns = max(run.floor_ns, self._stamp_ns)
         values = (self._index, self._ordinal, stamp_ns, KINDS[type(fact)], run.owner, data)
         self._rows.append(RowWrite(HISTORY.name, key, values))
@@ -235,12 +241,12 @@ class HistoryJournal:
         self._unchained += (run.run_id.encode(), data)
 
     def fold(self, check: bytes) -> None:
-        """Include the digest of history rows that another group wrote."""
+        """Include other data in the chain, such as the digest of rows that another group wrote."""
         self._unchained.append(check)
 
     @property
     def ordinals(self) -> int:
-        """The number that the current log entry has used: at least one for each of its rows."""
+        """How many ordinals the current log entry has used: at least one for each of its rows."""
         return self._ordinal
 
     @property

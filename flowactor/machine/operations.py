@@ -207,8 +207,8 @@ class FinishSteps:
 @record(2191)
 @frozen
 class ReleaseRun:
-    """The owner executes no attempt of the run, and will begin none in this epoch. Since
-    level 10.
+    """The owner gives a run away between two steps. It is executing no attempt of the run, and will
+    begin none in this epoch. Since level 10.
     """
 
     run_id: RunId

@@ -35,6 +35,13 @@ class QueuePlace:
 @record(730)
 @frozen
 class StartPolicy:
+    """The options of a start.
+
+    ``if_running`` applies if an open run has the workflow id, and ``if_closed`` if a finished run
+    has it. To *attach* means to return that run instead of starting another. ``place`` is None for
+    a run without a queue.
+    """
+
     if_running: IfTaken = IfTaken.BY_INPUT
     if_closed: IfTaken = IfTaken.BY_INPUT
     delay_ns: int = 0

@@ -72,12 +72,12 @@ class Durations:
 
 
 def _admitted(labels: Labels, known: Mapping[Labels, object]) -> Labels:
-    """New label values, unless there are too many already."""
+    """Return the labels for a new series, or ``OTHER`` for each if there are too many series."""
     return labels if len(known) < METRIC_SERIES_MAX else (OTHER,) * len(labels)
 
 
 def number_lines(metric: Metric, sample: Sample) -> Iterator[str]:
-    """A counter or gauge with these values. Without any, it is left out."""
+    """Yield the text lines of a counter or gauge, or nothing if it has no values."""
     series = list(sample.items())  # at once: another thread may add to a counter
     if not series:
         return
@@ -87,7 +87,7 @@ def number_lines(metric: Metric, sample: Sample) -> Iterator[str]:
 
 
 def histogram_lines(metric: Metric, histograms: Mapping[Labels, Histogram]) -> Iterator[str]:
-    """The same for a family of histograms."""
+    """Yield the text lines of a family of histograms. Prometheus expects cumulative buckets."""
     series = list(histograms.items())
     if not series:
         return

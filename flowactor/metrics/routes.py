@@ -55,6 +55,7 @@ def routes(node: MeasuredNode) -> tuple[Route, ...]:
         with anyio.move_on_after(_READING_SECONDS):
             readings = {**await node.metrics.read(), "flowactor_engine_responds": {(): 1}}
         text = await run_in_threadpool(node.metrics.text, readings)
+        # With ``--cores``, this is process 1, which also serves the other processes' metrics.
         if node.metrics.has_cores:
             pages = {}
             with anyio.move_on_after(2 * _READING_SECONDS):
@@ -89,6 +90,9 @@ async def _judged(
 ) -> Response:
     """200 if the check passes, ``failed`` if it does not, and 503 if one of the node's processes
     does not answer.
+
+    ``show`` turns the result into JSON. If there is no result, the body has the error, and False
+    under ``key``.
     """
     error = f"the node did not answer within {_ANSWER_SECONDS:g} s"
     try:

@@ -31,6 +31,8 @@ def process_readings() -> Iterator[tuple[str, float]]:
 
 @cache
 def _started_at() -> float:
+    # Field 22 is the start time in clock ticks since boot. Counting begins at field 3, after the
+    # command name, which is in parentheses and may contain spaces.
     ticks = int((_PROC / "stat").read_text().rpartition(")")[2].split()[19])
     age = time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")
     return round(time.time() - age, 2)

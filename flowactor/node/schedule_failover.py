@@ -40,6 +40,8 @@ async def take_over(
         known = reachability.topology
         stopped = set(filter(reachability.seems_stopped, known.groups))
         if stopped and node == min(filter(reachability.is_up, known.nodes), default=0):
+            # A workflow id hashes to a slot, which belongs to a group. Try ids until one falls into
+            # a group that is running.
             ids = (f"{schedule.name}@stand-in-{clock.now_ns() + number}" for number in range(SLOTS))
             free = next((each for each in ids if known.slots[slot_of(each)] not in stopped), "")
             with trio.move_on_after(_RUN_SECONDS_MAX), suppress(FlowactorError):

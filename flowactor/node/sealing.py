@@ -1,4 +1,8 @@
-"""The background task of a node that has keys or compresses values."""
+"""The background task of a node that has keys or compresses values.
+
+To *seal* a value is to compress or encrypt it before it is stored. That needs a minimum *level*,
+the version of the replicated formats that all nodes of the cluster support.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Final, NoReturn
@@ -34,8 +38,10 @@ async def watch_sealing(
     while True:
         await trio.sleep(_CHECK_SECONDS)
         sealer.refresh()
+        # The marker is a file which records that this data directory needs encryption keys.
         marker.update()
         if sealer.ring is not ring:
+            # Peers learn whether this node encrypts only from the hello that opens a connection.
             if bool(key_facts(ring)) != bool(key_facts(sealer.ring)):
                 links.reconnect()  # the next hello tells each peer
             ring = sealer.ring

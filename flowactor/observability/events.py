@@ -119,7 +119,7 @@ class LogCompacted:
 
 @frozen
 class SnapshotSent:
-    """A follower that lacked entries works with the state that this leader sent it."""
+    """A follower that was too far behind has received this leader's snapshot, and now uses it."""
 
     group: GroupId
     peer: NodeId
@@ -129,7 +129,7 @@ class SnapshotSent:
 
 @frozen
 class SnapshotFailed:
-    """The state could not be brought to ``peer``, or from there; it is tried again."""
+    """The transfer of a snapshot to or from ``peer`` has failed, and will be retried."""
 
     group: GroupId
     peer: NodeId
@@ -138,7 +138,7 @@ class SnapshotFailed:
 
 @frozen
 class SnapshotReceived:
-    """The leader sends its state, from ``offset`` on: what comes before is here already."""
+    """This node is receiving a snapshot from the leader. It already has ``offset`` bytes of it."""
 
     group: GroupId
     peer: NodeId
@@ -204,7 +204,7 @@ class LevelNotRaised:
 
 @frozen
 class DeclarationIgnored:
-    """The app declares a queue or schedule otherwise than the cluster knows it."""
+    """The app's declaration of a queue or schedule differs from the one that the cluster uses."""
 
     name: str
     reason: str
@@ -212,8 +212,8 @@ class DeclarationIgnored:
 
 @frozen
 class ForeignCluster:
-    """A node at ``address``, which is one of this cluster's or takes this node for one of its own,
-    is of another cluster; ``reason`` is what that may come from, and what to do.
+    """The node at ``address`` belongs to another cluster, although one of the two nodes expected
+    the other to be its peer. ``reason`` gives the likely cause and what to do.
     """
 
     address: str

@@ -53,8 +53,10 @@ def client_span(name: str, attributes: Attributes) -> AbstractContextManager[str
 def body_span(
     plan: SpanPlan, stopped_at: Sized, totals: Callable[[], Attributes]
 ) -> AbstractContextManager[None]:
-    """The current span around a step body. If ``stopped_at`` gets frames, it was cancelled.
-    ``totals`` returns the attributes that are known only at its end.
+    """Return a context manager that makes a span current while a step's function runs.
+
+    ``stopped_at`` is a collection to which the caller adds stack frames if the step is cancelled.
+    ``totals`` returns the attributes that are known only when the step ends.
     """
     from flowactor.observability import otel
 

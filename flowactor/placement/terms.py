@@ -8,7 +8,10 @@ from attrs import frozen
 from flowactor.codec.record_layouts import record
 
 MoveId = NewType("MoveId", int)
-"""Counts from 1 and is never reused. It fences all messages about a move."""
+"""Identifies a *move*: the transfer of hash slots, with their runs, from one group to another.
+
+It counts from 1 and is never reused, so a late message about an earlier move can be recognized.
+"""
 
 
 class Pin(enum.Enum):

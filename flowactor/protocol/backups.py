@@ -3,6 +3,10 @@
 Most of them name the node that has to answer, and any other node relays them to it. None of them
 changes the replicated state, and all can be repeated. ``backup`` is a random string that identifies
 the copies of one backup. The procedure is in ``client.backups.taking``.
+
+A backup first copies the state of each Raft group. The copies are made at different times, so it
+then makes a *cut*: all leaders briefly hold their writes and report their last log index. Each
+copy, together with its log entries up to that index, gives the group's state at the same instant.
 """
 
 from attrs import frozen
@@ -90,7 +94,7 @@ class CutGroups(_BackupRequest):
 @frozen
 class Cut:
     """A confirmed cut. ``indexes`` has the last log index of each group in the request.
-    ``origin`` is as in ``Backup``.
+    ``origin`` is the random id that the cluster got when it was founded, and that restores keep.
     """
 
     cluster: ClusterId

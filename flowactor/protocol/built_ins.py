@@ -14,9 +14,11 @@ from flowactor.security import Role
 from flowactor.workflow.messaging.queries import query_step
 
 ENGINE_STEPS: Final[set[object]] = {query_step.function}
-"""The functions of the built-in steps."""
+"""The functions of the built-in steps, which never wait for a step slot. The modules that define
+such steps add them here.
+"""
 SERVE: Final[ContextVar[Serve]] = ContextVar("flowactor_serve")
-"""The node's router, in the body of a built-in step."""
+"""The function through which a built-in step sends requests to the node that executes it."""
 
 ROLES: Final[Mapping[str, Role]] = {
     BACKUP_TYPE: Role.ADMIN,

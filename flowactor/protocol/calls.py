@@ -158,7 +158,7 @@ class HeartbeatView:
 @record(559)
 @frozen
 class CallsView:
-    """The interaction of a run with the outside world. Of many items it has the oldest ones."""
+    """A run's interactions with the outside world. Long lists are cut to their oldest items."""
 
     updates: tuple[UpdateView, ...] = ()
     promises: tuple[PromiseView, ...] = ()
@@ -182,7 +182,7 @@ class ReadActorRows:
 @record(793)
 @frozen
 class ActorRowsPage:
-    """The fields of a ``StatePage``."""
+    """A page of an actor's state as (key, value) rows, up to but not including the key ``end``."""
 
     rows: StateRows
     end: NotPayload

@@ -19,7 +19,10 @@ class ChildView:
 @record(531)
 @frozen
 class MessageView:
-    """A message whose answer or reply its sender lacks."""
+    """A message to the workflow id ``target`` whose sender is still waiting for a response.
+
+    ``message`` describes it for display, such as ``signal approve``.
+    """
 
     target: str
     message: str
@@ -33,7 +36,7 @@ class FamilyView:
 
     Attributes:
         parent: the workflow id of the run that started it, if any.
-        children: in the order of their starts. Of many, the pending ones and the latest.
+        children: in the order of their starts. A long list has only pending and recent children.
         children_total: how many starts it has asked for.
         messages: the oldest of its ``undelivered`` messages.
         awaited: the oldest results and updates of other runs for which it has no reply.

@@ -9,7 +9,11 @@ from flowactor.codec.record_layouts import record, since
 
 
 class Cause(enum.Enum):
-    """The cause of a problem. The comments say what ``name``, ``count`` and ``detail`` are."""
+    """The cause of a problem.
+
+    Each comment lists, separated by semicolons, what a ``Finding`` with that cause has as its
+    ``name``, what its ``count`` counts, and what its ``detail`` says.
+    """
 
     DISKS_FULL = "disks full"  # no name; the groups; the nodes
     PARKED = "parked"  # no name; the runs; one of them with its reason

@@ -19,7 +19,9 @@ from flowactor.protocol.worker_views import DescribeWorkers
 from flowactor.security import Role
 
 _COMPARED_CHARACTERS: Final = 200
-"""The copy that a failed attempt keeps may be shortened."""
+"""Duplicate log lines are recognized by this many characters, because the copy that is stored with
+a failed attempt may be shortened.
+"""
 
 
 @record(655)
@@ -36,6 +38,8 @@ class ReadLogs:
     workflow_id: str
     run_id: str
     everywhere: bool = True
+    # Keeps an account that is restricted to some workflow types from reading the lines of an
+    # earlier run that had the same ids but another type.
     workflow_type: str = since(5, default="")
 
     @property

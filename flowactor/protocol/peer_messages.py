@@ -41,7 +41,10 @@ class Forward:
 @record(312)
 @frozen
 class ReadAsk:
-    """Requests a read index from the group's leader. ``token`` is chosen by the sender."""
+    """Requests a read index from the group's leader. ``token`` is chosen by the sender.
+
+    Once the sender has applied the log up to that index, it can serve a linearizable read.
+    """
 
     group: GroupId
     token: int
@@ -68,6 +71,8 @@ class Relay:
 @record(315)
 @frozen
 class Relayed:
+    """The response to a ``Relay``."""
+
     response: Response
 
 
@@ -140,6 +145,9 @@ class Heartbeat:
 class Marked:
     """The latest marks of data directories that the sender knows, including its own. Only for peers
     of ``MARKS_LEVEL`` or later.
+
+    A *mark* is a counter in a data directory. Peers remember it, so they can detect a node that was
+    started from an old copy of its directory.
     """
 
     marks: tuple[tuple[NodeId, str], ...]

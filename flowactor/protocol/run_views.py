@@ -77,7 +77,9 @@ class RunView:
     version: int
     status: RunStatus
     owner: NodeId
+    # How many owners the run has had. The owner is the node that executes it.
     epoch: int
+    # How many activations, or turns of its code, the run has recorded.
     position: int
     started_ns: int
     closed_ns: int
@@ -85,12 +87,15 @@ class RunView:
     variables: tuple[tuple[str, Payload], ...] = ()
     steps: tuple[StepView, ...] = ()
     timers: tuple[tuple[str, int], ...] = ()
+    # The number of events that wait for the run's code.
     inbox: int = 0
+    # Describes a mismatch between the code and the run's history, if one was found.
     diverged: str = ""
     large: tuple[tuple[str, int], ...] = ()
     calls: CallsView = since(4, default=CallsView())  # noqa: RUF009  # a field
     family: FamilyView = since(4, default=FamilyView())  # noqa: RUF009  # a field
     repair: RepairView = since(4, default=RepairView())  # noqa: RUF009  # a field
+    # The run's search attributes and retention.
     filing: Filing | None = since(4, default=None)  # noqa: RUF009  # a field
     replayed: int = since(4, default=0)
     replay_total: int = since(4, default=0)

@@ -45,7 +45,7 @@ class Bound:
 @record(650)
 @frozen
 class Criteria:
-    """Runs that are all of this. An empty field matches every run.
+    """Selects the runs that meet all of these conditions. An empty field matches every run.
 
     Attributes:
         failing: open runs with a step that has failed and is tried again, and keyed actors with
@@ -111,7 +111,10 @@ class Criteria:
         return RANGE_SEARCHES if self.feature else 4
 
     def by_attribute(self) -> "Criteria":
-        """The same with the attribute ``queue`` in place of the queue, as below ``QUEUE_APART``."""
+        """Return criteria that search the attribute ``queue`` instead of the run's actual queue.
+
+        Nodes below the level ``QUEUE_APART`` understand only this form.
+        """
         if not self.queue:
             return self
         # An encoded attribute begins with a letter for its type, which is "s" for a string.

@@ -1,4 +1,8 @@
-"""The messages between Raft nodes, and the records that they store."""
+"""The messages between Raft nodes, and the records that they store.
+
+"Paper" is Ongaro and Ousterhout 2014, and "thesis" is Ongaro 2014. A *quiet* group is idle and has
+stopped its heartbeats and election timers (see ``quiescence``).
+"""
 
 from attrs import frozen
 
@@ -33,6 +37,7 @@ class Vote:
     last_index: int
     last_term: int
     pre: bool
+    # The leader has asked for this election, so voters answer even if they have just heard from it.
     transfer: bool = False
 
 
@@ -76,6 +81,7 @@ class AppendReply:
     success: bool
     index: int
     round: int
+    # In a refusal, the ``previous_index`` of the append that did not match.
     rejected_index: int = 0
     hint_term: int = 0
     quiet: bool = False

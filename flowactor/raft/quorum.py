@@ -22,7 +22,10 @@ def majority(voters: int) -> int:
 
 
 def reached(configuration: Configuration, values: Mapping[NodeId, int]) -> int:
-    """The highest value that a quorum has reached. Voters without a value count as 0."""
+    """The highest value that a quorum has reached. Voters without a value count as 0.
+
+    For example, if three voters have stored the log up to 9, 7 and 4, a majority has reached 7.
+    """
     index = _reached(configuration.voters, values)
     if configuration.outgoing:
         return min(index, _reached(configuration.outgoing, values))

@@ -10,7 +10,7 @@ FileState = tuple[int, ...]
 
 
 def file_state(path: Path) -> FileState:
-    """Changes when the file is written or replaced. Empty if there is none."""
+    """Return a value that changes when the file is written or replaced, or () if it is missing."""
     try:
         stat = path.stat()
     except OSError:
@@ -19,16 +19,17 @@ def file_state(path: Path) -> FileState:
 
 
 def text_of(data: bytes) -> str:
-    """The text of a file, also as Notepad and PowerShell save it. A wrong byte spoils only its
-    line, so that the others still count.
+    """Decode a text file, including the UTF-16 and byte order marks of Notepad and PowerShell.
+
+    Invalid bytes are replaced, so that the other lines remain usable.
     """
     text = data.decode(json.detect_encoding(data), "replace")
     return text.replace("\ufeff", "").replace("\r\n", "\n")  # joined files have several marks
 
 
 def write_file(path: Path, data: bytes, *, is_secret: bool = False) -> None:
-    """Write a file so that a reader sees all of it or the one before. Only its owner can read a
-    secret, from the first byte on.
+    """Replace a file atomically. With ``is_secret``, only its owner can read it, even while it is
+    being written.
 
     Raises:
         ConfigurationError: it cannot be written.

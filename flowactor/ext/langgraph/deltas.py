@@ -21,7 +21,11 @@ _FORMAT: Final = "flowactor.delta "
 
 
 class Delta(NamedTuple):
-    """The base of a delta, and the value that it restores. For ``number``, see ``base_number``."""
+    """The header of a delta, which is stored as JSON in the blob's format string.
+
+    ``channel`` and ``version`` identify the base. ``format`` and ``size`` describe the restored
+    value. ``number`` counts the versions since the last whole value, to keep chains short.
+    """
 
     channel: str
     version: str
@@ -31,7 +35,7 @@ class Delta(NamedTuple):
 
 
 def delta_of(blob: Blob) -> Delta | None:
-    """None if the blob is a whole value."""
+    """Return the header of a delta, or None if the blob is a whole value."""
     return Delta(*json.loads(blob[0][len(_FORMAT) :])) if blob[0].startswith(_FORMAT) else None
 
 

@@ -1,4 +1,6 @@
-"""The primary key of a start, which also tells its lane and its line.
+"""The primary keys of the outbox's *starts*: the rows that each ask the cluster to start a run.
+
+The relay, which delivers these rows in batches, reads a start's lane and line from its key.
 
 A *lane* gets a share of every batch. It holds the starts of one queue whose priorities have the
 same sign, or the starts of one workflow type without a queue. A *line* keeps its order. It holds
@@ -35,7 +37,9 @@ LOW_LANES: Final = "ffff"
 LANE_LENGTH: Final = 7
 LINE_LENGTH: Final = 12
 _LINES_WITHOUT_KEY: Final = 20_000
-"""They have digests of their own, because the relay may decide not to keep their order."""
+"""Line numbers below this are reserved for starts without a queue key. They must not collide with
+other lines, because the relay may decide not to keep their order.
+"""
 
 
 def new_key(call: fa.Call) -> str:

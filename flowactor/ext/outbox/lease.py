@@ -4,6 +4,10 @@ The holder renews a lease in every round. Another cluster takes it only if the h
 is after a restore or when a developer has deleted the data directory. A cluster that has once seen
 the holder alive, such as a laptop or a rehearsal, waits until it is told to take over, so that it
 does not act when production restarts.
+
+A cluster's *origin* is a random id that it gets when it is founded, and that survives a restore
+from a backup. Two clusters with the same origin are *related*. The *journal* is the table of
+delivered rows, which a restored cluster delivers again.
 """
 
 from typing import Final
@@ -55,7 +59,11 @@ class Watch:
     has_seen_life: bool = False
 
     def seeing(self, lease: Lease, own: Lease) -> "Watch":
-        """The knowledge after another look at the lease. For ``own`` see ``claimed``."""
+        """Return the updated observations after reading ``lease`` from the database.
+
+        ``own`` is the lease that this cluster would write. It provides the cluster's identity and
+        the current time.
+        """
         has_looked = self.watcher == own.holder
         if has_looked and lease.renewed == self.renewed:
             return self

@@ -40,7 +40,7 @@ async def _cancel_when_late(scope: anyio.CancelScope) -> None:
 
 
 async def start_next_round(client: fa.Client, schedule: str) -> None:
-    """Without this, new rows would wait for the schedule's next time."""
+    """Trigger the relay's schedule now, so that new rows need not wait for its next time."""
     with suppress(fa.FlowactorError):  # the schedule will start it
         if not (await client.schedules.describe(schedule)).paused:
             await client.schedules.trigger(schedule)

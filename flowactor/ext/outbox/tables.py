@@ -26,16 +26,18 @@ T = TypeVar("T")
 
 _CONFLICTS: Final = ("40001", "40P01")
 """The SQLSTATE codes of a serialization failure and a deadlock."""
+# MySQL's error numbers for "record has changed since last read" and for a deadlock.
 _MYSQL_CONFLICTS: Final = (1020, 1213)
 _RETRIES: Final = 10
 BATCH_BYTES: Final = 8 * 1024 * 1024
-"""The payloads that the relay reads from one table at a time."""
+"""The limit on the total size of the payloads that the relay reads from one table at a time."""
 _STATEMENT_BYTES: Final = 1024 * 1024
 """The payloads in one INSERT. Escaping may double them, and MariaDB's default limit is 16 MiB."""
 SIZE: Final = "size"
 """``select`` takes this as a column: the length of the row's payload."""
 LINE: Final = "line"
 """A condition on starts takes this as a column: the prefix of the key that names a line."""
+# The name of the payload column in each table that has one.
 PAYLOADS: Final = {"starts": "call", "messages": "message", "journal": "data"}
 
 Table = Literal["steps", "starts", "messages", "journal", "lease"]

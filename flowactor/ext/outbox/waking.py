@@ -28,6 +28,7 @@ def subscribe(cursor: Any, process: int) -> bool:
         cursor: a cursor of that connection.
         process: the id of the server's process, as the connection was told when it was opened.
     """
+    # A pooler announces a made-up process id, which differs from the id of the real backend.
     cursor.execute(f"SELECT 1 WHERE pg_catalog.pg_backend_pid() = {process:d}")
     if is_direct := bool(cursor.fetchall()):
         cursor.execute(f"LISTEN {_CHANNEL}")
@@ -52,6 +53,7 @@ async def hearing(driver: Any) -> AsyncIterator[Wait]:
         await driver.add_listener(_CHANNEL, lambda *_: event.set())
         yield wait_for_event
         return
+    # Only psycopg 3 has ``pgconn``. psycopg2 collects notifications in its own list, ``notifies``.
     pgconn = getattr(driver, "pgconn", None)
     heard: list[object] = driver.notifies if pgconn is None else []
 

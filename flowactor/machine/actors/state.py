@@ -19,8 +19,9 @@ class ActorState:
         current: the message that has begun and is waiting. It began in history row ``current_row``.
         idle_ns: how long the actor rests before it becomes idle.
         idle_at_ns: when it becomes idle, or 0 if it is not resting.
-        first_row: the oldest row of its history after row 1.
-        first_answer, next_answer: the range of keys of its ``KeptAnswers``.
+        first_row: the oldest row of its history after row 1. Old rows are deleted, except row 1.
+        first_answer, next_answer: the range of keys of its ``KeptAnswers``, the numbered records
+            that say which updates it has answered and when.
     """
 
     current: BeginMessage | None = None

@@ -61,6 +61,7 @@ class Dormancy:
         self._ownership: Final = ownership
         self._fire: Final = fire
         self._prepare: Final = prepare
+        # The log time up to which wake-ups have been paid for. The gap to the clock is the budget.
         self._spent_ns: int = (rows.get(WAKE_PACE.name, META_KEY) or (0,))[0]
 
     def apply(self, operation: UnloadRuns | WakeRuns) -> None:
@@ -88,7 +89,8 @@ class Dormancy:
             return False
         if any(step.state is StepState.RUNNING for step in run.steps.values()):
             return False
-        # The rules for these things look only at loaded runs.
+        # A run stays loaded if it is suspected of crashing nodes, is trying to end, owes an answer
+        # to an update, or has old history to delete. Those rules look only at loaded runs.
         return not (
             run.suspicion
             or run.refused_ends
@@ -113,6 +115,7 @@ class Dormancy:
                 live.records.unload(run_id)
 
     def _record_of(self, run: RunState) -> DormantRun:
+        # A due item begins with its time. It is stored as at least 1, because 0 means "never".
         due = self._live.first_due(run)
         return DormantRun(
             slot=run.slot,
@@ -123,6 +126,7 @@ class Dormancy:
         )
 
     def _listings(self, run: RunState) -> Iterator[Listing]:
+        """Yield the labels under which the dormant run is counted in reports (see ``index``)."""
         version = OfVersion(run.workflow_type, run.version, has_begun=bool(run.position))
         yield Listing(version, run.started_ns)
         if promises := self._live.promises.open(run.run_id):

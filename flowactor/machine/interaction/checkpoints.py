@@ -34,7 +34,11 @@ from flowactor.machine.rows.tables import pack_key
 @record(1391)
 @frozen
 class LastCheckpoint:
-    """The history row of a step's newest checkpoint. For ``arguments``, see ``Checkpoint``."""
+    """The history row of a step's newest checkpoint.
+
+    If a fork has inherited the checkpoint, ``arguments`` is the digest of the step's arguments in
+    the original run. The checkpoint applies only to a call with the same arguments.
+    """
 
     row: int
     arguments: Payload

@@ -1,4 +1,8 @@
-"""Streams of runs. Values have offsets starting at 1, and only the newest values are kept."""
+"""Streams of runs. Values have offsets starting at 1, and only the newest values are kept.
+
+A stream is a named sequence of values that a run or its steps publish, and that clients read by
+offset. Each stream has one ``StreamHead`` row, and one ``StreamValue`` row for each value.
+"""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -48,6 +52,7 @@ class Streams:
     """The streams of a group's open and closed runs. They are read from rows on demand."""
 
     def __init__(self, records: RunRecords) -> None:
+        # Counters for the metrics. Their keys are tuples.
         self._tally: Final = records.tally
         self._heads: Final = records.table(STREAMS)
         self._values: Final = records.table(STREAM_VALUES)

@@ -18,6 +18,8 @@ from flowactor.machine.rows.tables import pack_key
 @record(533)
 @frozen(order=True)
 class AwaitedReply:
+    """A wait for a reply from the workflow id ``target``. ``what`` describes it for display."""
+
     since_ns: int
     target: str
     what: str

@@ -109,9 +109,12 @@ class StartChild:
     arguments: StartInput
     timeout_ns: int = 0
     on_parent_close: ParentClose = ParentClose.CANCEL
+    # The parent's handler that gets the outcome, if no code waits for it.
     on_end: str = ""
     trace: str = ""
+    # The child's search attributes and retention.
     filing: Filing | None = None
+    # True if the parent is a fork, whose origin may already have started this workflow id.
     of_fork: bool = False
     place: QueuePlace | None = None
     delay_ns: int = 0
@@ -120,6 +123,7 @@ class StartChild:
     digest: InputDigest = since(6, default=b"")  # noqa: RUF009
     turn: QueueTurn | None = since(8, default=None)  # noqa: RUF009
     holders: tuple[SlotHolder, ...] = since(8, default=())
+    # True if the child works for the failure handler, so its own failure starts no alert.
     of_alert: bool = since(8, default=False)
 
     @property
@@ -215,7 +219,11 @@ class TellQueue:
 @record(765)
 @frozen
 class Admit:
-    """A queue allows a run to start, or an attempt of its ``step``. See ``QueuedRun``."""
+    """A queue allows a run to start, or an attempt of its ``step``.
+
+    ``ticket`` counts how often the run has joined the queue, so that an outdated admission can be
+    ignored. With ``reports``, the queue wants to be told about the run's next activation.
+    """
 
     ticket: int
     reports: bool

@@ -36,7 +36,9 @@ class Lane:
 @record(521)
 @frozen
 class Posted:
-    """A message with its number. If it is ``late``, it is refused instead of waiting for room."""
+    """A message with its number. If the target's inbox is full, the message normally waits. A
+    ``late`` message has waited too long, and is refused instead.
+    """
 
     number: int
     send: Send
@@ -46,6 +48,8 @@ class Posted:
 @record(522)
 @frozen
 class Answer:
+    """Says whether the target's group accepted or refused the message with this number."""
+
     number: int
     answer: Done | Rejected
 
@@ -53,7 +57,11 @@ class Answer:
 @record(523)
 @frozen
 class Stamp:
-    """The log time of a group, and the slots that it serves: (first, last, their latest move)."""
+    """The log time of a group, and the hash slots that it serves.
+
+    ``served`` has sorted ranges as (first slot, last slot, number of their latest move between
+    groups). Senders echo these values in each ``Delivery``.
+    """
 
     time_ns: int = 0
     served: tuple[tuple[int, int, int], ...] = ()
@@ -70,8 +78,11 @@ class Stamp:
 @record(524)
 @frozen
 class Delivery:
-    """The oldest messages of a lane that have no answer. The sender has the answers of all below
-    ``floor``. ``move`` and ``time_ns`` are from a stamp that is older than this knowledge.
+    """The oldest unanswered messages of a lane. The sender has all answers below ``floor``.
+
+    ``move`` and ``time_ns`` come from a ``Stamp`` that the sender received before it collected the
+    messages. If the target has no record of the lane, they prove that this is not an old duplicate
+    for a lane that it has already cleaned up.
     """
 
     lane: Lane

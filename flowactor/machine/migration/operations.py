@@ -59,8 +59,9 @@ class CopyProgress:
 @record(84)
 @frozen
 class ImportRows:
-    """For the target: import one page. It is valid only if ``after`` equals the target's
-    progress.
+    """For the target: import one page of encoded rows.
+
+    It is valid only if ``after`` equals the target's progress, which then becomes ``then``.
     """
 
     move: int

@@ -77,6 +77,8 @@ class SlotPlacements:
             self._placements[first : last + 1] = [known] * (last + 1 - first)
         if not stored:
             self._fill(initial, SlotPlacement(SlotState.SERVED))
+        # ``_stored`` has the rows as last written, and ``_ranges`` the rows as they should be now.
+        # Both map the first slot of a range to (last slot, state, move, group).
         self._stored = stored
         self._update_ranges()
 

@@ -1,4 +1,9 @@
-"""Metric values that are read from the rows of queues and schedules."""
+"""Metric values that are read from the rows of queues and schedules.
+
+Queues and schedules are built-in keyed actors, whose attributes are stored as rows. This module
+reads those rows without running the actors' code, so the names ``counts``, ``places`` and
+``running`` must match the actors' attributes.
+"""
 
 from collections.abc import Iterator
 from typing import Any, Final
@@ -18,6 +23,7 @@ def new_outcomes(before: bytes, after: bytes) -> Iterator[tuple[str, int]]:
 
 def queue_sizes(rows: ActorRows, shard: RunId) -> Iterator[tuple[str, int]]:
     """How many runs are waiting, and how many are running."""
+    # Both attributes are collections, whose ``HEAD`` row holds the number of their entries.
     for state, attribute in (("waiting", b"places"), ("running", b"running")):
         yield state, _numbers(rows.get(shard, HEAD + attribute)).get("entries", 0)
 

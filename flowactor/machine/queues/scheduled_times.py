@@ -22,5 +22,7 @@ def time_of_run(started: RunStarted, workflow_id: str) -> str:
 
 def time_in_id(workflow_id: str) -> str:
     """The time after which a schedule has named a run, or an empty string for any other id."""
+    # The id is NAME@TIME, with a suffix after "~" if the run was triggered manually. The time is in
+    # ISO 8601, so it begins with the year.
     text = workflow_id.partition("@")[2].partition("~")[0]
     return text if text[:4].isdecimal() else ""

@@ -76,6 +76,7 @@ def in_turn(
     elif message.what == "skipped":
         turn = evolve(turn, has_arrived=True)
     elif known or (message.what, message.ticket) == ("joined", 1):
+        # Ticket 1 is the child's first time in the queue. It may arrive before the announcement.
         turn = evolve(turn, has_arrived=True, events=(*turn.events, QueueEvent(sender, message)))
     else:
         return [QueueEvent(sender, message)]  # its turn is over

@@ -38,6 +38,7 @@ class CancelOnce:
         """Cancel the run, unless the id is known."""
         ids = state.live.signal_ids
         now_ns = state.live.clock_ns
+        # None if the id is new or has expired, "" if it found no run, and otherwise the run's id.
         reached = ids.find_cancellation(self.workflow_id, self.id, now_ns)
         if reached:
             return Done(changed=False)

@@ -20,7 +20,7 @@ from flowactor.security import Role
 @record(1940)
 @frozen
 class ClaimRetry:
-    """Claim a run for a fork with the workflow id ``fork_id``, or give that claim up."""
+    """Claim a run for a fork with the workflow id ``fork_id``. ``releases`` gives the claim up."""
 
     needs = Role.OPERATOR
     level = CLAIMED_RETRIES

@@ -1,4 +1,4 @@
-"""Answer a promise."""
+"""The request that answers a promise, which is a value that a run awaits from outside."""
 
 from attrs import frozen
 
@@ -33,6 +33,8 @@ class SettlePromise:
         promises = state.live.promises
         found = state.live.find(self.workflow_id, self.run_id)
         if found is not None:
+            # ``inspect`` reads a dormant run without waking it, which a repeated answer must not
+            # do.
             with state.live.inspect(found.run_id):
                 if promises.is_settled(found.run_id, self.key):
                     return Done(changed=False)
@@ -42,6 +44,7 @@ class SettlePromise:
         if self.key not in promises.open(run.run_id):
             return Rejected("NotFound", f"run {run.workflow_id!r} has no promise with this token")
         promises.settle(run.run_id, self.key)
+        # Note the time, so that the answer can expire in a run that continues as new.
         state.live.old_answers.answered(run.run_id, SETTLED_PROMISES, self.key, state.live.clock_ns)
         state.live.records.tally["promises", "rejected" if self.failure else "resolved"] += 1
         state.live.enqueue(run, PromiseSettled(self.key, self.value, self.failure))

@@ -35,7 +35,10 @@ class MachineState:
     dormancy: "Dormancy"
 
     def receiver(self, workflow_id: str, run_id: str, salt: str = "") -> RunState | Rejected:
-        """Like ``open_run``, for a signal or an update: the first one creates a keyed actor."""
+        """Like ``open_run``, for a signal or an update: the first one creates a keyed actor.
+
+        ``salt`` makes the run id of a new actor harder to guess.
+        """
         run = self.open_run(workflow_id, run_id)
         is_new = isinstance(run, Rejected) and run.code == "NotFound" and not run_id
         if is_new and self.actors.is_actor_id(workflow_id):

@@ -23,7 +23,11 @@ ANSWER_NS: Final = ACTOR_ANSWER_SECONDS * NANOSECONDS
 @record(833)
 @frozen
 class AnswerRange:
-    """The numbers of a run's answers. Numbers from ``current`` on belong to its current history."""
+    """The numbers of a run's stored answers, which are ``range(first, stop)``.
+
+    The answers from ``current`` on were given since the last continue-as-new, and do not expire
+    yet.
+    """
 
     first: int = 0
     current: int = 0

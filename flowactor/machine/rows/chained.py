@@ -9,7 +9,11 @@ from flowactor.ports import RowWrite
 
 
 class ChainedRows:
-    """Adds every write to the digest chain, so replicas can be compared without reading rows."""
+    """Adds every write to the digest chain, so replicas can be compared without reading rows.
+
+    The chain is a running hash that ``HistoryJournal`` keeps. Replicas that have made the same
+    writes in the same order have the same hash.
+    """
 
     def __init__(self, rows: RowOverlay, journal: HistoryJournal) -> None:
         self.get: Final = rows.get

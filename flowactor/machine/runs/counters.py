@@ -30,8 +30,11 @@ SUSPICION: Final = declare_table("suspicion", (RUN_ID,), (("count", "INTEGER"),)
 @record(2100)
 @frozen
 class Retrial:
-    """The process died after this suspect had joined others, for the ``number``-th time among
-    them. The suspect with the highest number goes first next time. Since level 10.
+    """A suspect's priority after another crash. Since level 10.
+
+    After a crash, the suspected runs resume one after another. If the process dies again, the run
+    that resumed last gets this record. ``number`` counts such crashes among these suspects, and the
+    run with the highest number resumes first next time.
     """
 
     number: int

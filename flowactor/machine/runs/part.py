@@ -1,4 +1,8 @@
-"""The interface of a part of a run whose values live in the fields of ``RunState``."""
+"""The interface of a part of a run whose values live in the fields of ``RunState``.
+
+For example, ``Timers`` manages ``RunState.timers`` for all runs of a group. It changes that field,
+remembers which rows must be written, and fills the field when a run is loaded.
+"""
 
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol

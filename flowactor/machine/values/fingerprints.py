@@ -50,6 +50,7 @@ def fingerprint_of(text: str, positions: Sequence[str] | None = None) -> bytes:
         text: an object with the arguments by name, unless ``positions`` is given.
         positions: the names of the parameters, if the text has the form of the command line.
     """
+    # Floats keep their exact digits. As bytes, they cannot be mistaken for JSON strings.
     given = json.loads(text, object_pairs_hook=_sorted, parse_float=str.encode)
     if positions is not None:
         values = given if isinstance(given, list) else [given]

@@ -2,6 +2,9 @@
 wall clocks is wrong (I26).
 
 The limit is computed from the machines' clocks, not from what nodes told each other.
+
+*Log time* is the replicated clock by which a group fires its timers. *True time* is the simulator's
+own clock, from which the clocks of the simulated machines deviate.
 """
 
 from collections.abc import Collection
@@ -46,6 +49,7 @@ class ClocksChecker:
             return
         furthest = {node: clock.furthest_ns for node, clock in self._clocks.items()}
         gained_ns = sum(clock.gained_ns for clock in set(self._clocks.values()))
+        # ``reached`` returns the highest value that a majority of the voters has reached.
         majorities = (reached(members, furthest) for members in self._members[group])
         allowed_ns = max(majorities) + gained_ns
         if ahead_ns > allowed_ns + ROUNDING_NS:

@@ -1,4 +1,8 @@
-"""The slot checker: no slot has two groups, and in the end all are where the table says."""
+"""Checks that no hash slot is ever served by two groups at once.
+
+At the end of a simulation, each group must also serve exactly the slots that the management group
+has assigned to it.
+"""
 
 from collections.abc import Iterable
 from typing import Final
@@ -20,6 +24,7 @@ class SlotsChecker:
     """
 
     def __init__(self) -> None:
+        # For each group: its highest applied index, and its migrations and slots at that index.
         self._newest: Final[dict[GroupId, int]] = {}
         self._moves: Final[dict[GroupId, dict[int, SlotMigration]]] = {}
         self._served: Final[dict[GroupId, frozenset[Slot]]] = {}
@@ -53,9 +58,7 @@ class SlotsChecker:
                 raise CheckFailed("slots", f"slot {min(twice)} is served by {both}")
 
     def misplaced(self, group: GroupId, slots: Iterable[Slot]) -> str:
-        """Compare the slots that a group serves with the wanted ones. Describes a difference; else
-        empty.
-        """
+        """Describe how the group's slots differ from ``slots``, or return "" if they are equal."""
         wanted = frozenset(slots)
         served = self._served.get(group, frozenset())
         if missing := wanted - served:

@@ -1,4 +1,7 @@
-"""All clients of a run at core depth."""
+"""All clients of a simulation at core depth, where the network and storage are in-memory models.
+
+An *act* is one request in the scenario, with its time and the number of the client that makes it.
+"""
 
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
@@ -49,7 +52,7 @@ class CoreClients:
         self._numbered: Final[dict[int, CoreClient]] = {}
 
     def begin(self, acts: Sequence[Act]) -> None:
-        """See ``SimulatedClients``."""
+        """Create the clients, and schedule each act for its time."""
         for number in sorted({act.client for act in acts} | {PROBE}):
             self._numbered[number] = self._client(number)
         for act in acts:
@@ -57,12 +60,12 @@ class CoreClients:
             self._heap.post(round(act.at * NANOSECONDS), client.perform, act)
 
     def heal(self, nodes: Collection[int]) -> None:
-        """See ``SimulatedClients``."""
+        """From now on, send requests only to these nodes. The others may never answer."""
         for client in self._clients:
             client.heal(nodes)
 
     def probe(self, served: Callable[[], None], *, changes: bool) -> None:
-        """See ``WaitingClients``."""
+        """Read a variable, and then call ``served``. With ``changes``, write the variable first."""
         client = self._numbered[PROBE]
         at = self._heap.now_ns / NANOSECONDS
         read = partial(client.perform, scenario.Read(at, "probe", PROBE), served)
@@ -81,30 +84,30 @@ class CoreClients:
 
     @property
     def waiting(self) -> int:
-        """See ``WaitingClients``."""
+        """The number of requests that are neither answered nor given up."""
         return sum(client.waiting for client in self._clients)
 
     @property
     def operations(self) -> list[ObservedCall]:
-        """See ``WaitingClients``."""
+        """All calls on variables."""
         return [operation for client in self._clients for operation in client.operations]
 
     @property
     def acknowledged(self) -> list[tuple[SessionId, int]]:
-        """See ``WaitingClients``."""
+        """The acknowledged changes, as (session, request number)."""
         return [command for client in self._clients for command in client.acknowledged]
 
     @property
     def started(self) -> dict[str, RunId]:
-        """See ``WaitingClients``."""
+        """The run id of each acknowledged start, by workflow id."""
         return {name: run for client in self._clients for name, run in client.started.items()}
 
     @property
     def accepted(self) -> list[Accepted]:
-        """See ``WaitingClients``."""
+        """All acknowledged signals and cancellation requests."""
         return [act for client in self._clients for act in client.accepted]
 
     @property
     def calls(self) -> list[Observed]:
-        """See ``WaitingClients``."""
+        """The calls that the clients have recorded for the checkers, such as updates."""
         return [call for client in self._clients for call in client.calls]

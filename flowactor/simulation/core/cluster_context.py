@@ -1,4 +1,8 @@
-"""The context that all node processes of a cluster share at core depth."""
+"""The context that all node processes of a cluster share at core depth.
+
+At *core depth*, a simulation runs the real Raft, state machine and workflow code, on in-memory
+models of the network and storage.
+"""
 
 from collections.abc import Callable, Mapping
 
@@ -24,7 +28,7 @@ class ClusterContext:
     Attributes:
         app: the workflows.
         voters: the founding members.
-        heap: true time.
+        heap: the simulation's event queue, which keeps its virtual time.
         checkers: all checkers of the run.
         bodies: runs step bodies.
         world: the outside world.

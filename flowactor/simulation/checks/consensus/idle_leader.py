@@ -20,7 +20,11 @@ LEASE_TICKS: Final = OWNER_LEASE_SECONDS / TICK_SECONDS
 
 @define
 class _IdleLeader:
-    """A leader whose log does not move. ``undone``: overdue work -> number of ticks."""
+    """A leader whose log has stayed at the index ``applied``.
+
+    ``undone`` maps each piece of overdue work to the number of consecutive ticks it has been
+    overdue.
+    """
 
     term: int
     applied: int
@@ -31,6 +35,7 @@ class IdleChecker:
     """Counts for how long each leader neglects overdue work."""
 
     def __init__(self) -> None:
+        # The leaders that had applied their whole log at their last tick, by node.
         self._rests: Final[dict[int, _IdleLeader]] = {}
 
     def ticked(self, node: int, group: ExecutionGroup) -> None:

@@ -2,6 +2,8 @@
 
 Other checkers use ``open_runs``. With ``machine.runs`` they would not see dormant runs,
 and would pass without having checked anything.
+
+A *dormant* run is open but only waiting, and has been unloaded from memory.
 """
 
 from collections import Counter
@@ -14,7 +16,11 @@ from flowactor.simulation.failure import CheckFailed
 
 
 def open_runs(machine: Machine) -> Iterator[RunState]:
-    """The loaded and the dormant runs, by id. Lookups such as ``hold_of`` work for the latest."""
+    """Yield the loaded and the dormant runs in the order of their ids.
+
+    A dormant run is readable only until the next run is yielded, so make lookups such as
+    ``machine.hold_of`` inside the loop.
+    """
     for run_id in sorted((*machine.runs, *machine.dormant)):
         with machine.inspect(run_id, values=True) as run:
             if run is None:
@@ -39,6 +45,7 @@ def check_dormant_runs(machine: Machine) -> None:
             totals[FailingWith(run.workflow_type, error_type, machine.retention.task_of(run))] += 1
 
     stored = {label: sum(by_slot.values()) for label, by_slot in machine.dormant.totals.items()}
+    # The unary plus drops the labels whose count is 0.
     if +totals != stored:
         raise CheckFailed("I104", f"the totals of dormant runs are {stored}, not {dict(+totals)}")
     if machine.dormant.wake_times.next_ns != min(filter(None, due_times), default=None):
@@ -46,6 +53,8 @@ def check_dormant_runs(machine: Machine) -> None:
 
 
 def _problem_of(machine: Machine, run: RunState, wakes_ns: int) -> str:
+    """Say why the run must not be dormant until ``wakes_ns`` (0: indefinitely), or return ""."""
+    # A hold is a pause, a delayed start or a wait in a queue. A held run may have unread events.
     hold = machine.hold_of(run.run_id)
     if run.owner or run.run_id in machine.runs or not run.status.is_open:
         return "it is also owned, loaded or closed"

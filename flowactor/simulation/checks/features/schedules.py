@@ -24,8 +24,12 @@ class SchedulesChecker:
     """Sees each notice once, when the first node applies its entry."""
 
     def __init__(self) -> None:
+        # The schedule that has asked for each start, by the id of the future run. An ``ActorBook``
+        # is the checkers' own record of an actor's state.
         self._asked: Final[dict[str, ActorBook]] = {}
+        # The schedule and the workflow id of each open run, by run id.
         self._open: Final[dict[str, tuple[ActorBook, str]]] = {}
+        # The times that have had a run, each with the run id of its schedule.
         self._times: Final[set[tuple[str, dt.datetime]]] = set()
 
     def advanced(self, fact: Advanced, actor: ActorBook | None) -> None:
