@@ -71,6 +71,7 @@ def notice_fork() -> None:
             if FORKS.process != getpid():
                 # Trio would hand work to the idle threads of the parent.
                 cache = sys.modules.get("trio._core._thread_cache")
+                # ``tuple`` is a no-op here, for when Trio is not loaded or lacks this function.
                 getattr(cache, "clear_worker_threads", tuple)()
                 _in_child()
 
@@ -108,6 +109,7 @@ def _in_child() -> None:
 
 
 def _hide_descriptors() -> None:
+    """Replace the registered files, listeners and accepted connections with ``/dev/null``."""
     hidden = set(map(_descriptor_of, _FILES)) - {-1}
     addresses = {each.getsockname()[:2] for each in _LISTENERS if each.fileno() != -1}
     _FILES.clear()

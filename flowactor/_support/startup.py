@@ -1,7 +1,7 @@
 """Setup that must happen before all other modules are imported.
 
-- Windows lacks modules that flowactor imports, so their absence is explained.
-- So is the absence of an optional module of Python.
+- Windows lacks modules that flowactor imports, so it is refused with a clear error.
+- A Python that was built without a module that flowactor needs is refused in the same way.
 - The first process of a container ignores signals without a handler. If that is the command line,
   it gets one for SIGTERM, because the other imports take a second.
 """
@@ -35,7 +35,7 @@ def check_python() -> None:
 
 
 def end_on_sigterm() -> None:
-    """End this process at SIGTERM, as any other process."""
+    """Make SIGTERM end this process, with the exit code that a shell reports for the signal."""
     signal.signal(signal.SIGTERM, _end)
 
 
@@ -44,6 +44,9 @@ def _end(number: int, _frame: FrameType | None) -> None:
 
 
 def _is_command_line() -> bool:
+    """True for ``flowactor`` and ``python -m flowactor``. In the second case, ``sys.argv[0]`` is
+    still "-m" while the package is being imported.
+    """
     program = (sys.argv or [""])[0]
     return PurePath(program).name == "flowactor" or (
         program == "-m" and "flowactor" in sys.orig_argv

@@ -1,7 +1,9 @@
 """Finds the blobs that a backup refers to. All functions block.
 
-It searches the log entries and each cell of the states. Encrypted and compressed values list their
-ids in the clear, so the search needs no keys.
+A blob is a large value that is stored outside the cluster, under an id with a fixed prefix. For
+each Raft group, a backup has a SQLite state file and the log entries after it, both split into
+*parts*. This module searches the entries and the file's table cells for such ids. Encrypted and
+compressed values list their ids in the clear, so the search needs no keys.
 """
 
 from collections.abc import Sequence

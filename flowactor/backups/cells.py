@@ -1,4 +1,4 @@
-"""Searches the cells of a state in a backup.
+"""Searches the table cells of a Raft group's SQLite state file in a backup.
 
 Searching the bytes of its file instead would miss text that continues on an overflow page, and
 would find deleted rows in free pages.
@@ -24,7 +24,7 @@ _COLUMNS: Final = """SELECT t.name, c.name FROM sqlite_schema t, pragma_table_in
 
 def cells_with(needle: bytes, store: Store, name: str, copy: GroupCopy) -> Iterator[bytes]:
     """Yield the cells of a group's state that contain ``needle``. This blocks, and needs temporary
-    space for the state.
+    space for the state. ``name`` is the name of the backup.
 
     Raises:
         StorageError, OSError: the backup is damaged, or there is no temporary space.
@@ -40,6 +40,7 @@ def cells_with(needle: bytes, store: Store, name: str, copy: GroupCopy) -> Itera
 
 @contextmanager
 def _on_disk(store: Store, name: str, copy: GroupCopy) -> Iterator[Any]:
+    """Join the stored parts of the state into a temporary file, and yield a connection to it."""
     with (
         TemporaryDirectory(prefix="flowactor-search-") as folder,
         closing(DirectoryDisk(folder)) as disk,

@@ -77,7 +77,7 @@ def restore_backup(
         StorageCorrupt: the backup is damaged.
         StorageError: the directory cannot be written to.
     """
-    reachable(address)
+    reachable(address)  # raises if the address is invalid
     if backup.level > LEVEL:
         raise ConfigurationError(
             f"the backup {backup.name} has level {backup.level}, but this flowactor supports only"

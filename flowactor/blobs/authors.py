@@ -15,7 +15,9 @@ _DIGITS: Final = 6
 
 
 def author_tag(origin: str, cluster: str) -> str:
-    """Return the tag of the cluster with this origin and id."""
+    """Return the tag of a cluster. ``cluster`` is its id, and ``origin`` is the identifier that it
+    shares with all clusters that are restored from its backups.
+    """
     return _digest(f"{origin}/{cluster}")
 
 
@@ -23,6 +25,7 @@ def signed_id(random_digits: str, author: str) -> str:
     """Return the id of a new blob. ``author`` is a tag, or empty if it is unknown."""
     if not author:
         return BLOB_ID_PREFIX + random_digits
+    # The tag and the checksum replace random digits, so that all ids have the same length.
     start = BLOB_ID_PREFIX + author + random_digits[2 * _DIGITS :]
     return start + _digest(start)
 

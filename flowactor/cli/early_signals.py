@@ -1,6 +1,9 @@
-"""Signals while a node starts. The first process of a container ignores a signal for which it has
-no handler, and whoever stops the container waits in vain. So a signal finds a handler, or waits for
-one: also while the process starts itself again with another hash seed.
+"""Makes sure that SIGTERM and SIGINT are not lost while a node starts.
+
+The first process of a container ignores signals for which it has no handler, so a request to stop
+the container would have no effect. During startup, these signals therefore either have a handler or
+are *held*: blocked, so that they stay pending. Held signals also survive the ``exec`` with which
+the process restarts itself to fix its hash seed.
 """
 
 import os
@@ -19,19 +22,21 @@ SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
 def hold_signals() -> None:
-    """Let signals wait until ``release_signals``, also if another program replaces this one."""
+    """Keep signals pending until ``release_signals``, even across an ``exec``."""
     signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
 
 
 def release_signals() -> None:
-    """Handle signals, and those that have waited."""
+    """Unblock the signals, which delivers any that are pending."""
     signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
 
 
 @contextmanager
 def ended_by_signals(code: int = Exit.OK) -> Iterator[None]:
-    """While the block imports users' code, a signal ends the process at once: nothing has begun.
-    After the block, signals are held.
+    """Exit immediately with ``code`` if a signal arrives during the block.
+
+    Use this while importing users' code, when there is nothing to shut down yet. If the block ends
+    normally, signals are held afterwards.
     """
     handlers = {number: signal.signal(number, partial(_end, code)) for number in SIGNALS}
     release_signals()
@@ -67,4 +72,4 @@ def reset_signals_in_forks() -> None:
 
 
 def _end(code: int, _number: int, _frame: FrameType | None) -> None:
-    os._exit(code)  # an exception could be caught by what is imported
+    os._exit(code)  # an exception could be caught by the module being imported

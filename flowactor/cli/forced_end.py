@@ -1,5 +1,7 @@
-"""Ends the process of a node in time, also if users' code blocks its main thread, or left threads
-behind that Python would wait for.
+"""Forces the process of a node or worker to exit if its shutdown takes too long.
+
+Users' code may block the main thread, or leave threads behind that Python would wait for. So a
+daemon thread waits for the current time limit, and then calls ``os._exit``.
 """
 
 import json
@@ -22,11 +24,15 @@ from flowactor.limits import EXIT_SECONDS
 _EXIT_SECONDS_MIN: Final = 0.5
 """Enough to write the last lines of the log."""
 _STDERR: Final = 2
-"""The file itself: another thread may hold the lock of ``sys.stderr``."""
+"""Written to directly, because another thread may hold the lock of ``sys.stderr``."""
 
 
 @frozen
 class _Order:
+    """Tells the thread to print ``reason`` and exit with ``code`` after ``seconds``. If ``seconds``
+    is None, there is no time limit.
+    """
+
     seconds: float | None
     code: int = 0
     reason: str = ""
@@ -55,8 +61,11 @@ class ForcedEnd:
         self._changes.put(None)
 
     def follow(self, signals: Iterable[int], seconds: Iterable[float | None]) -> None:
-        """Set a limit at each signal: the n-th value of ``seconds`` at the n-th signal, where None
-        sets none. The present handlers still handle the signals.
+        """Start a time limit whenever one of the signals arrives, and then call its existing
+        handler.
+
+        For example, ``seconds=(30, 5)`` allows 30 seconds after the first signal, and 5 seconds
+        after the second. A value of None, or any further signal, leaves the limit unchanged.
         """
         limits = iter(seconds)
         handlers = {number: signal.getsignal(number) for number in signals}
@@ -78,16 +87,17 @@ class ForcedEnd:
         self._exit_seconds = max(_EXIT_SECONDS_MIN, min(EXIT_SECONDS, seconds))
 
     def at_exit(self, code: int) -> None:
-        """The node has stopped, so there is no limit until Python ends. Then users' threads and
-        exit handlers have one.
+        """Call this when the node has stopped. It cancels the current time limit. A new limit, for
+        users' threads and exit handlers, starts when the interpreter begins to shut down.
         """
         self.within(None, code)
-        # What ``atexit`` calls would come after Python has waited for all threads.
+        # An ``atexit`` handler would run only after Python has waited for all threads.
         threading._register_atexit(  # type: ignore[attr-defined]  # noqa: SLF001
             partial(self.within, self._exit_seconds, code)
         )
 
     def _watch(self) -> None:
+        """Wait for the current order to expire. Each call of ``within`` restarts the wait."""
         while True:
             order = self._order
             try:

@@ -4,7 +4,7 @@ import sys
 from typing import Final
 
 _TOOLS: Final = {"pydevd": "a debugger", "memray.commands": "Memray"}
-"""By a module that only the tool imports. debugpy and PyCharm both use pydevd."""
+"""Maps a module that only the tool imports to the tool's name. debugpy and PyCharm use pydevd."""
 
 
 def wrapping_tool() -> str | None:

@@ -12,7 +12,7 @@ from flowactor.machine.replies import RunStatus
 from flowactor.protocol.bulk import BULK_TYPE
 
 Progress = Callable[[int, int], object]
-"""Called with the number of runs that are done, and of all."""
+"""Called with the number of runs that are done, and the total number of runs."""
 
 _LOOK_SECONDS: Final = 0.5
 _ACTIONS_ON_NEW_RUNS: Final = ("cancel", "terminate", "pause", "signal", "update")
@@ -45,7 +45,7 @@ class BulkOperation:
         report = BulkReport()
         if view.status in (RunStatus.COMPLETED, RunStatus.FAILED):
             report = await self.run.result()
-        elif view.position:
+        elif view.position:  # the run's code has begun, so it can answer a query
             report = await self.run.query(BulkRun.report)
         report.status = view.status.value
         return report
@@ -65,6 +65,9 @@ class BulkOperation:
 
 async def outbox_warning(cluster: Cluster, action: str) -> str:
     """A warning if an outbox may have starts that the action would miss, or an empty string.
+
+    An outbox is a table in the application's database, whose rows a *relay* delivers to the
+    cluster. Until then, their runs do not exist.
 
     Ask before the action, because rows that are delivered meanwhile are missed too. Ask again
     afterwards, because the relay may only just have found them.

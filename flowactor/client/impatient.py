@@ -1,4 +1,4 @@
-"""A client that does not wait for stopped groups."""
+"""A client that does not wait for Raft groups that have stopped, for example without a majority."""
 
 from typing import TYPE_CHECKING
 
@@ -11,11 +11,13 @@ def without_waiting(client: "Client") -> "Client":
     waiting for the group until their timeout.
     """
     sender = client._sender  # noqa: SLF001  # part of the client
+    # The second client shares the original's connection, and is created only once.
     if sender.impatient_client is None:
         channel, portal = sender._channel, sender._portal  # noqa: SLF001
         made = type(client)(
             channel, entropy=sender.entropy, request_timeout=sender.timeout, home=portal
         )
-        made._sender.waits_for_groups, sender.impatient_client = False, made  # noqa: SLF001
+        made._sender.waits_for_groups = False  # noqa: SLF001
+        sender.impatient_client = made
     found: Client = sender.impatient_client
     return found

@@ -28,6 +28,8 @@ def step_client() -> Client:
         WorkflowMisuse: the caller is not an async step.
     """
     client, is_plain = client_of_step("fa.step_client()")
+    # A plain (``def``) step can await the client only in an event loop that it has started itself.
+    # A loop with a mock clock is the test's loop, in which the step runs inline.
     if is_plain and (not is_in_event_loop() or has_mock_clock()):
         raise WorkflowMisuse(
             "fa.step_client() returns an async client, which a plain step cannot await: call"
@@ -44,7 +46,7 @@ def client_of_step(caller: str) -> tuple[Any, bool]:
         WorkflowMisuse: no step is running, or it has no client. The message names ``caller``.
     """
     info = current_step()
-    if info is None or ACTIVE.scheduler is not None:
+    if info is None or ACTIVE.scheduler is not None:  # a scheduler means workflow code
         raise outside_a_step(f"{caller} works only")
     if info.client is None:
         raise WorkflowMisuse(
@@ -73,7 +75,10 @@ def inline_client(serve: Serve, entropy: Entropy, tasks: trio.Nursery) -> Client
 
 @frozen
 class _ServedChannel:
-    """A ``Channel`` without the shortcut of a ``DirectChannel``, which needs ``LoopPortal.ask``."""
+    """A ``Channel`` that passes each request to ``serve``. It is deliberately not a
+    ``DirectChannel``, whose fast path needs the method ``ask``, which ``InlinePortal`` does not
+    support.
+    """
 
     serve: Serve
 

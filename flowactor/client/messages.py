@@ -118,7 +118,11 @@ class Message:
 async def send_message(
     sender: RequestSender, message: Message, message_id: str, *, insist: bool = False
 ) -> None:
-    """Send a message. ``message_id`` makes it safe to repeat. For ``insist`` see ``CancelOnce``."""
+    """Send a message. ``message_id`` makes it safe to repeat.
+
+    If a cancellation finds no run, its repetitions are refused too, even if the run exists by then.
+    With ``insist``, a repetition tries again.
+    """
     request = message._request  # noqa: SLF001  # one module, one owner
     if isinstance(request, SignalRun):
         request = evolve(request, id=checked_signal_id(message_id))

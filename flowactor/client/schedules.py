@@ -1,4 +1,8 @@
-"""``client.schedules``: schedules at run time."""
+"""``client.schedules``: schedules at run time.
+
+Each schedule is a built-in keyed actor, whose key is the schedule's name. These methods call its
+updates and queries by name. Its query ``view`` returns None if the schedule does not exist.
+"""
 
 from datetime import date
 from typing import Any, cast
@@ -39,6 +43,8 @@ class Schedules:
         if not isinstance(given, Schedule):
             raise InvalidInput(f"put takes a fa.Schedule, not {given!r:.80}")
         call = schedule.call
+        # This search returns no runs, only the known versions of these types. Version 0 in the
+        # answer belongs to an actor, whereas a call with version 0 accepts any version.
         body = SelectRuns(Criteria((call.name, SCHEDULE_TYPE)), 0, 0, versions=True)
         known = expect(await self._sender.read(body), SelectedRuns).versions
         if not any(each.version and call.version in (0, each.version) for each in known):

@@ -30,19 +30,23 @@ class VersionUse:
 
 
 def version_uses(counts: Iterable[VersionCount]) -> tuple[VersionUse, ...]:
-    """Sum what the groups have counted. Sorted by type and version."""
+    """Add up the counts of all groups, and return the result sorted by type and version.
+
+    There are two kinds of count. One with ``runs`` has the open runs that a node owns, where node 0
+    stands for no owner. One without ``runs`` says that the node is alive and has the code.
+    """
     by_version = defaultdict(list)
     for count in counts:
         by_version[count.workflow_type, count.version].append(count)
     uses = []
-    for key, same in sorted(by_version.items()):
+    for key, version_counts in sorted(by_version.items()):
         owners = Counter[int]()
-        for count in same:
+        for count in version_counts:
             owners[count.node] += count.runs
-        oldest_ns = min((count.oldest_ns for count in same if count.runs), default=0)
-        nodes = tuple(sorted({count.node for count in same if not count.runs}))
+        oldest_ns = min((count.oldest_ns for count in version_counts if count.runs), default=0)
+        nodes = tuple(sorted({count.node for count in version_counts if not count.runs}))
         total = owners.total()
-        parked = sum(count.parked for count in same)
+        parked = sum(count.parked for count in version_counts)
         owned = {node: runs for node, runs in sorted(owners.items()) if node and runs}
         uses.append(VersionUse(*key, total, parked, oldest_ns, owned, nodes))
     return tuple(uses)

@@ -4,8 +4,8 @@ A node that was down knows only the nodes of that time, and the current leader m
 later. The node with the lower id always connects. So a new node cannot connect to this one, and
 this one does not know that it should connect.
 
-The answers also tell a founder the data directories of the others, if it can no longer meet them
-all.
+The answers also help a *founder*, one of the nodes that create a cluster together. If it can no
+longer meet all other founders, it learns the ids of their data directories from the answers.
 """
 
 from collections.abc import Callable, Iterable
@@ -48,7 +48,9 @@ async def discover_peers(
     request = Request.without_session(DescribeCluster(), timeout_ms=int(RESEND_SECONDS * 1000))
     while True:
         await clock.sleep(RESEND_SECONDS)
-        for node in () if is_led() else filter(peers.connected, list(known())):
+        if is_led():
+            continue
+        for node in filter(peers.connected, list(known())):
             try:
                 with trio.fail_after(RESEND_SECONDS):
                     view = await peers.relay(node, request)

@@ -1,7 +1,9 @@
-"""The notice of an embedded node whose process has a random hash seed.
+"""Tells the user if a node that is embedded in their program runs with a random hash seed.
 
-``flowactor node`` restarts itself with a fixed seed. An embedded node cannot do that, so sets have
-an order of their own wherever ``workflow.guards.set_order`` does not reach.
+The seed affects the iteration order of sets, which must be the same when a workflow is replayed.
+``flowactor node`` restarts itself with a fixed seed, but an embedded node cannot do that.
+``workflow.guards.set_order`` recompiles workflow code to fix the order, which leaves a risk only in
+code that it does not recompile.
 """
 
 import os
@@ -20,7 +22,9 @@ _ADVICE: Final = (
 
 
 def report_hash_seed(app: App, observe: Observer) -> None:
-    """Report a random hash seed: as a warning if a workflow is known to use such code."""
+    """Report a random hash seed. It is a warning if a workflow is known to use code that was not
+    recompiled.
+    """
     seed = "" if sys.flags.ignore_environment else os.environ.get("PYTHONHASHSEED", "")
     if not sys.flags.hash_randomization or seed.isdigit():
         return

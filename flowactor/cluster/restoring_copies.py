@@ -45,6 +45,8 @@ def begin_directory(disk: Disk, now_ns: int) -> None:
     """
     if read_identity(disk) is not None:
         raise ConfigurationError(f"{disk.describe()} is not empty: restore into a new directory")
+    # A placeholder identity. The *facts* are the key-value entries of the identity file, and the
+    # entry ``RESTORING`` keeps nodes from starting with this directory.
     nobody = NodeIdentity(ClusterId(""), NOBODY, "", {})
     facts = {**identity_facts(nobody), RESTORING: FROM_BACKUP}
     open_identity(disk, nobody.cluster, nobody.node, now_ns, facts)
@@ -52,6 +54,7 @@ def begin_directory(disk: Disk, now_ns: int) -> None:
 
 def copy_name(group: GroupId) -> str:
     """Return the name of the file that must hold the copy of a group's state."""
+    # Generation 1 is the state file after the first snapshot, which ``add_group`` installs.
     return state_file(group, 1)
 
 
@@ -108,10 +111,12 @@ def finish_directory(
         _check_added({MANAGEMENT_GROUP}, groups)
         with closing(StoredGroup(disk, log, MANAGEMENT_GROUP)) as management:
             topology: Topology = management.machine.topology
+        # The backup needs every group that has hash slots, or takes part in a move of slots.
         moving = (group for move in topology.moves.values() for group in (move.source, move.target))
         _check_added({*topology.slots, *moving}, groups)
         node = NodeId(topology.last_node + 1)
         term = max(end_of(log, group).hard_state.term for group in groups) + 1
+        # For each group that still exists, the node that has its data.
         sources = {group: node for group in groups if not topology.has_ended(group)}
         for group in groups:
             if group not in sources:
@@ -125,6 +130,7 @@ def finish_directory(
                 stored.save()
     identity = NodeIdentity(cluster, node, disk_id, {node: address}, disks={node: disk_id})
     remember(disk, identity_facts(identity))
+    # This atomically removes the ``RESTORING`` mark, so it must be the last write.
     change_cluster(disk, cluster, node, (RESTORING,))
     return node
 

@@ -27,6 +27,7 @@ from flowactor.raft import Entry, EntryKind, HardState, LogWrite, Restored
 from flowactor.raft.membership import configuration_entry
 from flowactor.storage import InlineWorker, LogStore, StateStore
 
+# No node has this id. In a ``HardState``, it means that no vote was cast in the term.
 NOBODY: Final = NodeId(0)
 
 
@@ -38,7 +39,9 @@ def open_log(disk: Disk) -> LogStore:
 
 
 def end_of(log: LogStore, group: GroupId) -> Restored:
-    """Return the hard state, the last index and term, and the latest configuration of a group."""
+    """Return the end of a group's log: its hard state, its latest configuration, and its last index
+    and term, which are in ``previous_index`` and ``previous_term``.
+    """
     return log.recover(group, log.size(group).last_index, cache_bytes_max=0)
 
 
@@ -65,6 +68,7 @@ def make_only_member(log: LogStore, group: GroupId, node: NodeId, term: int) -> 
 
 
 def _commit(log: LogStore, group: GroupId, entry: Entry) -> None:
+    """Append an entry, and mark the log as committed up to that entry."""
     state = HardState(entry.term, NOBODY, entry.index)
     log.persist([(group, LogWrite(1, state, 0, (entry,)))])
 
@@ -97,10 +101,10 @@ class StoredGroup:
             generation=log.generation(group),
         )
         try:
-            rest = log.recover(group, self._state.applied_index, cache_bytes_max=0)
-            create = ManagementMachine if is_management else machine_factory(rest, LEVEL)
+            unapplied = log.recover(group, self._state.applied_index, cache_bytes_max=0)
+            create = ManagementMachine if is_management else machine_factory(unapplied, LEVEL)
             self.machine: Final[Any] = create(self._state)
-            for entry in rest.entries:
+            for entry in unapplied.entries:
                 apply_entry(self.machine, entry, {})
         except BaseException:
             self._state.close()

@@ -42,6 +42,7 @@ def register_converter(cls: type[T], *, encode: Callable[[T], S], decode: Callab
     """
     converter = Converter(cls, encode, decode)
     add_converter(converter)
+    # These modules cache their work for each type, which the new converter may make obsolete.
     for module in (
         descriptions,
         payload_encoder,

@@ -29,7 +29,11 @@ _BASE_BYTES_MIN: Final = 8
 
 
 def base_number(number: int) -> int | None:
-    """The number of the version that is the base of this one. None if it must be stored whole."""
+    """The number of the version that is the base of this one. None if it must be stored whole.
+
+    It is ``number`` with its lowest non-zero octal digit decreased by one. For example, version 73
+    depends on the chain 72, 64, 0.
+    """
     steps = (_RADIX**digit for digit in range(_DIGITS))
     return next((number - step for step in steps if number % (step * _RADIX)), None)
 

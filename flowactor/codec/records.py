@@ -11,6 +11,10 @@ than it knows and rejects more, so it never drops part of a newer peer's record.
 added after the first release is declared with ``since``. It is omitted from the array while it has
 its default, so that a record an older version can express keeps its bytes. Other values may be
 written only once the group has reached that level.
+
+There are two implementations. ``ENCODERS`` and ``DECODERS`` are fast, generated functions, which
+raise one of ``MISFITS`` for anything unexpected. The slower reference implementation in
+``record_layouts`` then repeats the work, and explains the error.
 """
 
 from collections.abc import Sequence
@@ -116,4 +120,4 @@ def join(items: Sequence[bytes]) -> bytes:
 
 def as_string(data: bytes) -> bytes:
     """The same as ``encode_plain(data)``."""
-    return head(0x40, len(data)) + data
+    return head(0x40, len(data)) + data  # 0x40 is CBOR's major type for byte strings

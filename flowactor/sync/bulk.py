@@ -15,7 +15,7 @@ from flowactor.sync.cluster import Cluster
 from flowactor.sync.handle import WorkflowHandle
 
 Progress = Callable[[int, int], object]
-"""Called with the number of runs that are done, and of all."""
+"""Called with the number of runs that are done, and the total number of runs."""
 
 _LOOK_SECONDS: Final = 0.5
 _ACTIONS_ON_NEW_RUNS: Final = ("cancel", "terminate", "pause", "signal", "update")
@@ -48,7 +48,7 @@ class BulkOperation:
         report = BulkReport()
         if view.status in (RunStatus.COMPLETED, RunStatus.FAILED):
             report = self.run.result()
-        elif view.position:
+        elif view.position:  # the run's code has begun, so it can answer a query
             report = self.run.query(BulkRun.report)
         report.status = view.status.value
         return report
@@ -68,6 +68,9 @@ class BulkOperation:
 
 def outbox_warning(cluster: Cluster, action: str) -> str:
     """A warning if an outbox may have starts that the action would miss, or an empty string.
+
+    An outbox is a table in the application's database, whose rows a *relay* delivers to the
+    cluster. Until then, their runs do not exist.
 
     Ask before the action, because rows that are delivered meanwhile are missed too. Ask again
     afterwards, because the relay may only just have found them.

@@ -75,10 +75,13 @@ class ClusterVariable(Generic[T]):
                 returns a copy, which would erase that field.
         """
         while True:
+            # The ticket identifies this update among those that wait for their turn on the node.
             ticket = self._sender.entropy.token_hex(8)
             try:
                 answer = self._sender.begin_update(self.name, ticket)
                 view = expect(answer, VariableView)
+                # ``found.kept`` collects the stored fields that the current classes lack.
+                # ``replacement_of`` writes them back, and ``check`` raises if one would be lost.
                 with noting_differences() as found:
                     held = versioned(view, self._type)
                 value = function(held.value)

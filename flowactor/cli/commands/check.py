@@ -1,4 +1,8 @@
-"""``check``: reports what a deployment would do to the open runs of a cluster."""
+"""``check``: reports what a deployment would do to the open runs of a cluster.
+
+A run is *parked* if it cannot continue until somebody fixes the cause, for example because its
+history no longer matches the code. ``testing.deployment`` does the checking.
+"""
 
 import os
 import sys
@@ -54,19 +58,20 @@ async def check(
     code 1 if something that works now could not continue, or would lose a stored value.
     """
     app = load_app(app_path)
-    is_watched = sys.stderr.isatty()
+    shows_progress = sys.stderr.isatty()
+    # Catch misspelled types. A type that only the cluster knows is valid: the app may have lost it.
     for name in sorted(set(types) - {name for name, _ in app.registered}):
         if not await client.select(type=name).count():
             raise InvalidInput(f"--type {name}: neither the app nor any run has this type")
 
     def progress(done: int, total: int) -> None:
-        if is_watched:
+        if shows_progress:
             click.echo(f"\rreplayed {done:,} of {total:,}", nl=False, err=True)
 
     report = await check_deployment(
         app, client, types=types, strict=strict, progress=progress, keys=keys
     )
-    if is_watched and report.checked:
+    if shows_progress and report.checked:
         click.echo(err=True)
     if output.as_json:
         lists = ("would_park", "stay_parked", "could_resume")

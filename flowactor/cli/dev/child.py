@@ -68,6 +68,7 @@ def main(
     """Run the node. ``descriptor`` is the socket to the supervisor."""
     supervisor = socket.socket(fileno=descriptor)
     supervisor.set_inheritable(False)
+    # ``prepare`` fills this in, and ``announce`` sends it with the "ready" message.
     details: dict[str, Any] = {}
 
     def send(**message: Any) -> None:
@@ -79,6 +80,8 @@ def main(
         threading.Thread(target=keep_running, args=(watch,), name="supervisor", daemon=True).start()
         sys.meta_path.insert(0, ImportRecorder(lambda path, at: send(file=str(path), stamp=at)))
         loaded = _load_or_exit(target)
+        # The target is a script whose import was stopped at its call of ``fa.run``. The child
+        # processes that execute its steps must import it in the same way.
         if loaded.stopped_at:
             os.environ.update({WORKER_SETUP: f"{MODULE}:start_in_worker", _TARGET_VARIABLE: target})
         if log_level != "debug":

@@ -96,7 +96,10 @@ class Backups:
 
     async def _take(self) -> str:
         """Take a backup, and return its name."""
-        has_node = SERVE.get(None) is not None  # a simulation of the core depth has none
+        # ``SERVE`` holds the node's request router. It is unset in a simulation without whole
+        # nodes.
+        has_node = SERVE.get(None) is not None
+        # Only a store that does real I/O blocks. A store in memory does not.
         is_real = any(store.blocks for store in (self._store, *self._blobs))
         if not has_node or (has_mock_clock() and is_real):
             return "skipped in virtual time"  # a test of the app must not write to its real store

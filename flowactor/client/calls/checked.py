@@ -1,4 +1,7 @@
-"""Lets a node check the arguments of a start that an actor will make later."""
+"""Asks a node to validate a workflow call that will be started later, for example by a schedule.
+
+The caller thus learns about a mistake immediately.
+"""
 
 from contextlib import suppress
 

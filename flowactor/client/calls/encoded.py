@@ -28,7 +28,9 @@ Run = tuple[str, str]
 
 
 async def _send(send: Callable[[B], Awaitable[R]], body: B, **newer: Any) -> R:
-    """Send a request with these fields, or without them if the cluster is not upgraded yet."""
+    """Send ``body`` with the additional fields in ``newer``. A cluster that is not upgraded yet
+    refuses those fields, and then gets the request without them.
+    """
     if any(newer.values()):
         with suppress(Refused):
             return await send(evolve(body, **newer))
@@ -36,9 +38,12 @@ async def _send(send: Callable[[B], Awaitable[R]], body: B, **newer: Any) -> R:
 
 
 class EncodedCalls:
-    """For a gateway such as the HTTP API, which converts values itself. The methods raise the same
-    errors as their namesakes in ``Client`` and ``WorkflowHandle``. A ``key`` is an idempotency key.
-    For ``fingerprint`` see ``machine.values.fingerprints``.
+    """The client's calls for a gateway such as the HTTP API, which converts values itself.
+
+    The methods raise the same errors as their namesakes in ``Client`` and ``WorkflowHandle``.
+    Except in ``resolve``, ``key`` is an idempotency key. A ``fingerprint`` tells whether a repeated
+    request carried the same JSON. The encoded arguments cannot tell that, because converting JSON
+    fills in defaults such as the current time.
     """
 
     def __init__(self, client: Client) -> None:
@@ -53,7 +58,7 @@ class EncodedCalls:
         key: str | None = None,
         fingerprint: bytes = b"",
     ) -> Started:
-        """``options`` are ``StartOptions`` and ``timeout``."""
+        """Start a run. ``options`` may have the keys of ``StartOptions``, and ``timeout``."""
         others = {name: value for name, value in options.items() if name != "timeout"}
         fields = start_fields(call, 0, options.get("timeout"), others)
         body = self._client._start_request(call, workflow_id, fields)  # noqa: SLF001
@@ -75,6 +80,7 @@ class EncodedCalls:
         seconds: float,
         fingerprint: bytes = b"",
     ) -> bytes:
+        """Send an update, and wait up to ``seconds`` for its encoded result."""
         body = UpdateRun(*run, updates.update_id(key, self._sender.entropy), name, arguments)
         with request_span(body, self._sender.entropy) as trace:
 
@@ -90,6 +96,7 @@ class EncodedCalls:
         return expect(await self._sender.read(Query(*run, name, arguments)), PayloadAnswer).payload
 
     async def resolve(self, run: Run, key: str, value: bytes) -> bool:
+        """Answer the run's promise ``key``. Return False if it was already answered."""
         return expect(await self._sender.change(SettlePromise(*run, key, value)), Done).changed
 
     async def type_of(self, asked: ReadCallType | ReadPromiseType) -> CallType:

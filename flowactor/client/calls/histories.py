@@ -13,14 +13,17 @@ async def read_history(
 ) -> ExportedHistory:
     """Implement ``WorkflowHandle.export`` in the channel's event loop. With ``opened``, the node
     decrypts the values.
+
+    A page may end in the middle of a row. The first piece of the next page then continues that row.
+    The result has only the rows that existed when the first page was read.
     """
     rows: list[bytes] = []
-    stamps: list[tuple[int, NodeId]] = []
+    stamps: list[tuple[int, NodeId]] = []  # the log time of each row, and the run's owner then
     details = None
     started_ns = 0
-    total = 1
-    after = 0
-    offset = 0
+    total = 1  # the number of rows to read; a placeholder until the first page arrives
+    after = 0  # the number of the last complete row
+    offset = 0  # how many bytes of the next row have been read
     while after < total:
         body = ExportHistory(workflow_id, run_id, after, offset, opened)
         part = expect(await sender.send_read(body, 0), HistoryPart)
@@ -30,14 +33,16 @@ async def read_history(
             run_id = part.run_id
             started_ns = part.started_ns
             total = part.rows
-        begun = rows.pop() if offset else b""
-        rows += (begun + part.pieces[0], *part.pieces[1:])
+        partial_row = rows.pop() if offset else b""
+        rows += (partial_row + part.pieces[0], *part.pieces[1:])
         stamps += part.stamps
         after = part.next_after
         offset = part.next_offset
         details = part.details
-    later = after - total + bool(offset)  # the last part may end within a row
-    facts = tuple(map(records.decode, rows[: max(1, len(rows) - later)]))
-    if len(stamps) != len(rows) or later:  # it was open at first, or the level was too low
-        return ExportedHistory(RunId(run_id), started_ns, facts)
-    return ExportedHistory(RunId(run_id), started_ns, facts, tuple(stamps), details)
+    # An open run may have added rows meanwhile, and the last of them may be incomplete.
+    extra_rows = after - total + (1 if offset else 0)
+    decoded = tuple(map(records.decode, rows[: max(1, len(rows) - extra_rows)]))
+    # Stamps are missing if the run was open at first, or if the cluster is too old to send them.
+    if len(stamps) != len(rows) or extra_rows:
+        return ExportedHistory(RunId(run_id), started_ns, decoded)
+    return ExportedHistory(RunId(run_id), started_ns, decoded, tuple(stamps), details)

@@ -14,7 +14,7 @@ IfClosed = Literal["attach", "refuse", "replace", "retry"]
 
 
 class StartOptions(RunSettings, total=False):
-    """``RunSettings``, and what only ``Client.start`` takes."""
+    """``RunSettings``, plus the options that only ``Client.start`` accepts."""
 
     if_running: IfRunning | None
     if_closed: IfClosed | None
@@ -32,7 +32,7 @@ def start_fields(
         "workflow_type": call.name,
         "version": call.version,
         "timeout_ns": call.timeout_ns,
-        "filing": call.filing,
+        "filing": call.filing,  # the run's search attributes and retention
         "policy": start_policy(get("if_running"), get("if_closed"), get("delay"), call.place),
     }
 
@@ -40,10 +40,13 @@ def start_fields(
 def start_policy(
     if_running: object, if_closed: object, delay: Span | None, place: QueuePlace | None = None
 ) -> StartPolicy | None:
-    """None if no option is given, so that nodes of every version can read the start.
+    """Return the record that says when a run begins, and what to do if its workflow id is taken.
+
+    ``place`` is the run's queue, key and priority. If no option is given, the result is None, so
+    that nodes of every version can read the start.
 
     Raises:
-        InvalidInput: an option is wrong.
+        InvalidInput: an option is invalid.
     """
     if if_running is None and if_closed is None and delay is None and place is None:
         return None

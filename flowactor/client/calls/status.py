@@ -13,7 +13,14 @@ from flowactor.protocol.worker_views import DescribeWorkers, WorkersView
 
 
 async def read_status(sender: RequestSender) -> ClusterView:
-    """Runs in the event loop of the channel, so that all requests share one switch of threads."""
+    """Return the contacted node's view, completed with information from the other nodes.
+
+    The first answer has the cluster's *level*, the version of its rules, which tells whether it
+    understands the requests about encryption keys and workers. In the result, ``groups`` are the
+    contacted node's replicas, and ``remote_groups`` are all other groups.
+
+    This runs in the event loop of the channel, so that all requests share one switch of threads.
+    """
     view = expect(await sender.send_read(DescribeCluster(), 0), ClusterView)
     answers: dict[type, Answer] = {}
 
@@ -30,6 +37,7 @@ async def read_status(sender: RequestSender) -> ClusterView:
     if view.level >= WORKERS:
         keys = expect(answers[DescribeKeys], KeysView)
         view = evolve(view, workers=expect(answers[DescribeWorkers], WorkersView), keys=keys)
+    # With a single node, the first view already covers the whole cluster.
     whole = expect(answers.get(DescribeCluster, view), ClusterView)
     stalls = {each.group: each.stalled_seconds for each in whole.groups}
     local = {each.group for each in view.groups}

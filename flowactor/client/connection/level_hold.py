@@ -1,4 +1,8 @@
-"""Holds or releases the level of the cluster, with requests that every released version knows."""
+"""Holds or releases the level of the cluster, with requests that every released version knows.
+
+The *level* is the version of the replicated rules. It normally rises once all nodes are upgraded.
+Holding it keeps a rollback possible. The hold is stored as ordinary metadata of each group.
+"""
 
 from contextlib import suppress
 
@@ -12,7 +16,7 @@ from flowactor.protocol.views import ClusterView
 
 
 async def set_level_hold(sender: RequestSender, value: str) -> bool:
-    """Write the value to every execution group. Returns whether that changed anything."""
+    """Store ``HELD`` or ``RELEASED`` for every execution group. Return True if any changed."""
     view = expect(await sender.read(DescribeCluster(everywhere=False)), ClusterView)
     changes = []
     for placement in view.placements:

@@ -3,6 +3,10 @@
 These differ from a program's retries in two ways. They use strict matching by default, which asks
 for a decision when it is unclear whether an earlier result may be reused. And ``preview`` can show
 beforehand which calls would be kept and which would be repeated.
+
+A retry is a *fork*: a new run that keeps the history of its *origin* up to the *fork point*, and
+continues from there. Its ``matching`` decides how its calls are paired with the calls that the
+origin finished after that point. ``"checked"`` is the ordinary matching.
 """
 
 from collections.abc import Awaitable, Callable
@@ -76,12 +80,16 @@ class RetryPreview:
 
 
 def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
-    """Describe the retry of a closed run. Raises like ``fork_request``."""
+    """Describe the retry of a closed run. ``repair`` names a step whose failed calls count as the
+    cause of the run's failure. Raises the same errors as ``fork_request``.
+    """
     origin = with_cause(origin, repair)
     history = origin.activations()
     work = RunWork(origin)
     point = retry_point(history, origin.status, work)
     finished = [call for call in later_calls(history, work, point, {}, "checked") if call.outcome]
+    # These calls need not run again: they ended before the fork point and are not to be redone, or
+    # they finished after it.
     settled = work.settled_before(point) - set(point.redo) | {call.key for call in finished}
     kept = []
     repeated = []
@@ -100,5 +108,7 @@ def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
         cleanup,
         reused=[call for call in finished if call.role is not CallRole.CLOSING],
         closing=[call for call in finished if call.role is CallRole.CLOSING],
-        unexplained=list(dict.fromkeys(key[1] for key in unexplained_failures(history, point))),
+        unexplained=list(
+            dict.fromkeys(name for _, name, _ in unexplained_failures(history, point))
+        ),
     )

@@ -36,7 +36,7 @@ def tree_rows(
 
 
 def family(run: RunView, tree: Sequence[Branch]) -> Json:
-    """Parent, children and undelivered messages."""
+    """Return the JSON for a run's parent, children and undelivered messages."""
     return shape(run.family) | {
         "parent": run.family.parent or None,
         "children": [*map(_branch, tree)],
@@ -44,6 +44,7 @@ def family(run: RunView, tree: Sequence[Branch]) -> Json:
 
 
 def _branch(branch: Branch) -> Json:
+    """Return the JSON for a subtree. ``shape`` converts each field of a record to a JSON key."""
     run = branch.run
     return shape(branch.child, {"workflow_id": "id"}, without=("pending",)) | {
         "type": None if run is None else run.workflow_type,

@@ -1,4 +1,8 @@
-"""The checks of a node, as ``flowactor health`` and the probes report them."""
+"""The checks of a node, as ``flowactor health`` and the probes report them.
+
+A node normally checks itself. An *old node*, whose version supports only levels (versions of the
+cluster's rules) below 6, cannot do that. The client then derives the result from a ``ClusterView``.
+"""
 
 from typing import Final
 
@@ -8,7 +12,7 @@ from flowactor.protocol.node_checks import NodeCheck
 from flowactor.protocol.views import ClusterView
 
 LAG_ENTRIES_MAX: Final = 100
-"""How far a voter may be behind if an old node is judged. A healthy voter is far closer."""
+"""``safety_of_old_node`` counts a voter as up to date if it lacks at most this many log entries."""
 
 
 def node_health(check: NodeCheck) -> Json:
@@ -41,6 +45,8 @@ def safety_of_old_node(view: ClusterView) -> NodeCheck:
     at_risk = []
     for group in view.groups:
         current = {group.leader, *(node for node, lag in group.lags if lag <= LAG_ENTRIES_MAX)}
+        # Only the leader knows how far behind the voters are. Without its view, none of them
+        # counts.
         others = running.intersection(group.voters, current if group.by_leader else ())
         if view.node in group.voters and 2 * len(others) <= len(group.voters):
             at_risk.append(group.group)

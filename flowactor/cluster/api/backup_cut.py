@@ -143,6 +143,9 @@ async def _is_confirmed(group: GroupActor[Any], term: int, index: int, seconds: 
 
 
 def _with_groups(group: GroupActor[Any], end: Held) -> Held:
+    """For the management group (group 0), add the existing groups and the last assigned group id to
+    the answer. ``cut`` uses them to detect that a group was created or removed.
+    """
     if not isinstance(group.machine, ManagementMachine):
         return end
     topology = group.machine.topology

@@ -32,18 +32,22 @@ def begin_change(
 
     Return None if the fast path does not apply. ``done`` gets the answer, or None if the client has
     to repeat the request in the ordinary way, for example because the variable has moved.
+    ``rejection`` converts an error to an answer.
 
     Raises:
         FlowactorError: the change is refused, and nothing happened.
     """
+    # During an upgrade, convert the value to a format that the older nodes can read.
     body = at_level(body, context.group.machine.level)
     size = len(body.value or b"")
+    # The sealer compresses and encrypts values. A large value would block the engine's thread.
     if context.group.sealer.lacks_key or size >= LARGE_BYTES_MIN:
         return None
+    # Refuse a value that would exhaust the memory of its readers. A small value cannot do that.
     if size > HARMLESS_BYTES:
         check_collections(body.value or b"", f"variable {body.name!r}")
     if context.group.sealer.is_on:
-        if context.leases.awaits_sealing:
+        if context.leases.awaits_sealing:  # the group cannot store sealed values yet
             return None
         body = sealed_change(context, body)
     operation = ClientOperation(request.session, request.sequence, request.acknowledged, body)
@@ -51,7 +55,8 @@ def begin_change(
     def on_outcome(outcome: Reply | FlowactorError) -> None:
         if isinstance(outcome, FlowactorError):
             done(rejection(request, outcome))
-        elif not is_expired(outcome):
+        elif not is_expired(outcome):  # the client's session is still valid
+            # ``Moved`` and ``Ending`` mean that nothing was applied, and ask for a retry.
             done(None if isinstance(outcome, (Moved, Ending)) else outcome)
         elif outcome.outcome_unknown:  # the next attempt opens the session if that is safe
             done(Rejected(Unavailable.__name__, outcome.message, outcome_unknown=True))
@@ -64,5 +69,5 @@ def begin_change(
 
 
 def sealed_change(context: RequestContext, body: VariableChange) -> VariableChange:
-    """Return a change in the form in which it enters the log."""
+    """Return the change with its value compressed or encrypted, as it enters the log."""
     return sealed(body, context.group.sealer)

@@ -21,6 +21,11 @@ def merge_groups(own: ReplicasView, reports: Iterable[ReplicasView]) -> tuple[Gr
 
 
 def _merge(own: GroupView | None, views: Iterable[GroupView]) -> GroupView:
+    """Combine the views of one group. ``own`` is None if this node has no replica of it.
+
+    The reported problems (``findings``, ``failing`` and ``outboxes``) come from this node unless it
+    is behind, because a leader that runs an older version may not report them.
+    """
     best = max(views, key=_quality)
     if own is None:
         return evolve(best, role="")

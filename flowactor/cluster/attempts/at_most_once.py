@@ -41,6 +41,8 @@ class StartRecords:
 
     def __init__(self, proposals: PendingProposals) -> None:
         self._proposals: Final = proposals
+        # The steps whose start this actor has proposed, but whose body it has not started. Each
+        # promise is set when the record is committed.
         self._unused: Final[dict[StepKey, Promise[None]]] = {}
 
     async def record(self, run: RunState, step: PendingStep, progress: StepProgress) -> None:
@@ -49,6 +51,7 @@ class StartRecords:
         if progress.has_started(run.run_id, key):
             return
         recorded = self._unused[key] = Promise()
+        # This is report number 1, with no heartbeat and no stream values.
         report = ReportProgress(run.run_id, run.epoch, key, step.attempt, 1, b"", ())
         self._proposals.add(recorded, encode(report))
         try:

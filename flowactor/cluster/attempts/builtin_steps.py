@@ -26,7 +26,9 @@ _TEMPORARY: Final = (WorldError, UnknownWorkflowType)
 
 
 async def run_in_engine(call: StepCall, serve: Serve) -> bytes | Failure:
-    """Run one attempt."""
+    """Run one attempt, and return its encoded result or its failure. ``serve`` sends a request to
+    this node, and the step's body finds it in the context variable ``SERVE``.
+    """
     token = SERVE.set(serve)
     try:
         if call.function is query_step.function:
@@ -39,7 +41,9 @@ async def run_in_engine(call: StepCall, serve: Serve) -> bytes | Failure:
 
 
 async def _query(call: StepCall, serve: Serve) -> bytes | Failure:
-    """Pass the payloads through without decoding them, because that could run users' code."""
+    """Execute the step through which a workflow queries another run. The payloads are passed
+    through without decoding them, because that could run users' code.
+    """
     (workflow_id, run_id, name, arguments), _ = query_step.signature.decode(call.arguments)
     query = Query(workflow_id, run_id, name, with_context(arguments, call.context))
     answer = await serve(Request.without_session(query, timeout_ms=_QUERY_MS))

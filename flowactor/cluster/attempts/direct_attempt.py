@@ -4,6 +4,9 @@ A task that only waits for a body in another thread costs more than sending the 
 outcome back. ``DirectAttempt`` therefore does the work of ``StepReports.execute`` in callbacks. It
 starts a task only to wait for a cancelled body to clean up, or for the last reports of a body to be
 recorded.
+
+*Reports* are the heartbeats, stream values and checkpoints that a body sends while it runs. They
+must be in the log before the attempt's outcome is passed on.
 """
 
 from collections.abc import Callable
@@ -28,9 +31,10 @@ class DirectAttempt:
     """One attempt. Creating it starts the step's body.
 
     Args:
+        due: the run and its pending step.
         taken: the step slots that ``StepRunner.take_at_once`` returned.
         tasks: the tasks of the run's actor. Cancel the attempt before they end.
-        wake: see ``StepReports.execute``.
+        wake: makes the run's actor propose the new reports.
     """
 
     def __init__(
@@ -49,7 +53,8 @@ class DirectAttempt:
         self._key: Final = (pending.command.step, pending.attempt)
         self._reports: Final = steps.open(call, self._key, wake)
         self._attempt, self._body = steps.runner.begin(call, due, taken, self._reports)
-        self._is_running = True
+        self._is_running = True  # until the body ends or is cancelled
+        # Set if the body ended with unrecorded reports. It cancels the wait for them.
         self._recording: trio.CancelScope | None = None
 
     def then(self, on_end: OnEnd) -> None:
@@ -60,7 +65,7 @@ class DirectAttempt:
             self._body.outcome.then(partial(self._ended, on_end))
 
     def ask_to_finish(self) -> None:
-        """See ``AttemptReports.should_finish``."""
+        """Signal that a planned handover of the run is waiting for the body to end."""
         self._reports.should_finish = True
 
     def cancel(self) -> None:
@@ -79,6 +84,7 @@ class DirectAttempt:
             self._steps.close(self._reports)
 
     def _ended(self, on_end: OnEnd) -> None:
+        """Pass the body's outcome to ``on_end``, now or once its reports are recorded."""
         if not self._is_running:
             return
         self._is_running = False

@@ -32,10 +32,15 @@ class SuspectReports:
         self._calls: Final = calls
         self._app: Final = app
         self._observer: Final = observer
+        # A suspect's weight says how likely it is to be the cause. Unlikely ones are not logged.
         self.waiting = [suspect for suspect in calls.suspects if suspect.weight > HARDLY]
 
     def report(self, machine: Machine) -> None:
-        """Report the suspects whose code is known, or all if the group has counted them."""
+        """Report each suspect whose source location is known by now.
+
+        ``calls.suspects`` becomes empty once the group has registered this process. The remaining
+        suspects are then reported without a location.
+        """
         for suspect in list(self.waiting):
             run = machine.runs.get(suspect.run_id)
             place = "" if run is None else call_sites.described(self._site(run, suspect))
@@ -45,6 +50,7 @@ class SuspectReports:
                 self._observer(RunSuspected(suspect.run_id, suspect.step, workflow_id, place))
 
     def _site(self, run: RunState, suspect: Suspect) -> str:
+        """Return the source location of the suspected step or workflow, or "" if it is unknown."""
         if suspect.step:
             return run.site_of(suspect.step)
         definition = self._app.find(run.workflow_type, run.version)

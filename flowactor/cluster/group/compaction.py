@@ -58,7 +58,8 @@ class Compaction:
         target = applied - min(self.trailing_entries, entries // 2)
         if times <= self.held_times_max:
             alive = [p for p in peers if p.ticks_silent < limits.ELECTION_TICKS_MAX]
-            # 0: not known yet to a new leader. Followers below the log need a snapshot anyway.
+            # A match index of 0 means that a new leader does not know it yet, so everything is
+            # kept. A follower that is behind the start of the log needs a snapshot anyway.
             matches = [peer.match_index for peer in alive]
             needed = [match for match in matches if match >= size.first_index or not match]
             target = min([target, *needed, *([] if held_index is None else [held_index])])

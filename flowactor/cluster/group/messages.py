@@ -18,18 +18,24 @@ from flowactor.raft import RaftEvent
 
 @fast_frozen
 class FromPeer:
+    """A message from another node."""
+
     sender: NodeId
     envelope: GroupMessage
 
 
 @frozen
 class Barrier:
+    """Asks for a linearizable read. ``promise`` is set once this replica has applied everything
+    that was committed before the request.
+    """
+
     promise: Promise[None]
 
 
 @fast_frozen
 class Completion:
-    """An event for the core: a finished disk operation or an internal request."""
+    """An event for the Raft core: a finished disk operation or an internal request."""
 
     event: RaftEvent
 
@@ -41,7 +47,7 @@ class Alarm:
 
 @frozen
 class Deferred:
-    """An action to run after the step of its batch, such as the result of a disk operation."""
+    """An action to run after the Raft core has handled the batch, such as a disk callback."""
 
     action: Callable[[], None]
 
@@ -59,7 +65,15 @@ Mail = bytes | FromPeer | Barrier | Completion | Alarm | Deferred | RetryPending
 
 @define
 class BatchInput:
-    """The input of one batch, sorted by kind."""
+    """The input of one batch, sorted by kind.
+
+    Attributes:
+        events: the inputs for the Raft core.
+        operations: the encoded operations that this node proposes.
+        forwarded: the encoded operations that other nodes have sent to this node as their leader.
+        senders: the nodes that sent ``forwarded``, as an ordered set.
+        deferred: the actions of the ``Deferred`` messages.
+    """
 
     events: list[RaftEvent] = Factory(list)
     operations: list[bytes] = Factory(list)

@@ -1,6 +1,7 @@
 """The storage interface of a group: its log, and the rows of its applied state.
 
-``flowactor.storage`` implements it with SQLite. The simulator's core depth has models of it.
+``flowactor.storage`` implements it with SQLite. Simulations that run only the core of a node use
+models instead.
 """
 
 from collections.abc import Callable, Sequence

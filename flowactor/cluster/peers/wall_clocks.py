@@ -45,13 +45,19 @@ class WallClocks:
         self._node: Final = node
         self._clock: Final = clock
         self._observer: Final = observer
-        self._readings: Final[dict[NodeId, tuple[int, int]]] = {}  # (its clock, our monotonic one)
-        self._stated: Final[dict[NodeId, tuple[int, int]]] = {}  # own (wall, monotonic), as sent
+        # Each peer's latest wall time, and our monotonic time when that reading arrived.
+        self._readings: Final[dict[NodeId, tuple[int, int]]] = {}
+        # Our wall time and monotonic time when we last sent a reading to each peer.
+        self._stated: Final[dict[NodeId, tuple[int, int]]] = {}
+        # The peers that run the first release.
         self._without_clock: Final[set[NodeId]] = set()
+        # The peers whose clock differs from ours, and has already been reported.
         self._different: Final[set[NodeId]] = set()
 
     def on_hello(self, node: NodeId, stated: str) -> None:
-        """Record the clock in a hello, as decimal digits; empty for nodes of the first release."""
+        """Record the clock in a hello, the first message of a connection. ``stated`` is in
+        nanoseconds, as decimal digits. It is empty for nodes of the first release.
+        """
         self._stated.pop(node, None)
         self._without_clock.discard(node)
         if stated.isdecimal() and len(stated) <= _DIGITS_MAX:

@@ -4,6 +4,9 @@ Nobody replays a dormant run, so code that no longer matches its history could g
 months. A woken run is replayed like any loaded run. If the code does not match, or is missing, the
 run is parked, which shows in ``status`` and starts the failure handler. In a rolling deploy, the
 sample of the last node is sure to meet only new code.
+
+A *dormant* run is a waiting run that exists only on disk. A *parked* run cannot continue until
+somebody fixes the cause.
 """
 
 from itertools import islice
@@ -31,13 +34,16 @@ class DeploySample:
         self.pending: dict[RunId, None] = {}
 
     def draw(self, incarnation: str) -> None:
-        """Choose the runs, the first time that this process may own any."""
+        """Choose some runs of each workflow version. Call this when the process may own runs; only
+        the first call has an effect. ``incarnation`` identifies the process, and seeds the choice.
+        """
         if self._is_drawn:
             return
         self._is_drawn = True
         machine = self._group.machine
         seed = crc32(incarnation.encode())
         for label in sorted(machine.dormant.counts(OfVersion), key=encode):
+            # A run that has not begun has nothing to replay, so it can only reveal missing code.
             if label.has_begun or not machine.nodes_with_code(label.workflow_type, label.version):
                 chosen = machine.dormant.sample(label, DEPLOY_SAMPLE_RUNS, seed, machine.clock_ns)
                 self.pending.update(dict.fromkeys(chosen))

@@ -3,6 +3,9 @@
 If a thousand runs each receive a megabyte at the same moment, the node would hold several copies of
 each. Two limits prevent that. Runs take turns to pass large events to their code, and no new step
 starts while too many bytes of results are waiting to be recorded.
+
+An *activation* passes new events to a run's code, and runs the code until it waits again. Its
+*position* is its number within the run.
 """
 
 from collections.abc import Callable, Iterable
@@ -57,9 +60,10 @@ class LargeValuesOfRun:
     def __init__(self, group: LargeValues, wake: Callable[[], None]) -> None:
         self._group: Final = group
         self._wake: Final = wake
-        self._position = -1  # of the activation that has a turn, or waits for one
-        self._has_asked = False
-        self._result_bytes = 0
+        # The position of the activation that last asked for a turn; -1 before the first.
+        self._position = -1
+        self._has_asked = False  # whether ``may_activate`` was called since the last ``update``
+        self._result_bytes = 0  # this run's part of the group's ``result_bytes``
 
     def may_activate(self, position: int, size: int) -> bool:
         """Return True if it is the run's turn to pass ``size`` bytes to its code."""

@@ -2,7 +2,8 @@
 
 The engine's own operations get no reply; the state of the machine shows whether one was applied. An
 operation that was lost on the way to the log, because a leader died or a link broke, must be
-proposed again. Positions, epochs and attempts make the repetition harmless.
+proposed again. A repetition is harmless, because operations carry counters (such as the number of
+a step's attempt) by which the state machine recognizes duplicates.
 """
 
 from collections.abc import Callable, Hashable
@@ -17,6 +18,14 @@ from flowactor.ports import Clock
 
 @define
 class _Proposal:
+    """An operation that has no outcome yet.
+
+    Attributes:
+        operation: the encoded operation, or None while it is only reserved.
+        at_ns: the monotonic time at which it was last proposed.
+        doublings: how often the interval between its repetitions has doubled.
+    """
+
     operation: bytes | None
     at_ns: int
     doublings: int = 0

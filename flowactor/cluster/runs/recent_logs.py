@@ -25,6 +25,7 @@ class RecentLogs:
 
     def __init__(self, node: NodeId) -> None:
         self.node: Final = node
+        # Each item is (run id, workflow type, line).
         self._lines: Final[deque[tuple[str, str, LogLine]]] = deque(maxlen=LOG_LINES_KEPT)
 
     @contextmanager
@@ -37,7 +38,9 @@ class RecentLogs:
             logger.logger.removeFilter(self._keep)
 
     def of(self, run_id: str, workflow_type: str = "") -> tuple[LogLine, ...]:
-        """The newest lines of a run, oldest first; with a type, only if the run had it."""
+        """Return the newest lines of a run, oldest first. If ``workflow_type`` is given, return
+        only the lines that were logged under that type.
+        """
         return tuple(
             line
             for run, kind, line in self._lines.copy()
@@ -51,6 +54,7 @@ class RecentLogs:
             step.reporter.log(line)
 
     def _keep(self, record: logging.LogRecord) -> bool:
+        """The logging filter. It copies the records of runs, and lets every record pass."""
         if context := run_context():
             with suppress(Exception):  # handlers report a message that cannot be formatted
                 line = LogLine(

@@ -53,8 +53,11 @@ class UnloadPolicy:
 
     @classmethod
     def of_node(cls, idle_runs: int, simulated: int | None) -> "UnloadPolicy":
-        """An operator who has raised ``idle_runs`` wants at least that many runs in memory. A
-        simulation gives its own allowance, and is too short for the usual idle time.
+        """Return the policy for a node with the setting ``idle_runs``.
+
+        An operator who has raised that setting wants at least that many runs in memory.
+        ``simulated`` is a simulation's allowance, or None on a real node. A simulation is too short
+        for the usual idle time.
         """
         if simulated is not None:
             return cls(simulated, simulated, TICK_SECONDS)
@@ -77,7 +80,8 @@ class Unloader:
         self._policy: Final = policy
         self._idle_ns: Final = round(policy.idle_seconds * NANOSECONDS)
         self._unchecked: list[RunId] = []  # the rest of the current pass, last run first
-        self._settled_index = -1  # at this log index, another pass would find nothing
+        # While the applied index has this value, another pass would find nothing. -1 forces a pass.
+        self._settled_index = -1
         self.woken_ns: Final[dict[RunId, int]] = {}
         """When each loaded run that was dormant has woken, in log time. The caller maintains it."""
 
@@ -86,6 +90,7 @@ class Unloader:
         allowance.
         """
         machine = self._group.machine
+        # Dormant runs count towards the allowance too.
         allowance = self._policy.per_voter * len(machine.voters) - machine.dormant.count
         if len(machine.runs) <= allowance or machine.level < DORMANT_RUNS:
             return 0
@@ -143,9 +148,10 @@ class Unloader:
         if waited_ns < self._idle_ns:
             return _Verdict.ASK_AGAIN
         due = machine.first_due(run)
+        # ``due[0]`` is the time of the run's next deadline, which would load it again soon.
         if due is not None and due[0] < now_ns + 2 * self._idle_ns:
             return _Verdict.KEEP
-        if machine.hold_of(run.run_id):
+        if machine.hold_of(run.run_id):  # it is paused, delayed or waiting in a queue
             return _Verdict.UNLOAD  # its code cannot run before the hold ends, which wakes it
 
         # The longer a replay takes, the less often a run may cause one.

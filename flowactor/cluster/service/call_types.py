@@ -1,6 +1,7 @@
 """Tells callers the declared types of calls and promises, and converts their JSON to those types.
 
-Nothing here is replicated, so only the nodes that a request passes through need its level.
+Nothing here is replicated, so during an upgrade only the nodes that a request passes through must
+support it. A node that lacks the workflow's code *relays* the request to a node that has it.
 """
 
 import inspect
@@ -22,6 +23,7 @@ from flowactor.workflow.engine.prechecks import PRECHECK, DescribePromise
 
 async def read_call_type(context: RequestContext, request: Request, body: ReadCallType) -> Answer:
     """List the handlers of a workflow or an actor, and describe the arguments of one call."""
+    # Version 0 asks for the newest. Wait until the group knows this node's versions too.
     if not body.version:
         await context.leases.announced()
     version = body.version or context.newest_version(body.workflow_type)
@@ -38,6 +40,7 @@ async def read_call_type(context: RequestContext, request: Request, body: ReadCa
         return CallType(version, handlers)
     signature, text = _call_of(definition, body.kind, body.name)
     convert = partial(_input_of, signature, body.arguments)
+    # This may call users' classes, so it runs in the thread for workflow code.
     found = await context.code.call(convert if body.arguments else partial(_type_of, signature))
     return CallType(version, handlers, inspect.cleandoc(text or ""), found)
 
@@ -69,6 +72,8 @@ def _type_of(signature: Signature) -> TypedInput:
 
 
 def _input_of(signature: Signature, text: str) -> TypedInput:
+    """Convert the JSON arguments in ``text``, or return their schema if ``text`` is empty."""
+
     def encode(values: dict[str, Any]) -> bytes:
         return payloads.for_request(signature.encode, (), values)
 
@@ -78,8 +83,10 @@ def _input_of(signature: Signature, text: str) -> TypedInput:
 async def read_promise_type(
     context: RequestContext, request: Request, body: ReadPromiseType
 ) -> Answer:
-    """Ask the run's interpreter. The history has only the name of the type, which may be ambiguous,
-    and the code may have computed the type.
+    """Describe the type of the value that a promise waits for, or convert JSON to that type.
+
+    This asks the run's interpreter, preferably on the node that owns the run. The history has only
+    the name of the type, which may be ambiguous, and the code may have computed the type.
     """
     await context.barrier(request)
     run = context.find(body.workflow_id, body.run_id)
@@ -90,6 +97,7 @@ async def read_promise_type(
         return await context.relay(request, run.workflow_type, run.version, (run.owner,))
     if context.app.find(run.workflow_type, run.version) is None:
         return await context.relay(request, run.workflow_type, run.version)
+    # ``PRECHECK`` is a reserved query name, which flowactor answers instead of the user's code.
     check = records.encode(DescribePromise(body.key, body.arguments))
     found = records.decode(await context.run_actors.query(run.run_id, PRECHECK, check))
     return CallType(run.version, input=found)

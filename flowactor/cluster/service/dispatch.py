@@ -93,11 +93,14 @@ class GroupService:
             self._in_progress[scope] = None
             try:
                 answer = await handler(context, request, body)
+                # Stored values may be encrypted or compressed. Convert them to the form that this
+                # caller may see.
                 if holds_values(type(answer)):
                     return await context.revealed(request, answer)
                 return answer
             finally:
                 del self._in_progress[scope]
+        # The scope was cancelled, either by ``close`` or by the timeout.
         if self._is_closed:
             error = Unavailable(f"node {context.node} has left {self.group.name}: try again")
             error.outcome_unknown = not isinstance(body, Read)

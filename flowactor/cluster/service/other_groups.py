@@ -1,7 +1,9 @@
-"""Handles requests from other groups: message deliveries, and the progress of a slot move.
+"""Handles requests from other Raft groups: delivering messages between runs, and reporting the
+progress of a move of hash slots to this group.
 
-Both wait until this node has announced itself, because a new group may accept messages and rows
-only once it has reached the level of the other groups.
+Both first wait for ``leases.announced``: until the group has registered this node, and has reached
+the *level* (the version of its rules) that all nodes support. Before that, a new group may not
+accept the messages and rows that the other groups send.
 """
 
 from typing import Final

@@ -5,6 +5,9 @@ encoded record. So these queries search for bytes. A record is encoded as a head
 fields in order, so every place in the queue "mail" begins with the same header and then the encoded
 string "mail". SQLite's ``instr`` can find that without decoding anything.
 
+A ``Hold``, in the table ``holds``, says why a run may not execute: it is paused, delayed or waiting
+in a queue. The queue's own list of waiting work is the state of a keyed actor, in ``actor_state``.
+
 **Before you change a record:** these queries depend on the order of the fields in ``QueuePlace``
 and ``QueuedRun``, and on which fields come last in ``Hold`` and ``QueuedStep``.
 
@@ -50,7 +53,8 @@ _BACKLOG: Final = f"""
 
 def count_backlog(shard: RunId, asked: ReadBacklog, select: Select) -> Backlog:
     """Count the waiting entries for each key, from the rows of the queue's actor. The keys that
-    were asked for come first, and then those with the most entries.
+    were asked for come first, and then those with the most entries. ``shard`` is that actor's
+    run id.
     """
     # Without its two terminating bytes, a packed string is a prefix of all longer ones.
     first = _LINES + pack_key(asked.prefix)[:-2]

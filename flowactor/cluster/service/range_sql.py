@@ -67,6 +67,8 @@ def _compare_time(bound: Bound, parameter: Parameter) -> str:
     time = datetime.fromisoformat(text_of(bound.value)).replace(tzinfo=None)
     exact = parameter(time.isoformat(timespec="microseconds") + "Z")
     early, late = parameter(_day(time, -1)), parameter(_day(time, 2))
+    # A value can satisfy the bound only if it is ``possible``. If it is also ``certain``, it does
+    # so whatever its UTC offset is.
     possible = f"value >= {early}"
     certain = f"value >= {late}"
     if bound.operator.startswith("<"):
@@ -76,6 +78,9 @@ def _compare_time(bound: Bound, parameter: Parameter) -> str:
 
 
 def _day(time: datetime, days: int) -> str:
+    """Return the date ``days`` after ``time``. Outside the calendar, return a string that sorts
+    after or before all dates.
+    """
     try:
         return (time.date() + timedelta(days=days)).isoformat()
     except OverflowError:

@@ -21,8 +21,9 @@ from flowactor.workflow.starting.same_input import is_same_input
 
 
 async def with_digest(group: ExecutionGroup, code: UserCode, start: StartRun) -> StartRun:
-    """The start with the digest of its input, if that is large. It is computed on the workflow
-    side, and replaces any digest that a client has sent.
+    """Return the start with the digest of its input, if the input is large and the node does not
+    encrypt. The digest is computed in the thread for workflow code, so that it does not block the
+    engine. A digest that a client has sent is never kept.
     """
     level = group.machine.level
     if needs_digest(start.arguments, level) and group.sealer.keys is None:
@@ -50,14 +51,14 @@ async def run_with_same_input(
         or (start.policy or StartPolicy()).choice(run.status) is not IfTaken.BY_INPUT
     ):
         return None
-    group.hand_over_rows()
+    group.hand_over_rows()  # so that ``group.state`` has the latest changes
     stored = first_input(group.state, run.run_id)
     level = machine.level
     if stored is None:
         return None
 
     def repeats(stored: bytes) -> bool:
-        recorded = group.sealer.open(stored)
+        recorded = group.sealer.open(stored)  # decrypted and decompressed
         digest = input_digest(recorded, level)
         if run.input_digest not in (digest, input_digest(stored, level)):
             return False  # it continued as new under an older level, which dropped its first input

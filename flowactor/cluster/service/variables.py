@@ -100,9 +100,12 @@ async def end_update(context: RequestContext, _request: Request, body: EndVariab
 
 
 async def list_names(context: RequestContext, request: Request, body: ListVariables) -> Answer:
-    """Return the names in the asked slot, and in the following slots that this group serves."""
+    """Return the names in the asked slot, and in the following slots that this group serves.
+
+    The answer also has the hash slot and the name at which the next page begins.
+    """
     await context.barrier(request)
-    context.group.hand_over_rows()
+    context.group.hand_over_rows()  # so that ``group.state`` has the latest changes
 
     def serves(slot: int) -> bool:
         return (
@@ -117,7 +120,11 @@ async def list_names(context: RequestContext, request: Request, body: ListVariab
     while serves(slot) and len(names) < PAGE_ITEMS_MAX:
         rows = context.group.state.page(VARIABLES.name, (slot,), first, _ROWS_AT_ONCE + 1)
         names += [name for _, name, *_ in rows[:_ROWS_AT_ONCE]]
-        slot, first = (slot, rows[-1][1]) if len(rows) > _ROWS_AT_ONCE else (slot + 1, "")
+        if len(rows) > _ROWS_AT_ONCE:
+            first = rows[-1][1]  # the name in the extra row, where the next read begins
+        else:
+            slot += 1
+            first = ""
     return VariableNames(tuple(names), slot, first)
 
 

@@ -1,4 +1,7 @@
-"""Slows down callers that wake dormant runs faster than the group can handle them."""
+"""Slows down callers that wake dormant runs faster than the group can handle them.
+
+A *dormant* run is a waiting run that exists only on disk. Waking it means loading and replaying it.
+"""
 
 import trio
 

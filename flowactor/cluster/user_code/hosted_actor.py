@@ -107,14 +107,18 @@ class _HostedActor(HostedRun):
         return CaughtUp(self._actor.unfinished)
 
     def _activate(self, ticket: Ticket, request: Activate) -> Generator[None, None, Activated]:
+        """Pass new events to the actor's code, and return the ``Advance`` that records the
+        resulting commands. The generator yields between slices of a long activation.
+        """
         actor = self._actor
         now_ns = request.now_ns
-        actor.live = True
+        actor.live = True  # this is not a replay
         actor.identity = digest_of(request.origin, self._source.info.workflow_id)
         consumed, commands = yield from actor.activate_in_slices(
             now_ns, request.consumed, self._events(request), request.level
         )
         place = (ticket.run_id, ticket.epoch, ticket.position)
+        # The Python version is recorded only once all nodes of the group know that field.
         python = PYTHON if request.level >= RECORDED_READINGS else 0
         advance = Advance(*place, now_ns, consumed, commands, python=python)
         advance = self._searchable(advance, request.level)

@@ -35,7 +35,8 @@ class Ticket(NamedTuple):
 
     Attributes:
         generation: number of the interpreter among those that the run's actor has opened.
-        epoch, position: for an activation, the run's values when it began. Otherwise 0.
+        epoch, position: for an activation, how many owners the run had had, and how many
+            activations it had recorded, when this one began. Both are 0 for other requests.
     """
 
     run_id: RunId
@@ -80,8 +81,8 @@ class Activate:
 
     Attributes:
         consumed: ``events`` as the ``Advance`` refers to them.
-        last_turn: see ``Interpreter.activate``.
-        level: the group's level.
+        last_turn: if this activation is being repeated, the ``unread_from`` of its first attempt.
+        level: the version of the replicated rules that the group uses.
         origin: the origin of the cluster, for the messages that a keyed actor begins.
     """
 
@@ -95,12 +96,12 @@ class Activate:
 
 @frozen
 class Proceed:
-    """Go on with a paused activation."""
+    """Continue an activation that was answered with ``Paused``."""
 
 
 @frozen
 class Query:
-    """Call a query method. Answered by ``QueryAnswered``."""
+    """Call a query method. Answered by a ``QueryAnswered`` with the same ``number``."""
 
     number: int
     name: str
@@ -161,7 +162,8 @@ class Activated:
             is not sealed yet and ``encoded`` is empty (``cluster.runs.earlier_values``).
         calls: how to execute the steps that it schedules.
         continues: as in ``CaughtUp``.
-        unread_from: see ``Activation``.
+        unread_from: the interpreter's turn, counted from 0, in which the run ended although some
+            signals had not been delivered to it. Otherwise None.
     """
 
     advance: Advance
@@ -190,7 +192,8 @@ class Blocked:
 
     Attributes:
         reason: names file and line.
-        counts: as a try of the run. False for the code of a query, and for postponed code.
+        counts: whether this uses up one of the tries that the run gets before it is parked. False
+            for the code of a query, and for postponed code.
     """
 
     reason: str
@@ -213,9 +216,14 @@ OnAnswer = Callable[[Ticket, Answer], None]
 
 @fast_frozen
 class CodeSource:
-    """Everything that the workflow side needs to interpret a run. ``call`` calls the code, and
-    ``read_state`` reads the rows of a keyed actor. Requests and answers have values in their stored
-    form, and ``sealer`` converts them for the interpreter.
+    """Everything that the workflow side needs to interpret a run.
+
+    Attributes:
+        call: the function through which the user's code is called.
+        sealer: *opens* (decrypts and decompresses) values for the interpreter, and *seals* its
+            results. Requests and answers have values in their stored form.
+        read_state: reads a page of a keyed actor's rows, starting at the given key.
+        receivers: finds the signatures of the workflows and handlers that this run calls.
     """
 
     definition: WorkflowDefinition

@@ -67,6 +67,7 @@ def typed_input(
     if not isinstance(given, dict):
         problem = f"give a JSON object with the arguments by name; {listed}"
         return TypedInput("", problems=(("", problem),))
+    # Only the first unknown parameter is reported.
     problems = [("", f"unknown parameter {x!r:.80}; {listed}") for x in given if x not in hints][:1]
     values = {}
     for name, hint in hints.items():

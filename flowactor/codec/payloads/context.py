@@ -76,7 +76,7 @@ ACTIVE: Final = _Active()
 """The scheduler of the run whose code this thread executes. See ``workflow.engine.context``."""
 
 STEP_INFO: Final[ContextVar[Any]] = ContextVar("flowactor_step_info")
-"""The step whose body is executing. See ``workflow.step_calls``."""
+"""The step whose body is executing. See ``workflow.steps.calls``."""
 
 
 class _Call(threading.local):
@@ -93,8 +93,10 @@ class _Call(threading.local):
         named: the classes whose names the encoder has written, because no hint names them.
             It also has the class and name of each member of a large enum that was written.
         doubts: see ``changes.classes.collecting_doubts``.
-        differences: see ``changes.differences``.
-        kept: the ``KeptFields`` that the encoder adds to their objects, else None.
+        differences: collects how stored values differ from their current classes
+            (``changes.differences``), or None.
+        kept: the stored fields that the current classes lack (``KeptFields``), which the encoder
+            writes back with their objects, or None.
         in_attributes: the encoder is inside an attribute that is not a field.
         is_result: the decoder reads a result that was written with the hint of its function. A map
             in it is a finished object, and never a caller's input for a constructor.

@@ -1,5 +1,9 @@
 """Tells a higher layer which classes of the program occur in payloads, before an object of the
 class is decoded. Type hints cannot tell: a payload may also name a subclass, or have no hint.
+
+The watcher is ``workflow.guards.set_order``, which recompiles the methods of these classes so that
+they iterate over sets in a fixed order. The watchdog of workflow code checks ``is_announcing``, so
+that the time for compiling does not count against a run.
 """
 
 import functools
@@ -7,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 _CLASSES: Final[list[type]] = []
-"""Bounded by the classes of the program."""
+"""All classes announced so far, for watchers that are added later."""
 _IN_PROGRESS: Final[list[type]] = []
 _WATCHERS: Final[list[Callable[[type], object]]] = []
 

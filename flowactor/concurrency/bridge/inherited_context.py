@@ -15,14 +15,16 @@ class InheritedContext:
     """The context variables of the code that creates this object.
 
     A node is often created at module level and started by the first web request. It then serves
-    all later requests, so it must not inherit the variables of the code that starts it. Code
-    that may be serving a request passes its variables only to a block. That is any thread other
-    than the main thread, and whatever a WSGI or ASGI server has called for a request.
+    all later requests, so it must not inherit the variables of the code that starts it.
+
+    The creator itself may be serving a request, if it runs outside the main thread or was called
+    by a WSGI or ASGI server. Its variables are then passed on only by ``for_block``.
     """
 
     def __init__(self) -> None:
         is_program = current_thread() is main_thread() and not _is_in_request()
         self._created: Final = copy_context() if is_program else Context()
+        # A token can be reset only in its own context, so ``for_block`` can recognize the creator.
         self._token = _MARK.set(None)
 
     def for_start(self) -> Context:
@@ -41,7 +43,9 @@ class InheritedContext:
 
 
 def _is_in_request() -> bool:
-    """Neither interface has another sign of a request than the arguments of the application."""
+    """True if the call stack has a WSGI or ASGI application that is serving a request. Such an
+    application can be recognized only by the conventional names of its parameters.
+    """
     frame = inspect.currentframe()
     while frame is not None:
         names = frame.f_code.co_varnames[: frame.f_code.co_argcount]
@@ -56,7 +60,7 @@ def _is_in_request() -> bool:
 
 @contextmanager
 def copying_changes_to(context: Context) -> Iterator[None]:
-    """Set the variables that the block sets, such as a lifespan, in ``context`` too."""
+    """Copy the variables that the block sets, for example in a lifespan hook, to ``context``."""
     before = copy_context()
     yield
     for variable, value in copy_context().items():

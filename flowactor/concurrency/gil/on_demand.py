@@ -77,7 +77,7 @@ class OnDemandThread:
             self._look()
             if self._has_work():
                 worked_at = monotonic()
-        release_tool()
+        release_tool()  # frees flowactor's ``sys.monitoring`` tool id, unless it is still needed
 
 
 def warn(message: str, *arguments: object, error: BaseException | None = None) -> None:

@@ -16,7 +16,9 @@ class _SwitchInterval:
     """All nodes and workers of a process share the interval. The longest request wins."""
 
     def __init__(self) -> None:
+        # The interval that each owner has asked for, in seconds. 0 asks for the default.
         self._requests: Final[dict[object, float]] = {}
+        # The program's own interval, and the one that this class has last set.
         self._original = self._applied = 0.0
         self._lock = RLock()
 

@@ -39,6 +39,8 @@ def make_app(
     config = conf.load()
     workflows, queues = _listed("workflows", workflows), _listed("queues", queues)
     schedules, around = _listed("schedules", schedules), _listed("around", around)
+    # Each database has an outbox: tables of starts and messages that commit with the project's
+    # transactions. A scheduled workflow, the relay, delivers their rows to the cluster.
     for alias in config.databases:
         databases.warn_if_untested(connections[alias].vendor, repr(alias))
         name = "django_outbox" if alias == DEFAULT_DB_ALIAS else f"django_outbox_{alias}"
@@ -54,7 +56,7 @@ def make_app(
         queues += [queue for queue in config.queues if queue.name not in replaced]
         workflows.append(task_workflow(config))
         schedules += task_schedules(config)
-        config.tasks.import_errors()
+        config.tasks.import_errors()  # checks the exception classes that the task options name
     app = fa.App(
         workflows,
         queues=queues,
@@ -80,7 +82,9 @@ def _call_of_task(target: object, args: tuple[Any, ...], kwargs: dict[str, Any])
 
 
 def _warn_of_utc(schedules: Iterable[fa.Schedule]) -> None:
-    """Following ``TIME_ZONE`` instead would move the schedules that already exist."""
+    """Warn about schedules that default to UTC although the project has another ``TIME_ZONE``.
+    Following that setting instead would move the schedules that already exist.
+    """
     zone = settings.TIME_ZONE
     for schedule in schedules:
         if schedule.has_default_timezone and zone and not _is_utc(zone):

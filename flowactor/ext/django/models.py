@@ -1,4 +1,10 @@
-"""The bookkeeping tables. Times are seconds since 1970, so they do not depend on ``USE_TZ``."""
+"""The bookkeeping tables. Times are seconds since 1970, so they do not depend on ``USE_TZ``.
+
+``Start`` and ``Message`` are the *outbox*: the application writes them in its own transactions, and
+the *relay* delivers them to the cluster after the commit. ``Journal`` keeps delivered rows, in case
+the cluster is restored from an earlier backup. These models only declare the tables. The logic is
+independent of Django, and is in the modules that each model names.
+"""
 
 from django.db import models
 
@@ -62,7 +68,12 @@ class Message(models.Model):
 
 
 class Journal(models.Model):
-    """A start or a message that has been delivered. See ``flowactor.ext.outbox.journal``."""
+    """A start or a message that has been delivered. See ``flowactor.ext.outbox.journal``.
+
+    ``first`` and ``last`` are the values of a counter in the cluster before and after the delivery.
+    They tell whether a backup includes it. Counters are comparable within one ``origin``, which is
+    a cluster and all clusters that were restored from it.
+    """
 
     key = models.CharField(max_length=32, primary_key=True)
     workflow_id = models.TextField()
@@ -85,7 +96,14 @@ class Journal(models.Model):
 
 
 class Lease(models.Model):
-    """The cluster that relays this database's outbox. See ``flowactor.ext.outbox.lease``."""
+    """The cluster that relays this database's outbox. See ``flowactor.ext.outbox.lease``.
+
+    Attributes:
+        origin, cluster: identify the holder.
+        renewed: when the holder last renewed the lease.
+        usurped: the holder from which an unrelated cluster has taken it without being told to.
+        pruned: the highest counter of this origin that has been deleted from the journal.
+    """
 
     key = models.IntegerField(primary_key=True)
     origin = models.TextField()

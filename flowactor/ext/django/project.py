@@ -27,6 +27,7 @@ def load_app() -> fa.App:
             f"the option 'app' is {path!r}, which is not an app. Write MODULE:NAME, as in"
             " 'shop.workflows:app'"
         )
+    # ``make_app`` adds this hook to every app, so its absence reveals a plain ``fa.App``.
     if not any(isinstance(hook, OwnConnections) for hook in found.around):
         raise ImproperlyConfigured(
             f"{path} would run neither tasks nor the outbox: create it with"

@@ -26,8 +26,11 @@ _TASK_DECORATOR: Final = re.compile(rb"^@[\w.]*task\b", re.MULTILINE)
 
 
 def check_tasks(config: conf.Config) -> Iterator[checks.CheckMessage]:
-    """Report invalid errors, labels and schedules, and the entries that match no task."""
+    """Report invalid exception classes, worker labels (``on``) and schedules in the settings, and
+    the entries of the option ``tasks`` that match no task.
+    """
     try:
+        # These calls are made only for their validation.
         config.tasks.import_errors()
         task_schedules(config)
         if config.tasks.values_of("on"):
@@ -45,6 +48,7 @@ def check_tasks(config: conf.Config) -> Iterator[checks.CheckMessage]:
 
 
 def _problem_of_path(path: str) -> str:
+    """Return why ``path`` is not the path of a task, or "" if it is."""
     try:
         actual = find_task(path).module_path
     except LookupError as error:
@@ -53,7 +57,9 @@ def _problem_of_path(path: str) -> str:
 
 
 def _problem_of_pattern(pattern: str) -> str:
-    """Django has no registry of tasks. So search the imported modules, and then the likely ones."""
+    """Return a message if no task matches ``pattern``, and otherwise "". Django has no registry of
+    tasks, so this searches the imported modules, and then imports the likely ones.
+    """
     if any(_has_match(module, pattern) for module in list(sys.modules.values())):
         return ""
     for name in _likely_modules(pattern):

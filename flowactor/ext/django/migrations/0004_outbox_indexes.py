@@ -29,6 +29,7 @@ def _indexes(connection: Any, *, existing: bool) -> Iterator[tuple[str, str, lis
 
 
 def _create(_apps: Any, editor: Any) -> None:
+    # 191 characters of four bytes fit into 767 bytes, the key limit of InnoDB's older row formats.
     prefixes = {"workflow_id": "(191)"} if editor.connection.vendor == "mysql" else {}
     for name, table, columns in _indexes(editor.connection, existing=False):
         listed = ", ".join(editor.quote_name(each) + prefixes.get(each, "") for each in columns)
