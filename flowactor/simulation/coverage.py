@@ -2,6 +2,8 @@
 
 A checker that never fires may never have seen the state it guards against. So rare and important
 states are counted by name, and a campaign reports the names it never reached.
+
+A *campaign* is a series of simulations with different seeds.
 """
 
 from collections import Counter

@@ -44,6 +44,8 @@ class Failure:
         """Describe the exception that ended a run."""
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
+        # Both are suffixes of the message: ``place`` comes from the traceback, and ``lines`` says
+        # where runs are waiting. Only ``lines`` goes into the field ``Failure.place``.
         place = ""
         lines = ""
         match error:

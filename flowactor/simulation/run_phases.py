@@ -105,6 +105,7 @@ class SimulationRun:
             self.cluster.close()
 
     def _heal(self, healed: trio.Event) -> None:
+        """End the fault phase, and direct the clients to the nodes that can still answer."""
         self.clients.heal(self.context.heal())
         healed.set()
 

@@ -75,6 +75,7 @@ class ClusterKeys:
         self._rng: Final = stream(seed, "keys")
         self._newest: Final = Keys(KeyRing(self._rng.randbytes(KEY_BYTES)))
         self._machines: Final[dict[int, Keys]] = {}
+        # The rotations whose late node is still waiting for its key.
         self._late: Final[list[Rotation]] = []
         self.compress: Final = self._sealing.compress
         self.opener: Final = Sealer(self._newest if self._sealing.encrypt else None)
@@ -103,6 +104,7 @@ class ClusterKeys:
                 events.at(round(until * NANOSECONDS) + 1, partial(self._catch_up, rotation))
 
     def _rotate(self, rotation: Rotation, marks: Coverage) -> None:
+        # Create the late machine's keys now, or its first call of ``of`` would get the new key.
         self.of(rotation.late)
         self._late.append(rotation)
         self._add_key()

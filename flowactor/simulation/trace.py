@@ -98,6 +98,7 @@ class Trace:
         return self._hash.hexdigest()
 
     def _fold(self) -> None:
+        """Add the buffered lines to the digest, and update ``lines`` and ``count``."""
         chunk = self._chunk
         self._chunk = []
         if self._keep:

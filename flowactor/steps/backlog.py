@@ -14,9 +14,11 @@ def overload_of(slots: Slots) -> tuple[str, int] | None:
     """Return the resource for which steps have been waiting too long, and the number of waiting
     steps. Steps that wait for a slot count toward the resource that running steps are short of.
     """
+    # The seconds for which each step has been waiting for a Django database connection.
     waits = connection_waits()
     if max(waits, default=0) >= OVERLOAD_SECONDS:
         return "connections", len(waits) + slots.waiting
+    # The pacer delays steps while too many threads compete for the GIL.
     steps, seconds = PACER.backlog()
     if seconds >= OVERLOAD_SECONDS:
         return "cpu", steps + slots.waiting

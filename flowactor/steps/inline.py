@@ -21,6 +21,7 @@ from flowactor.steps.outcomes import Body, Outcome, Stops, perform
 from flowactor.steps.slots import Slots
 from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
 
+# The exceptions that stop a body from outside, rather than report its failure.
 _STOPS: Final[Stops] = (trio.Cancelled, KeyboardInterrupt, GeneratorExit)
 
 
@@ -105,7 +106,7 @@ class _ThisLoop:
 
     async def _run(self, job: Job) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()  # a node that has stopped begins no body
-        if not job.take(self):
+        if not job.take(self):  # the node has given up the job in the meantime
             return
         call = job.call
         outcome = None

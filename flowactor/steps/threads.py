@@ -60,6 +60,7 @@ class WorkerThreads:
             self._back.flush()
 
     def _add_wait(self, job: Job, seconds: float) -> None:
+        """Tell the job, in the node's event loop, how long the pacer has delayed it."""
         self._back.put(job.add_wait, seconds)
         self._back.flush()
 
@@ -79,6 +80,7 @@ class WorkerThreads:
 
 
 def _perform(job: Job, paced: PacedBody) -> Outcome:
+    """Call the step's function in this thread, and return its encoded result or its failure."""
     name = getattr(job.call.function, "__qualname__", "")
     try:
         with step_context(job.info), Enrolled(partial(PACER.is_busy, paced), name) as thread:

@@ -64,6 +64,7 @@ class Slices(Generic[T]):
         self._work.close()
 
     def _slice(self) -> _Result[T] | None:
+        """In the worker, run the job until its next ``yield``. Return None if it has more to do."""
         if self._cancelled:
             self._work.close()
         try:
@@ -73,9 +74,11 @@ class Slices(Generic[T]):
         return None
 
     def _after(self, outcome: _Result[T] | WorldError | None) -> None:
+        """On the event loop, submit the next slice or deliver the outcome."""
         if outcome is None:
             self.begin()
         elif not self._cancelled:
             self._done(outcome.value if isinstance(outcome, _Result) else outcome)
         elif isinstance(outcome, _Result) and outcome.value is not None:
+            # The job finished before it could be stopped. A closed generator would give None.
             self._unwanted(outcome.value)

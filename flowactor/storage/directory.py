@@ -48,6 +48,8 @@ class DirectoryDisk:
         self._path: Final = Path(path).absolute()
         self._vfs: Final = vfs
         try:
+            # ``close`` needs the directories that are new, innermost first, and the files that were
+            # already there.
             self._created: Final = [x for x in (self._path, *self._path.parents) if not x.exists()]
             self._path.mkdir(parents=True, exist_ok=True)
             self._found: Final = set(self.names())
@@ -178,6 +180,7 @@ class DirectoryDisk:
         """Unlock the directory. Call it after everything else is closed."""
         for name in list(self._locks):
             self._unlock(name)
+        # If the lock file is the only new file, remove it and the new directories.
         with suppress(OSError):  # `mv` would put the real directory inside one that was left behind
             if set(self.names()) - self._found == {LOCK_FILE}:
                 (self._path / LOCK_FILE).unlink()

@@ -71,6 +71,7 @@ class FileLock:
 
 
 def _lock(descriptor: int, shared: bool, first: int, size: int) -> bool:
+    """Lock without waiting. Return True for a range lock, or False after using ``flock``."""
     if sys.platform == "linux":
         try:
             _lock_range(descriptor, fcntl.F_RDLCK if shared else fcntl.F_WRLCK, first, size)

@@ -32,6 +32,7 @@ from flowactor.storage.faults import KEEP
 from flowactor.storage.log_rows import HARD_STATE_BYTES
 from flowactor.storage.rowid_tables import has_rowid
 
+# Kind 2 is ``EntryKind.CONFIGURATION``.
 _ROWS: Final = """SELECT grp, count(*), min(idx), max(idx), sum(length(data)),
     group_concat(idx) FILTER (WHERE kind = 2) FROM entry GROUP BY grp"""
 _CONFIGURATIONS_INDEXED: Final = """SELECT grp, group_concat(idx)
@@ -60,15 +61,20 @@ def check_rows(connection: apsw.Connection, where: str) -> dict[GroupId, int]:
     indexed: dict[Any, Any] = dict(_ask(connection, _CONFIGURATIONS_INDEXED))
     sizes = {}
     for group, count, lowest, highest, size, configurations in _ask(connection, _ROWS):
+        # A group has its hard state at index 0, and its log from ``start + 1`` on. The *doomed*
+        # rows ``first`` to ``last`` have left the log, but are not deleted yet.
         start, first, last = starts.pop(group, (0, 1, 0))
         doomed = max(0, last - first + 1)
-        remaining = count - 1 - doomed
+        remaining = count - 1 - doomed  # the entries that are still in the log
+        # ``end`` is the highest index that the group must have if there are no gaps.
         if remaining:
             end = start + remaining
         elif doomed:
             end = last
         else:
             end = 0
+        # The scan must span 0 to ``end``, and find the same configurations as the index. The
+        # lookups by key must find one hard state, all doomed rows, and the same end.
         found = (lowest, highest, configurations, *_look_up(connection, group, first, last))
         if found != (0, end, indexed.pop(group, None), 1, doomed, end):
             raise StorageCorrupt(
@@ -77,6 +83,7 @@ def check_rows(connection: apsw.Connection, where: str) -> dict[GroupId, int]:
                 f" {KEEP}"
             )
         sizes[GroupId(group)] = size - HARD_STATE_BYTES
+    # The loop above has popped every group that has rows.
     for group in (*starts, *indexed):
         raise StorageCorrupt(f"{where}: the rows of group {group} are missing; {KEEP}")
     return sizes

@@ -83,6 +83,7 @@ class LogStart:
 
     @property
     def is_clear(self) -> bool:
+        """True if no rows are waiting to be deleted."""
         return self.doomed_last < self.doomed_first
 
     def row(self, group: GroupId) -> tuple[Any, ...]:
@@ -90,9 +91,7 @@ class LogStart:
 
     @classmethod
     def from_row(cls, row: tuple[Any, ...], where: str) -> Self:
-        """Raises:
-        StorageCorrupt: the checksum is wrong.
-        """
+        """Decode a row of the file ``where``. Raise ``StorageCorrupt`` for a wrong checksum."""
         group, *fields, crc = row
         start = cls(*fields)
         try:
@@ -134,9 +133,7 @@ class Dropped:
 
     @classmethod
     def from_row(cls, row: tuple[Any, ...], where: str) -> Self:
-        """Raises:
-        StorageCorrupt: the checksum is wrong.
-        """
+        """Decode a row of the file ``where``. Raise ``StorageCorrupt`` for a wrong checksum."""
         group, *facts, crc = row
         try:
             sound = crc32(_DROPPED.pack(group, *facts)) == crc
@@ -163,7 +160,7 @@ class Tail:
     deleted: tuple[int, int] = (0, 0)
 
     def copy(self) -> "Tail":
-        """For each write, and cheaper than ``attrs.evolve``."""
+        """Return a shallow copy. Each write needs one, and ``attrs.evolve`` is slower."""
         return Tail(self.hard_state, self.start, self.last_index, self.data_bytes, self.deleted)
 
 
@@ -173,11 +170,10 @@ def entry_row(group: GroupId, entry: Entry) -> Row:
 
 
 def entry_of(row: Row, where: str) -> Entry:
-    """Raises:
-    StorageCorrupt: the checksum is wrong.
-    """
+    """Decode an entry of the file ``where``. Raise ``StorageCorrupt`` for a wrong checksum."""
     _verify(row, where)
-    return Entry(row[2], row[1], EntryKind(row[3]), row[4])
+    _, index, term, kind, data, _ = row
+    return Entry(term, index, EntryKind(kind), data)
 
 
 def hard_state_row(group: GroupId, state: HardState) -> Row:
@@ -187,18 +183,15 @@ def hard_state_row(group: GroupId, state: HardState) -> Row:
 
 
 def hard_state_of(row: Row, where: str) -> HardState:
-    """Raises:
-    StorageCorrupt: the checksum is wrong.
-    """
+    """Decode a group's row at index 0. Raise ``StorageCorrupt`` for a wrong checksum."""
     _verify(row, where)
-    vote, commit = _VOTE_AND_COMMIT.unpack(row[4])
-    return HardState(row[2], NodeId(vote), commit)
+    _, _, term, _, data, _ = row
+    vote, commit = _VOTE_AND_COMMIT.unpack(data)
+    return HardState(term, NodeId(vote), commit)
 
 
 def configuration_of(encoded: bytes, where: str) -> Configuration:
-    """Raises:
-    StorageCorrupt: the bytes are not a configuration.
-    """
+    """Decode a configuration, or raise ``StorageCorrupt``. Empty bytes mean no members."""
     if not encoded:
         return Configuration()
     try:

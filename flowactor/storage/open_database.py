@@ -98,8 +98,10 @@ def execute_with_rows(connection: apsw.Connection, sql: str, rows: Iterable[Iter
 
 
 def _refuse_other_versions(connection: apsw.Connection, where: str) -> None:
-    """SQLite takes a damaged version for a future format: it opens the file read-only, or reports
-    an error in the SQL.
+    """Raise ``StorageCorrupt`` if the file's header has an unknown format version.
+
+    SQLite would mistake the damage for a future format, and open the file read-only or report an
+    error in the SQL.
     """
     with translated(where):
         _, header = connection.read("main", 0, 0, _HEADER.size)

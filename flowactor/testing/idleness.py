@@ -17,8 +17,10 @@ from flowactor.machine.state import StepState
 
 def is_busy(leader: ExecutionGroup) -> bool:
     """True if anything happens other than timers."""
+    # Messages between runs are undelivered, or a dormant run is overdue to be loaded.
     if leader.machine.outbox.lanes or leader.machine.dormancy.is_behind:
         return True
+    # A run has unhandled events and is not on hold, or one of its steps is running.
     return any(
         (run.inbox and not leader.machine.hold_of(run.run_id))
         or any(step.state is StepState.RUNNING for step in run.steps.values())

@@ -35,6 +35,7 @@ _PYTEST_MIN = (7, 4)
 
 
 def _function(text: str) -> str:
+    """Validate the value of ``--crash-function``."""
     if not re.fullmatch(r"[\w.]+:[\w.]+", text):
         raise pytest.UsageError(
             f"--crash-function {text}: write the module, a colon and the function, as in"
@@ -101,6 +102,7 @@ def _tests_crashes(options: Any) -> bool:
 
 
 def _observe(options: Any) -> None:
+    """Patch libraries so that the crash test sees their side effects."""
     if getattr(pytest, "version_tuple", ())[:2] < _PYTEST_MIN:
         raise pytest.UsageError(
             f"the crash test needs pytest 7.4 or later, not {pytest.__version__}"

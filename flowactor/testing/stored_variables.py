@@ -32,8 +32,8 @@ class VariableFindings:
 
     Attributes:
         unreadable: the problem of each variable that the code cannot read.
-        doubts: see ``changes.classes.doubt``; each with the name of a variable.
-        warnings: what could not be checked, and why.
+        doubts: maps each possibly ambiguous change of a class to a variable that it affects.
+        warnings: what could not be checked, and why. The dict serves as an ordered set.
     """
 
     unreadable: dict[str, str] = field(factory=dict)
@@ -80,12 +80,15 @@ def _check(name: str, data: bytes, found: VariableFindings) -> None:
         try:
             payloads.decode_payload(data, hint, "value", keeps_type=True)
         except InvalidInput as error:
+            # The error is certain if it reports an ambiguous change (such messages contain
+            # ``ADVICE``), or if all of the value's classes were found.
             if ADVICE in str(error) or (tail and not unknown):
                 found.unreadable[name] = str(error)
             else:
                 what = escaped(f"of the class {unknown[0]}" if unknown else f"such as {name!r}")
                 text = f"variables {what} were not checked: import their classes in the app"
                 found.warnings[text] = None
+    # ``kept`` describes stored fields that the current class lacks, and that a copy would lose.
     found.warnings |= {
         f"update() of a variable would be refused if it returned a copy: {kept.loss}": None
         for kept in differences.kept.by_class.values()
@@ -99,7 +102,7 @@ def _hint_for(stored: Any, types: StoredTypes) -> Any:
     except for a ``TypedDict``.
     """
     match stored:
-        case int():
+        case int():  # an index into the list of stored classes
             return find_imported(types.classes[stored].name) or Any
         case ["list", item]:
             return list[_hint_for(item, types)]  # type: ignore[misc]

@@ -3,8 +3,8 @@ depend on consensus.
 
 The path of a message from one node to another::
 
-    Outbox.put -> pump -> records.join -> Connection.send -> network
-               -> Connection.receive -> message_batches.unpack -> receiver
+    SendQueue.put -> pump -> records.join -> Connection.send -> network
+                  -> Connection.receive -> message_batches.unpack -> receiver
 
 - ``WebSocketTransport``: ``ports.Transport`` over WebSockets, on TCP or on a simulated network.
 - ``MemoryTransport``: the same within one process; passes the same conformance suite.

@@ -114,6 +114,7 @@ def chart_of(period: Period, start: datetime, series: Mapping[str, Sequence[int]
 
 
 def _stacked(counts: Mapping[str, int], top: int) -> tuple[ColumnSegment, ...]:
+    """Stack one column from the bottom (y = 100). A count of ``top`` fills the whole height."""
     bars = []
     y = 100.0
     for name, count in counts.items():
@@ -125,8 +126,10 @@ def _stacked(counts: Mapping[str, int], top: int) -> tuple[ColumnSegment, ...]:
 
 
 def _times(period: Period, start: datetime) -> tuple[tuple[float, str], ...]:
+    """Return the position and the label of each mark on the time axis."""
     length = period.buckets * period.bucket
     form = "%b %d" if period.tick >= _DAY else "%H:%M"
+    # The time from ``start`` to the next multiple of ``tick``.
     first = -(start - _EPOCH) % period.tick
     offsets = (first + number * period.tick for number in range(length // period.tick + 1))
     marks = ((round(100 * offset / length, 2), f"{start + offset:{form}}") for offset in offsets)

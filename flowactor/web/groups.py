@@ -13,7 +13,9 @@ GROUP_SIZE_MIN: Final = 5
 """Fewer things of one name are shown one by one."""
 PAGE_PREFIX: Final = "page-"
 """Starts each parameter of an address that holds the page number of a list."""
+# The order of a group's members by status. All other statuses follow.
 _URGENCY: Final = {"failed": 0, "retrying": 1, "repaired": 2}
+# The statuses that a summary lists first, after "done".
 _FIRST: Final = ("failed", "retrying", "cancelled")
 
 
@@ -87,7 +89,7 @@ class Slice(Generic[T]):
     items: Sequence[T]
     number: int
     pages: int
-    skipped: int
+    skipped: int  # the number of items on earlier pages
     total: int
 
 

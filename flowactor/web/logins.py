@@ -28,7 +28,7 @@ class Logins:
     """Remembers with which token each browser has logged in.
 
     Attributes:
-        cookie: its name. Each node has another, as several may have one host name.
+        cookie: the cookie's name. It differs between nodes, because they may share a host name.
     """
 
     def __init__(self, tokens: TokenFile, clock: Clock, entropy: Entropy) -> None:
@@ -36,6 +36,7 @@ class Logins:
         self.cookie: Final = LOGIN_COOKIES + entropy.token_hex(4)
         self._clock: Final = clock
         self._entropy: Final = entropy
+        # The logins by the value of their cookie, oldest first.
         self._known: Final[dict[str, _Login]] = {}
 
     def begin(self, token: str) -> str:
@@ -48,12 +49,12 @@ class Logins:
         return secret
 
     def account_of(self, request: Request) -> Account | None:
-        """The rights that the token of this browser has now, if its login still counts."""
+        """Return the current account of this browser's token, or None without a valid login."""
         login = self._known.get(request.cookies.get(self.cookie, ""))
         if login is None or login.ends_ns <= self._clock.now_ns():
             return None
         return self.tokens.find(login.token)
 
     def end(self, request: Request) -> None:
-        """Make the cookie of this browser worthless, and each copy of it."""
+        """Log this browser out, which also invalidates every copy of its cookie."""
         self._known.pop(request.cookies.get(self.cookie, ""), None)

@@ -22,7 +22,7 @@ _CALLS_MAX: Final = 50
 
 @frozen
 class CallList:
-    """The first ``calls`` of ``count``."""
+    """One list of the dialog. It has ``count`` calls, and ``calls`` describes the first of them."""
 
     name: str
     title: str
@@ -62,6 +62,7 @@ async def retry_dialog(visit: Visit, page: RunPageData) -> RetryDialog:
 
 
 def _planned(origin: ExportedHistory, repair: str) -> RetryDialog:
+    """Plan the retry of ``origin``, and group its calls by what the retry would do with them."""
     plan = preview(origin, repair)
     groups = (
         ("repeated", "Runs again", plan.repeated),

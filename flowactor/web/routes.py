@@ -26,10 +26,10 @@ class Page:
     """A page, or an action of a page.
 
     Attributes:
-        path: within the site.
+        path: the URL path, relative to the dashboard's root.
         answer: makes the response.
-        method: ``POST`` for actions. They need a form of this site.
-        needs: the role of a visitor who may get here; None lets everybody in.
+        method: ``POST`` for actions. Their form must come from the dashboard itself.
+        needs: the role that a visitor needs, or None for a public page.
         title: its name in the menu, if it has a place there.
     """
 

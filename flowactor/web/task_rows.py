@@ -22,7 +22,10 @@ class RecentDurations:
 
 
 def durations_of(lengths_ns: Iterable[int]) -> RecentDurations | None:
-    """Percentiles are taken by nearest rank, so each is the duration of a real run."""
+    """Summarize the durations, or return None if there are none.
+
+    Percentiles are taken by nearest rank, so each is the duration of a real run.
+    """
     lengths = sorted(lengths_ns)
     if not lengths:
         return None

@@ -28,7 +28,7 @@ def default_name() -> Callable[[], str]:
 
 @contextmanager
 def forwarding_logs(bodies: Bodies) -> Iterator[None]:
-    """During the block, also send what bodies write with ``fa.logger`` to their owners."""
+    """During the block, also send each step's ``fa.logger`` lines to the node that owns its run."""
 
     def forward(record: logging.LogRecord) -> bool:
         info = current_step()

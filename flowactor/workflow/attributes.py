@@ -73,6 +73,7 @@ def set_attributes(**attributes: Attribute | None) -> None:
     scheduler.check_writable("set_attributes")
     scheduler.check_not_actor("fa.set_attributes", "find actors by type and id_prefix")
     changes = encode_attributes(attributes, may_remove=True)
+    # The names that are set after this call. A removal is encoded as an empty value.
     names = scheduler.attributes.difference(attributes) | {name for name, value in changes if value}
     if len(names) > ATTRIBUTES_MAX:
         raise InvalidInput(

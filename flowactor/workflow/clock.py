@@ -67,6 +67,7 @@ async def wait_condition(predicate: Callable[[], object], timeout: Span | None =
         of 0 checks the condition without waiting.
     """
     scheduler = current("wait_condition")
+    # Runs that started before this level must replay with the old handling of a zero timeout.
     if timeout is not None and scheduler.level >= EDGE_DURATIONS and span_ns(timeout) <= 0:
         return await scheduler.poll(predicate)
     if timeout is None:

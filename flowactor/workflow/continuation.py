@@ -79,13 +79,14 @@ def continue_as_new(run: Callable[..., Awaitable[object]], /, *args: object) -> 
     encode = partial(definition.run.encode, args, {}, level=_PAYLOAD_LEVEL)
     arguments = attach_context(_with_kept_fields(scheduler, encode))
     site = call_sites.here(task.site)
-    version = definition.version if moves else 0
+    version = definition.version if moves else 0  # 0 keeps the current version
     scheduler.continuation = ContinueAsNew(arguments, site=site, version=version)
     raise ContinuedAsNew
 
 
 def _with_kept_fields(scheduler: Scheduler, encode: Callable[[], bytes]) -> bytes:
     """Encode the next input. Park the run if it would erase a field that only the history has."""
+    # ``kept`` tracks stored fields that the current classes no longer declare.
     if (kept := scheduler.kept) is None or scheduler.level < NAMED_VALUES:
         return encode()
     try:
@@ -93,6 +94,7 @@ def _with_kept_fields(scheduler: Scheduler, encode: Callable[[], bytes]) -> byte
         arguments = kept.encoded(encode, "continue_as_new")
         kept.check("continue_as_new")
     except FieldWouldBeLost as error:
+        # Setting ``unreadable`` parks the run. A replay must follow its history instead.
         if scheduler.recorded is None:
             scheduler.unreadable = str(error)
         return encode()

@@ -41,12 +41,14 @@ def collect_app(module: ModuleType | None, *workflows: object, schedules: bool =
     used: list[Any] = []
     steps: list[Step[..., Any]] = []
     for definition in found:  # the list grows as the loop finds more
+        # ``Program`` finds the functions and objects to which the workflow's code refers.
         program = Program(definition.cls, definition.cls.__mro__)
         used += program.objects
         found += [each for each in _definitions(program.objects) if each not in found]
         if any("run" in names_in(function.__code__) for function in program.functions):
             steps += _of_type(program.objects, Step)  # it may start ``step.run`` as a child
     steps = [each for each in _of_type(steps, Step) if not has_options(each)]
+    # A step is registered as a workflow type only if its name is unambiguous.
     names = Counter([*(each.name for each in found), *(each.name for each in steps)])
     return App(
         [*(each.cls for each in found), *(each for each in steps if names[each.name] == 1)],

@@ -41,7 +41,7 @@ class FailedRun:
 
 
 def failed_run(alert: Alert) -> FailedRun:
-    """The handler's argument for an alert whose values have been opened."""
+    """Convert the state machine's record of a failure, whose values must already be decrypted."""
     failure = alert.failure
     return FailedRun(
         alert.workflow_id,

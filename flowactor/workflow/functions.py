@@ -71,6 +71,7 @@ class WorkflowFunction(Generic[P, R]):
                 f" a script, or client.execute({name}, ...) if you have a client"
             )
         body = self.function(*args, **kwargs)
+        # ``watched`` detects a caller that forgets to await the coroutine.
         return cast("InlineCall[R]", watched(body, name, sys._getframe(1), "workflow "))  # noqa: SLF001
 
     def __repr__(self) -> str:

@@ -24,7 +24,9 @@ class _Guard(ABC):
     """
 
     def __init__(self, name: str) -> None:
+        # The seed of the run's random generator serves to identify the run.
         self._run: Final = current(name).seed
+        # An ordered set, with the longest-waiting task first.
         self._waiting: Final[dict[_Turn, None]] = {}
 
     @abstractmethod
@@ -48,6 +50,7 @@ class _Guard(ABC):
         self.release()
 
     def _scheduler(self, what: str) -> Scheduler:
+        """Return the caller's scheduler, or raise if this object belongs to another run."""
         scheduler = current(what)
         if scheduler.seed != self._run:
             raise WorkflowMisuse(

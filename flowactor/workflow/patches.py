@@ -1,4 +1,4 @@
-"""Patches: changes of workflow code that are hidden from the runs which are past them."""
+"""Patches let workflow code change, while runs that have passed the change keep the old path."""
 
 from flowactor.machine.commands import MarkPatch
 from flowactor.workflow.engine import call_sites
@@ -20,6 +20,8 @@ def patched(name: str) -> bool:
     if answer is None:
         scheduler.check_writable(f"the first patched({name!r})")
         mark = MarkPatch(name, call_sites.here(""))
+        # ``recorded`` is None when the code gets here for the first time, so it takes the new path
+        # and records a mark. A replay takes the new path only if it finds that mark.
         answer = scheduler.patches[name] = scheduler.recorded is None or mark in scheduler.recorded
         if answer:
             scheduler.marks += (mark,)

@@ -28,8 +28,10 @@ class Handling:
     """The message that an actor handles, and what takes effect if it succeeds.
 
     Attributes:
+        definition: the actor's type.
+        number: the sequence number of the message, which each reminder stores as ``set_by``.
         has_state: returns whether the actor has stored anything.
-        reminders: the rows to write.
+        reminders: the encoded reminders to write, by row key. Empty bytes cancel a reminder.
         deletes: the state is deleted instead of written.
     """
 
@@ -65,6 +67,7 @@ def remind(
         checked_name(key, "reminder")
     if after is not None:
         scheduler = current("remind")
+        # The idempotency keys of the steps in the reminder's handler derive from its cause.
         cause = b""
         if scheduler.task is not None and handling.definition.name not in BUILT_IN_TYPES:
             cause = scheduler.identity_of(scheduler.task, scheduler.task.next_key("", "reminder "))

@@ -28,6 +28,7 @@ class Variable(Generic[T]):
 
     @must_await
     async def get(self) -> T:
+        # This never waits, so count it towards the limit that detects endless loops.
         if ACTIVE.scheduler is not None:
             await ACTIVE.scheduler.count_turn()
         return self.value
@@ -70,6 +71,7 @@ async def variable(name: str, initial: T) -> Variable[T]:
 
 
 async def _record(changed: Variable[T], value: T) -> None:
+    """Set the variable, and issue the command that records its value in the history."""
     scheduler = current("variable")
     task = await scheduler.blocking_task("variable")
     where = f"value of variable {changed.name!r}"

@@ -1,4 +1,8 @@
-"""The event queue of core depth, which groups events into time slots."""
+"""The event queue of core depth, which groups events into time slots.
+
+At *core depth*, a simulation runs only Raft, the state machine and workflow code, and this queue
+drives them. Despite its name, ``Heap`` leaves the ordering of slots to the ``VirtualClock``.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -52,6 +56,7 @@ class Heap(EventQueue):
     def post(self, due_ns: int, action: Callable[..., None], *arguments: Any) -> None:
         """Like ``at``, with arguments for the action."""
         time = self.time
+        # Divide and round up, so that the action is never early.
         slot = -(-(due_ns if due_ns > time.now_ns else time.now_ns) // self._slot_ns)
         actions = self._slots.get(slot)
         if actions is None:
@@ -68,6 +73,7 @@ class Heap(EventQueue):
         """Call all actions of a slot, including those scheduled for it meanwhile."""
         for action, arguments in actions:  # may grow during the loop
             action(*arguments)
+        # ``skip`` may have removed this slot, and a new list may have taken its number.
         if self._slots.get(slot) is actions:
             del self._slots[slot]
         self.happened += len(actions)

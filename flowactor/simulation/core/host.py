@@ -1,4 +1,8 @@
-"""The machine of a node at core depth, which outlives the node's processes."""
+"""The machine of a node at core depth, which outlives the node's processes.
+
+At *core depth*, a simulation runs only Raft, the state machine and workflow code. So the machine
+has models of the Raft log (``disk``) and of the stored state (``states``) instead of SQLite files.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -22,7 +26,7 @@ class CoreHost:
         lost: True if no process can start here any more: the disk is damaged, or the cluster
             refuses its replaced disk.
         held: number of faults that keep the process from starting.
-        memory: what the flight recorder keeps.
+        memory: the buffer in which the node's flight recorder keeps recent events.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Sets up a run at core depth."""
+"""Sets up a simulation at core depth: only Raft, the state machine and workflow code."""
 
 from functools import partial
 
@@ -38,6 +38,7 @@ def simulate_core(
         RuntimeError: called from inside another simulation.
     """
     for change in scenario.changes:
+        # A ``Reshape`` only changes which of the existing nodes vote.
         if not isinstance(change, Reshape):
             raise ConfigurationError(
                 f"{change}: core depth has a fixed set of nodes; simulate this scenario at node"
@@ -53,11 +54,15 @@ def _make(
     nursery: trio.Nursery,
     trace: Trace,
 ) -> SimulationRun:
+    """Create the event queue, the nodes, the workers and the clients, for ``perform`` to run."""
+
+    # The heap and the cluster need each other, so ``cluster`` is looked up only on each call.
     def settle() -> None:
         cluster.settle()
 
     slot_ns = runtime.random("slots").choice(SLOTS_NS)
     heap = Heap(runtime.time, settle, slot_ns)
+    # Some simulations get very small buffer limits, so that they reach those limits.
     windows = draw_windows(stream(scenario.seed, "limits"))
     context = RunContext(scenario, heap, trace, strike, windows)
     bodies = StepTasks(nursery, runtime.random("bodies"))

@@ -37,6 +37,7 @@ _NEEDS_NODE_DEPTH: Final = (
     "a step uses its client to list runs, read histories or manage the cluster, which core depth"
     " does not simulate: use --depth node, or Depth.NODE"
 )
+# Marks the tasks that are inside ``serve``, and the tasks that they start.
 _SERVED_BY: Final[ContextVar["StepRequests | None"]] = ContextVar("served by", default=None)
 
 

@@ -37,7 +37,7 @@ class CorePools:
         labels: the labels that the nodes serve themselves.
 
     Attributes:
-        site: for the ``Fleet``.
+        site: tells the ``Fleet``, which runs the simulated workers, how to reach the nodes.
     """
 
     def __init__(
@@ -82,11 +82,12 @@ class CorePools:
                 await transport.serve(address_of(node), serve_worker)
 
     def kill(self, node: int, *, power_cut: bool) -> None:
-        """The process of a node has died."""
+        """End the pool of a node whose process has died. A power cut notifies no worker."""
         del self._pools[node]
         scope = self._scopes.pop(node)
         self._network.kill(node, silent=power_cut)
         scope.cancel()
+        # Every task of the pool must end, even if it is shielded or paused.
         unshield(scope)
         self.resume(node)
 
@@ -122,6 +123,8 @@ class _WorkerTransport(FrameTransport):
 
 
 class _CoreWorker(Worker):
+    """A worker that connects to a pool without the usual handshake (the *hello*)."""
+
     async def dial(self, address: str) -> tuple[Connection, Hello]:
         assert isinstance(self._transport, _WorkerTransport), "see ``CorePools.site``"
         return await self._transport.dial_pool(address)

@@ -115,5 +115,6 @@ class SimulatedDisk:
         return survivor
 
     def _run_under_way(self) -> None:
+        """Run the jobs that are in progress, so that the device can interrupt their writes."""
         for worker in self._workers:
             worker.run_under_way()

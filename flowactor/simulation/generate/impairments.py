@@ -10,6 +10,7 @@ from typing import Final
 
 from flowactor.simulation.faults import Block, ClockJump, DiskSlow, Fault, kind_of
 
+# The probability that a simulation draws an impairment.
 ODDS: Final = 1 / 8
 SECONDS_MIN: Final = 3.0
 """Long enough for an election, and for a leader to notice that it has lost its followers."""
@@ -36,9 +37,11 @@ def draw_impairment(
         return ()
     at = round(rng.uniform(0, seconds - SECONDS_MIN), 3)
     later = round(at + SECONDS_MIN + rng.uniform(0, seconds), 3)
+    # None means that the impairment has no scheduled end.
     until = later if later < seconds else None
     faults: tuple[Fault, ...]
     if nodes > 2 and rng.random() < 1 / 2:
+        # ``half_heard`` cannot reach ``deaf``, and receives nothing from ``mute``.
         half_heard, deaf, mute = rng.sample(range(1, nodes + 1), 3)
         faults = (Block(half_heard, deaf, at, until), Block(mute, half_heard, at, until))
     else:

@@ -1,4 +1,4 @@
-"""Sets up a run at node depth."""
+"""Sets up a simulation at node depth: complete nodes on simulated disks and networks."""
 
 from functools import partial
 
@@ -52,6 +52,8 @@ def _make(
     nursery: trio.Nursery,
     trace: Trace,
 ) -> SimulationRun:
+    """Create the nodes, the workers and the clients, for ``perform`` to run."""
+    # Some simulations get very small buffer limits, so that they reach those limits.
     windows = draw_windows(runtime.random("limits"))
     context = RunContext(scenario, runtime.time, trace, strike, windows)
     cluster = NodeCluster(
@@ -84,8 +86,10 @@ def _make(
         # Clients give up half-way through recovery, so that liveness includes their giving up.
         patience_seconds=scenario.seconds + scenario.healing_seconds / 2,
     )
+    # An operator's commands, such as splitting a group, go through the clients.
     cluster.order = lambda order: clients.order(order, until=scenario.seconds)
     cluster.remove = lambda node: clients.remove(node, cluster.removed)
+    # A ``Disaster`` adds backups, and a last phase that loses the cluster and restores it.
     afterwards = None
     if disasters := [fault for fault in scenario.faults if isinstance(fault, Disaster)]:
         drill = DisasterDrill(runtime, context, cluster)

@@ -44,7 +44,7 @@ class RecordedVariable(ClusterVariable[int]):
         self._caller: Final = caller
         self._history: Final = history
         self._now_ns: Final = now_ns
-        self._update_ns = 0
+        self._update_ns = 0  # when the latest ``update`` began
         self._seen: list[int | None] = []  # what the function of an update has just received
 
     async def read(self) -> Versioned[int]:

@@ -1,4 +1,8 @@
-"""Crash points: places inside a real step at which the simulator may kill the node."""
+"""Crash points: places inside a real step at which the simulator may kill the node.
+
+A *real step* runs unchanged during a simulation, against real test systems. ``OUTSIDE_BODY`` is set
+only in such a step, and connects it to the simulator.
+"""
 
 import math
 from datetime import timedelta

@@ -26,12 +26,15 @@ class NodeClock(Clock):
 
     def __init__(self, event_queue: EventQueue) -> None:
         self._event_queue: Final = event_queue
+        # The error that offsets and jumps add to the wall clock.
         self._offset_ns = 0
+        # The speed of each active drift, in billionths. Overlapping drifts multiply.
         self._rates: Final[list[int]] = []
+        # The true time and the monotonic clock's reading when the rates last changed.
         self._true_ns = self._shown_ns = event_queue.now_ns
         self._drifted_ns = 0  # the difference of these two
-        self._furthest_ns = 0
-        self._gained_ns = 0
+        self._furthest_ns = 0  # ``furthest_ns`` when a fault last began or ended
+        self._gained_ns = 0  # ``gained_ns`` when the rates last changed
 
     def now_ns(self) -> int:
         """See ``ports.Clock``."""
@@ -110,6 +113,7 @@ class NodeClock(Clock):
         self._furthest_ns = self.furthest_ns
 
     def _rebase(self) -> None:
+        """Save the current readings, so that a change of the rates affects only the future."""
         self._gained_ns = self.gained_ns
         self._shown_ns = self.monotonic_ns()
         self._true_ns = self._event_queue.now_ns

@@ -3,6 +3,8 @@
 The lifespan of an ordinary app connects to real services, but a test that replaces its steps with
 fakes does not need them. So a lifespan that leaves the simulation or fails is abandoned. That
 becomes an error only when a step asks for its resources.
+
+An *escape* is an attempt of simulated code to use real time, files or sockets.
 """
 
 from collections.abc import AsyncIterator, Callable
@@ -63,6 +65,7 @@ async def opened_if_possible(
                 is_open = True
                 yield value
     except BaseException as error:
+        # Cancellations propagate, and so do ordinary errors once the lifespan has opened.
         if not _is_failure(error) or (is_open and not escapes):
             raise
         reason = escapes[0].what if escapes else f"it raised {error!r}"

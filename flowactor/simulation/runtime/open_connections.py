@@ -68,6 +68,7 @@ def _is_in_memory(owner: Any) -> bool:
         return type(connection).__module__ == "apsw" and not connection.filename
     try:
         cursor = sqlite3.Cursor(connection)  # has no row factory
+        # The third column is the path of the database's file.
         return not any(row[2] for row in cursor.execute("PRAGMA database_list").fetchall())
     except sqlite3.ProgrammingError:
         return True  # it is closed or belongs to another thread, so the call itself will fail

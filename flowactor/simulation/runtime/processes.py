@@ -23,6 +23,7 @@ class Processes:
     """
 
     def __init__(self) -> None:
+        # For each paused machine, the tasks that are ready to run.
         self._held: Final[dict[int, list[trio.lowlevel.Task]]] = {}
         self._watch: Final = _Watch(self._held)
 

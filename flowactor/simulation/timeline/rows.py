@@ -12,6 +12,7 @@ class Rows:
 
     def __init__(self, most: int) -> None:
         self._most: Final = most
+        # For each row, when its last span ended, or None while it is occupied.
         self._free_from: Final[list[int | None]] = []
 
     def __len__(self) -> int:

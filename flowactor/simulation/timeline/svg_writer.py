@@ -12,7 +12,7 @@ def number(value: float) -> str:
 
 
 class Ink:
-    """Collects SVG elements in drawing order."""
+    """Collects SVG elements in drawing order. ``look`` is always the element's CSS classes."""
 
     def __init__(self) -> None:
         self._parts: Final[list[str]] = []

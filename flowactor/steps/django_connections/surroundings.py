@@ -51,7 +51,7 @@ def django_surroundings() -> Iterator[None]:
 
 
 def forget_spare_caches() -> None:
-    """A node or a worker ends."""
+    """Drop the idle cache backends, when a node or a worker stops."""
     _SPARES.clear()
 
 
@@ -75,6 +75,7 @@ def _caches_in_use() -> set[str]:
 
 
 def _take_spare_caches(foreign: set[str]) -> None:
+    """Give this context idle backends, except for the ``foreign`` aliases that it already has."""
     caches = _cache_handler()
     for alias in set(_SPARES) - foreign:
         with suppress(IndexError):  # other steps have them all
@@ -84,7 +85,10 @@ def _take_spare_caches(foreign: set[str]) -> None:
 
 
 def _pass_on_cache(alias: str) -> None:
-    """Django also calls ``close`` after each request, and then uses the backend again."""
+    """Close this context's backend, and keep it for a later step.
+
+    That is safe: Django also calls ``close`` after each request, and then uses the backend again.
+    """
     caches = _cache_handler()
     backend = caches[alias]
     del caches[alias]

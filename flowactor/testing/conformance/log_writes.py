@@ -44,7 +44,7 @@ def write(
     number: int = 1,
     snapshot: Snapshot | None = None,
 ) -> LogWrite:
-    """Create a write of one group."""
+    """Create a write of one group. Unless ``cut`` is 0, it first truncates from that index on."""
     return LogWrite(number, hard_state, cut, appended, snapshot)
 
 

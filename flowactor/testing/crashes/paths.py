@@ -26,6 +26,8 @@ def paths_of(trial: Trial) -> dict[AttemptKey, Hashable]:
     Calls in fixtures have paths of their own, so they never replace the tests of the task itself.
     """
     effects = defaultdict[AttemptKey, Counter[Hashable]](Counter)
+    # A trial is one execution of a test. Each of its points is an effect at which an attempt can be
+    # crashed, and ``place`` identifies that attempt.
     for point, site in trial.points.items():
         effects[point.place][point.kind, without_name(site.what), site.line] += 1
     paths: dict[AttemptKey, Hashable] = {}

@@ -30,6 +30,7 @@ async def stream(exchange: Exchange) -> ASGIApp:
     """
     workflow_id, name = exchange[parameters.ANY_ID], exchange[parameters.STREAM]
     resumed, follows = exchange[parameters.LAST_EVENT], exchange[parameters.FOLLOW]
+    # A client that reconnects sends the id of its last event, which overrides ``after``.
     after = exchange[parameters.AFTER] if resumed is None else resumed
     # An error in the first page can still be the status of the response.
     first = await exchange.calls.stream(

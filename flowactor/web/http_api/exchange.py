@@ -77,9 +77,10 @@ class Exchange:
         return attach_context(await self._read_body(encode))
 
     async def fingerprint(self) -> bytes:
-        """The fingerprint of a body that ``arguments`` has accepted."""
+        """Hash a body that ``arguments`` has accepted, to detect a reused idempotency key."""
         return await self._read_body(partial(fingerprint_of, self.body or "{}"))
 
     async def _read_body(self, read: Callable[[], bytes]) -> bytes:
+        """Call ``read``, in a thread if the body is large enough to stall the event loop."""
         is_small = len(self.body) <= API_INLINE_BYTES_MAX
         return read() if is_small else await anyio.to_thread.run_sync(read)

@@ -100,7 +100,7 @@ def readable_json(data: bytes) -> Any:
     try:
         value = to_api_json(data)
         if may_have_long_integer(data):
-            json_text(value)
+            json_text(value)  # raises if the integer has too many digits
     except errors.FlowactorError as error:
         return {"$error": f"{error!s:.300}"}
     return value

@@ -1,6 +1,7 @@
-"""An action on all runs of a filter: first how many they are, then the progress.
+"""The pages of a bulk action, which applies to all runs that match a filter.
 
-The cluster carries it out, so the page of the progress may be left, and visited again.
+``confirm`` shows how many runs match, ``act`` starts the action, and ``progress`` follows it. The
+cluster executes the action, so the visitor can leave the progress page and return later.
 """
 
 from contextlib import suppress
@@ -23,7 +24,7 @@ from flowactor.web.visit import Visit
 
 _SHOWN: Final = 5
 _WAIT_SECONDS: Final = 3.0
-"""A short action is over before its page is shown."""
+"""How long ``act`` waits, so that a short action has finished when its progress is shown."""
 
 
 async def confirm(visit: Visit) -> Response:
@@ -47,7 +48,7 @@ async def confirm(visit: Visit) -> Response:
 
 
 async def act(visit: Visit) -> Response:
-    """Begin it, and go to its progress."""
+    """Start the confirmed action, and redirect to its progress page."""
     action, wanted = await _asked(visit, visit.form.get("action", ""))
     selection = wanted.select(visit, await Kinds.of(visit), action.statuses, visit.number("until"))
     form = {name: value.strip() for name, value in visit.form.items()}
@@ -85,6 +86,10 @@ async def progress(visit: Visit) -> Response:
 
 
 async def _asked(visit: Visit, name: str) -> tuple[Action, RunFilter]:
+    """Return the requested action and filter, after checking the visitor's role.
+
+    Raise ``InvalidInput`` if the filter excludes every status to which the action applies.
+    """
     action = action_named(name)
     wanted = RunFilter.of(visit)
     await visit.require(action.needs, action.name)
@@ -95,6 +100,7 @@ async def _asked(visit: Visit, name: str) -> tuple[Action, RunFilter]:
 
 
 def _kind_of(action: Action) -> str:
+    """Describe the runs to which an action applies, such as "open" or "closed"."""
     if {*action.statuses} == {*RunStatus} - {*OPEN}:
         return "closed"
     return "open" if action.statuses == OPEN else " or ".join(s.value for s in action.statuses)

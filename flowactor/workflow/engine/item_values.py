@@ -4,6 +4,9 @@ A workflow never declares its items, so a retry only has the *values* of each ca
 strings in its arguments, its context and its target. ``pay(Person("bob"), 100)`` has the values
 ``'bob'`` and ``100``. Each value is kept as its ``repr``. Booleans and None cannot name an item,
 and are left out.
+
+An *item* is one unit of a workflow's work, such as one person in a loop of payments. The *target*
+is the workflow id to which a message goes, and is empty for a step.
 """
 
 from collections.abc import Iterator, Mapping
@@ -73,5 +76,8 @@ def leaves(value: Any) -> Iterator[object]:
 
 
 def is_string(value: str) -> bool:
-    """A string is more likely to name an item than a number, which may be a total."""
+    """True if ``value`` is the ``repr`` of a string.
+
+    A string is more likely to name an item than a number, which may be a total.
+    """
     return value[0] in "'\""

@@ -7,11 +7,11 @@ import sys
 from typing import Final
 
 PYTHON: Final = sys.version_info.minor
-"""The version of this process, as ``Advance.python`` has it."""
+"""The minor version that activations record in ``Advance.python``: 12 for Python 3.12."""
 
 
 def python_advice(recorded: int) -> str:
-    """A hint if another version has recorded the activation. Empty otherwise, or if it is 0."""
+    """Return a hint if ``recorded`` is another minor version, or else "". 0 means unknown."""
     if recorded in (0, PYTHON):
         return ""
     return (

@@ -34,6 +34,7 @@ def turns_allowed(level: int, recorded: int | None) -> int:
         level: the level at which the run started.
         recorded: ``Advance.loop_turns``, or None if the activation happens for the first time.
     """
+    # A recorded 0 means that the owner did not stop the code in this activation.
     if recorded:
         return recorded
     if recorded is None or level >= ENDLESS_LOOPS_FAIL:

@@ -28,7 +28,11 @@ def versions_of(filename: str, namespace: dict[str, Any]) -> Iterator[str]:
 
 
 def read_program(packages: frozenset[str], owns: Callable[[str], bool]) -> None:
-    """Read the new modules of the program. Their classes may be compiled much later."""
+    """Save the source of newly imported modules, whose classes may be compiled much later.
+
+    ``owns`` tells whether a module's name belongs to the user's program. ``packages`` are the
+    installed packages that count as part of that program.
+    """
     examined = _EXAMINED.setdefault(packages, set())
     for name in sys.modules.copy().keys() - examined:
         examined.add(name)
@@ -51,7 +55,7 @@ def _read(name: str, module: ModuleType) -> None:
     namespace = vars(module)
     _SPECS[name] = namespace.get("__spec__")
     if (filename := str(namespace.get("__file__"))).endswith(".py"):
-        list(versions_of(filename, namespace))
+        list(versions_of(filename, namespace))  # exhausting it saves the current content
 
 
 def does_the_same(first: CodeType, second: CodeType) -> bool:
@@ -62,6 +66,7 @@ def does_the_same(first: CodeType, second: CodeType) -> bool:
 
 
 def _content(value: Any) -> Any:
+    """Reduce a code object or a constant to a comparable value without source positions."""
     if type(value) is CodeType:
         names = (value.co_name, value.co_names, value.co_varnames)
         cells = (value.co_cellvars, value.co_freevars)

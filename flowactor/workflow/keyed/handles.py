@@ -88,6 +88,7 @@ class ActorRef(Generic[A]):
         When called from one of the actor's own handlers, this works like ``fa.delete_actor()``.
         """
         scheduler = current("delete")
+        # ``HANDLING`` is set inside an actor's handler.
         handling = HANDLING.get(None)
         if handling and scheduler.info.workflow_id == self.id and scheduler.level >= SELF_DELETION:
             delete_actor()  # a message to itself would wait for this handler

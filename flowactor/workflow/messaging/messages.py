@@ -3,6 +3,9 @@
 ``execute_child``, ``update`` and ``result`` wait for the final reply, and hear about the delivery
 only if it is refused, which saves an activation. The interpreter limits the number of unanswered
 messages, because the wait must be the same in every replay.
+
+The *answer* says whether the target has accepted the message. The *reply* comes later, and has the
+outcome, such as the result of a child or of an update.
 """
 
 from collections.abc import Callable
@@ -61,11 +64,11 @@ def encoded_call(
 
 
 async def sender(what: str) -> tuple[Scheduler, Task]:
-    """Begin a call of the API. It counts as a turn, because it may end without waiting.
+    """Return the scheduler and the task that calls the API function ``what``.
 
-    Raises:
-        WorkflowMisuse: the caller is not workflow code that may wait.
-        Cancelled: its scope is cancelled.
+    The call may end without waiting, so it counts towards the limit that detects endless loops.
+    Raises ``WorkflowMisuse`` unless the caller is workflow code that may wait, and ``Cancelled`` if
+    its scope is cancelled.
     """
     scheduler = current(what)
     await scheduler.count_turn()
@@ -88,6 +91,7 @@ async def send(
     sent = SentMessage(signature, has_reply=has_reply)
     wanted = Wanted.REFUSAL if has_reply else Wanted.ANY
     key = outbox.key(task, name)
+    # In a fork, look for the same message in the original run, whose outcome may be reused.
     outbox.claim(task, key, to[0], message, sent)
     await outbox.send(task, key, to, message, sent, wanted)
     return sent
@@ -116,5 +120,6 @@ async def reply_to(sent: SentMessage) -> ReplyReceived:
 
 
 async def _news_of(sent: SentMessage) -> None:
+    """Suspend the calling task until the message's answer or reply arrives."""
     task = await current("a message").blocking_task("a message")
     await suspend(Queued(sent.waiting, task))

@@ -50,10 +50,12 @@ class Stream(Generic[T]):
         where = f"value of stream {self.name}"
         data = payloads.encode_exact(value, self.type, where)
         if not inside():
+            # The string begins the error message for a caller that is not a step either.
             reporter_for("Stream.send works only in a workflow, or").send(self.name, data)
         else:
             scheduler = current("Stream.send")
             scheduler.check_writable("Stream.send")
             site = call_sites.here(scheduler.task.site if scheduler.task else "")
             scheduler.emit(SendValue(self.name, data, site), len(data))
+        # Raises a helpful ``TypeError`` if the user has written ``await stream.send(...)``.
         refuse_await("Stream.send")

@@ -84,6 +84,7 @@ def update(
 
 
 def _add_validator(handler: HandlerDefinition, function: Callable[..., None]) -> Any:
+    """Implement ``@my_update.validator``: check ``function``, and attach it to the handler."""
     where = f"the validator of update {handler.name}"
     if not inspect.isfunction(function) or looks_async(function):
         raise ConfigurationError(f"{where} must be a plain method, because a validator cannot wait")
@@ -114,7 +115,7 @@ def result_of(
     for ``decode_payload``.
 
     Raises:
-        UpdateFailed: it has none.
+        UpdateFailed: the validator has refused the update, or its handler has failed.
     """
     if answer.failure is None:
         where = f"result of update {name}"

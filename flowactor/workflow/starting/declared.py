@@ -1,4 +1,8 @@
-"""Turns the queues and schedules of an app into what its nodes declare."""
+"""Turns the queues and schedules of an app into what its nodes declare.
+
+Built-in actors manage each queue and schedule. A ``Declaration`` has the encoded arguments of their
+signal ``declare``. The app's *release* number decides between conflicting declarations.
+"""
 
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
@@ -17,7 +21,10 @@ T = TypeVar("T", Queue, Schedule)
 
 
 def listed(given: object, kind: type[T]) -> tuple[T, ...]:
-    """Raises ``InvalidInput`` unless these are of the kind, with a name each."""
+    """Validate an app's queues or schedules, and return them as a tuple.
+
+    Raises ``InvalidInput`` unless all are instances of ``kind`` with distinct names.
+    """
     what = kind.__name__.lower()
     found: dict[str, T] = {}
     for each in given if isinstance(given, Iterable) else [None]:
@@ -34,7 +41,7 @@ def listed(given: object, kind: type[T]) -> tuple[T, ...]:
 def declarations_of(
     queues: Iterable[Queue], schedules: Iterable[Schedule], release: int
 ) -> Iterator[Declaration]:
-    """Raises ``InvalidInput`` if the release is not a number."""
+    """Encode each queue and schedule. Raise ``InvalidInput`` for an invalid release number."""
     checked_count("release", release, 0)
     for queue in queues:
         arguments = Signature(_queue, "queue").encode((queue, release), {})
@@ -70,8 +77,8 @@ def _declared(declaration: Declaration) -> Queue | Schedule:
 
 
 def _queue(queue: Queue, release: int) -> None:
-    """The signal ``declare`` of a queue."""
+    """Never called. It provides the parameter types of a queue's signal ``declare``."""
 
 
 def _schedule(schedule: Schedule, release: int) -> None:
-    """The signal ``declare`` of a schedule."""
+    """Never called. It provides the parameter types of a schedule's signal ``declare``."""

@@ -10,8 +10,11 @@ from flowactor.workflow.starting.calls import Call
 
 
 async def admit(workflow_id: str, entry: str, ticket: int, *, reports: bool) -> None:
-    """Let a run or a step of the calling queue begin. It waits for no answer. If it ``reports``, it
-    tells the queue when it has begun. ``entry`` is a run id, followed by the name of any step.
+    """Allow a run or a step in the calling queue to start, without waiting for an answer.
+
+    ``entry`` is the run id, followed for a step by a space and its name. ``ticket`` counts how
+    often the run has joined the queue, so that it can ignore an outdated admission. With
+    ``reports``, the queue is told about the run's next activation.
     """
     run_id, _, step = entry.partition(" ")
     scheduler, task = await sender("admit")

@@ -134,7 +134,7 @@ def queue_name(queue: object) -> str:
 
 
 def place_of(queue: object, key: object, priority: object) -> QueuePlace | None:
-    """These options of a start, None if not given. Raises ``InvalidInput``."""
+    """Validate the queue options of a start, or raise ``InvalidInput``. None means no queue."""
     if queue is None:
         if key is not None or priority is not None:
             raise InvalidInput(
@@ -150,6 +150,7 @@ def place_of(queue: object, key: object, priority: object) -> QueuePlace | None:
 def checked_key(key: object) -> str:
     """The key of a run or a step in a queue. Raises ``InvalidInput``."""
     data = str(key).encode(errors="replace")
+    # The round trip changes anything that is not a string of valid Unicode.
     if data.decode() != key or len(data) > QUEUE_KEY_BYTES_MAX:
         raise InvalidInput(
             f"key is {key!r:.80}, {worded('but it must be a string')}"

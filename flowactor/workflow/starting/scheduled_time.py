@@ -14,6 +14,7 @@ def scheduled_time() -> dt.datetime | None:
     scheduler = current("scheduled_time")
     text = scheduler.scheduled
     if scheduler.level < SCHEDULED_TIMES:
+        # Older runs have the time only in their id: ``name@time``, or ``name@time~suffix``.
         text = scheduler.info.workflow_id.partition("@")[2].partition("~")[0]
     try:
         return dt.datetime.fromisoformat(text)

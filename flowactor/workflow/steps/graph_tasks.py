@@ -24,6 +24,7 @@ def graph_task() -> str:
     options = config.get("configurable") or {}
     if "langgraph_checkpoint_ns" not in metadata:
         return ""
+    # The namespace has a ``node:task id`` for each level of nested graphs. Drop the last one.
     parents = metadata["langgraph_checkpoint_ns"].rpartition("|")[0]
     saver, thread = options.get("__pregel_checkpointer"), options.get("thread_id")
     is_lasting = saver is not None and type(saver).__name__ != "InMemorySaver"

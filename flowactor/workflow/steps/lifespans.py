@@ -25,7 +25,7 @@ class Resources:
     value: Any = None
 
     def share(self) -> None:
-        """Let steps find these resources that are started from this context."""
+        """Make these resources available to the steps that are started from this context."""
         _SHARED.set(self)
 
 
@@ -64,7 +64,7 @@ def resources(type: type[T]) -> T:  # noqa: A002 - the name in the public API
     Raises:
         WorkflowMisuse: the caller is not a step, or there is no resource of this type.
     """
-    step_info()
+    step_info()  # raises outside a step
     shared = _SHARED.get(None)
     value = None if shared is None else shared.value
     if isinstance(value, Unopened):

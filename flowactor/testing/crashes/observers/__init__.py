@@ -1,4 +1,8 @@
-"""One observer for each library or protocol. Each has a function ``install``."""
+"""One observer for each library or protocol. Each has a function ``install``.
+
+An *observer* patches a library so that ``pytest --crash-test`` sees the side effects of a step, and
+can crash the step after each of them.
+"""
 
 import sys
 from collections.abc import Iterator

@@ -11,10 +11,17 @@ from flowactor.testing.crashes.patching import replace
 
 
 def _in_callers_context(execute: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap ``Connection._execute`` so that its thread runs each call in the caller's context.
+
+    The crash test can then attribute the SQL to the step's attempt, and to the user's source line.
+    """
+
     async def observed(connection: Any, fn: Any, *args: Any, **kwargs: Any) -> Any:
         context = copy_context()
         if (attempt := ATTEMPT.get()) is not None:
             context.run(LINE.set, user_line())
+            # A step that a test awaits directly may share the test's connection. If it crashes, its
+            # transaction must be rolled back in the connection's thread before the retry.
             if attempt.is_awaited and attempt.may_repeat:
                 raw = connection._connection  # noqa: SLF001
                 attempt.before_retry.append(partial(execute, connection, sql.abort, attempt, raw))

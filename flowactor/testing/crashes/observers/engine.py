@@ -13,7 +13,11 @@ from flowactor.testing.crashes.patching import Surround, observe, surround
 
 
 def _reporting(what: str) -> Surround:
-    """The engine ignores the reports of an attempt that was overtaken, so none is held here."""
+    """Return a context manager that records a step's report as an effect named ``what``.
+
+    The crash test never holds an attempt here to let another one overtake it, because the engine
+    ignores the reports of an overtaken attempt.
+    """
 
     @contextmanager
     def manager(attempt: ObservedAttempt, /, *args: Any) -> Iterator[None]:
@@ -28,6 +32,7 @@ def _reporting(what: str) -> Surround:
 
 
 def _request(_sender: Any, *args: Any, **_: Any) -> Effect | None:
+    """Describe a client's request as an effect, or return None if it changes nothing."""
     match next((each for each in args if isinstance(each, Mutation)), None):
         case None:
             return None

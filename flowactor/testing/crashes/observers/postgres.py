@@ -52,6 +52,8 @@ def read_tables(query: Callable[[str], Sequence[Sequence[str]]]) -> dict[str, An
 
     The result also has an entry for each used sequence, with the range of its values so far.
     """
+    # See ``_TABLES`` for the columns. ``found`` has the user's tables, and ``listed`` only the
+    # fully readable ones. One query reads them all, and tags each row with its index in ``listed``.
     found = [each for each in query(_TABLES) if not each[0].startswith(sql.OWN_TABLES)]
     listed = [each for each in found if each[4] == "true"]
     selects = [

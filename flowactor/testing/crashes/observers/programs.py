@@ -10,7 +10,9 @@ from flowactor.testing.crashes.patching import observe
 
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
+    """An audit hook that records the start of a program as an effect of the current attempt."""
     if event in ("subprocess.Popen", "os.system") and (attempt := current_attempt()) is not None:
+        # ``Popen`` passes (executable, arguments, ...), and ``os.system`` passes (command,).
         program = os.fsdecode(args[0] or args[1][0])
         name = Path(program if event == "subprocess.Popen" else program.split()[0]).name
         attempt.happens(_running(name))

@@ -36,14 +36,18 @@ def _calling_aws(original: Callable[..., Any]) -> Callable[..., Any]:
             return original(client, operation, parameters)
         call, around = begun
         call.source = "service"
-        call.is_atomic = False
+        call.is_atomic = False  # also observe what it calls
         return call.make(around, partial(original, client, operation, parameters))
 
     return called
 
 
 def answering(target: str, is_fixed: Callable[..., bool]) -> None:
-    """Declare a function through which a library answers a request in place of a server."""
+    """Declare a function through which a library answers a request in place of a server.
+
+    ``is_fixed`` gets its positional arguments, and returns True if the test has prepared the
+    answer, or False if a fake computes it.
+    """
 
     def wrap(original: Callable[..., Any]) -> Callable[..., Any]:
         def answer(*args: Any, **kwargs: Any) -> Any:
@@ -56,6 +60,7 @@ def answering(target: str, is_fixed: Callable[..., bool]) -> None:
 
 
 def _writing_to_mongo(collection: Any, *_: Any, **__: Any) -> Effect:
+    """Describe a write, with a function that reads all collections so that they can be compared."""
     database = collection.database
 
     def read() -> dict[str, Any]:

@@ -11,12 +11,13 @@ EMAIL: Final = "an email"
 
 
 def an_email(to: object, subject: object, text: object) -> Effect:
-    """Describe an email. Its other headers are generated."""
+    """Describe an email as an effect. Other headers are left out, because they are generated."""
     content = {"to": str(to), "subject": str(subject), "text": str(text)}
     return Effect(EMAIL, is_message=True, content=content)
 
 
 def _data(_client: Any, *args: Any, **options: Any) -> Effect:
+    """Describe the email that a call of ``SMTP.data`` sends, in either library."""
     data = next(iter(args), None) or options.get("msg") or options.get("message") or b""
     data = data.encode(errors="replace") if isinstance(data, str) else data
     message = email.message_from_bytes(data, policy=email.policy.default)
@@ -26,7 +27,7 @@ def _data(_client: Any, *args: Any, **options: Any) -> Effect:
 
 
 def install() -> None:
-    """Register the patches. Only the command DATA delivers anything."""
+    """Observe DATA, the only command that delivers an email. ``cover`` hides the other traffic."""
     observe("smtplib:SMTP.data", _data)
     cover("smtplib:SMTP.send")
     observe("aiosmtplib.smtp:SMTP.data", _data)

@@ -17,6 +17,7 @@ from flowactor.testing.crashes.stopping import stopped_when_dead
 
 
 def _stopped(attempt: ObservedAttempt) -> AbstractContextManager[None]:
+    """Return a context that stops this thread's code when the attempt crashes."""
     return stopped_when_dead(
         attempt, may_die_elsewhere=attempt.may_repeat and not attempt.has_ended
     )
