@@ -271,8 +271,8 @@ async def report_outbox(client: "Client", name: str, report: OutboxReport, now: 
 
 @frozen
 class CheckpointScope:
-    """The calls of ``fa.compute`` that are counted together: those of an attempt, those inside
-    another call, or those of one task of a graph.
+    """The calls of ``fa.compute`` that are counted together: the calls made in one attempt, inside
+    another call, or in one task of a graph.
 
     Attributes:
         task: names the task of a graph, in the same way in every attempt. Empty for other scopes.

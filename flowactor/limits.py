@@ -479,8 +479,8 @@ as ten other commands.
 CODE_TRIES_MAX: Final = 3
 """A run is parked when its code was interrupted so often in a row."""
 CODE_LOOPS_MAX: Final = 3
-"""So many threads may compute for longer than ``BLOCKED_REPORT_SECONDS`` without an ``await``. The
-code of further runs is postponed.
+"""How many threads may compute for longer than ``BLOCKED_REPORT_SECONDS`` without an ``await``.
+The code of further runs is postponed.
 """
 CODE_THREADS_RUNNING_MAX: Final = 8
 """With more threads that keep computing, the engine would wait too long for the GIL. The runs

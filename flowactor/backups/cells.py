@@ -32,7 +32,7 @@ def cells_with(needle: bytes, store: Store, name: str, copy: GroupCopy) -> Itera
     connect = _on_disk if store.blocks else _in_memory
     with connect(store, name, copy) as connection:
         for table, column in connection.execute(_COLUMNS).fetchall():
-            cell = f"CAST({_quoted(str(column))} AS BLOB)"  # a text would end at a zero byte
+            cell = f"CAST({_quoted(str(column))} AS BLOB)"  # TEXT would end at a zero byte
             select = f"SELECT {cell} FROM {_quoted(str(table))} WHERE instr({cell}, ?)"  # noqa: S608
             for (data,) in connection.execute(select, (needle,)):
                 yield data

@@ -61,7 +61,7 @@ _PROPOSALS_REMEMBERED_MAX: Final = 1000
 """Proposals that are remembered, so that none is repeated too soon."""
 
 
-class Replicas(Protocol):
+class LocalReplicas(Protocol):
     """The replicas of execution groups on this node."""
 
     @property
@@ -106,7 +106,7 @@ class NodeController:
         labels: Mapping[str, str],
         founding: Callable[[], FoundCluster | None],
         management: ManagementGroup,
-        replicas: Replicas,
+        replicas: LocalReplicas,
         migrator: SlotMigrator,
         connected: Callable[[NodeId], bool],
         on_topology: Callable[[Topology], None],

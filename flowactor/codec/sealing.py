@@ -289,7 +289,7 @@ class Sealer:
         Args:
             data: the plain payload.
             is_start: these are the arguments of a start, which the state machine compares with
-                those of a repeated start.
+                the arguments of a repeated start.
         """
         if not data:
             return data

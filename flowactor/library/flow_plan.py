@@ -31,7 +31,7 @@ from flowactor.library.annotations import (
 from flowactor.library.facts import OnNode
 from flowactor.library.flow_edges import Edge, EdgeKind, emitted_by
 from flowactor.library.flow_nodes import NodeFunction
-from flowactor.library.pictures import Arrow, Form, LineStyle, Picture, Shape
+from flowactor.library.pictures import Form, LineStyle, Picture, PictureArrow, Shape
 
 
 @frozen
@@ -315,7 +315,7 @@ class FlowPlan:
             if nested is not None:
                 picture = nested.__flowactor_graph__.picture(f"{ids[name]}_")
                 inner.append(picture)
-                arrows.append(Arrow(ids[name], picture.shapes[0].id, "runs"))
+                arrows.append(PictureArrow(ids[name], picture.shapes[0].id, "runs"))
         for name, node in self.nodes.items():
             for way in node.edges:
                 if way.when:
@@ -325,9 +325,11 @@ class FlowPlan:
                 else:
                     label = ""
                 line = LineStyle.BACK if way.kind == EdgeKind.BACK else LineStyle.PLAIN
-                arrows.append(Arrow(ids[name], ids[way.target.name], label, line))
+                arrows.append(PictureArrow(ids[name], ids[way.target.name], label, line))
             if node.fallback is not None:
-                arrows.append(Arrow(ids[name], ids[node.fallback.name], "", LineStyle.FAILURE))
+                arrows.append(
+                    PictureArrow(ids[name], ids[node.fallback.name], "", LineStyle.FAILURE)
+                )
         return Picture(f"{prefix}graph", self.name, tuple(shapes), tuple(arrows), tuple(inner))
 
 

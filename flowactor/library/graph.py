@@ -24,7 +24,7 @@ from flowactor.library.annotations import (
 )
 from flowactor.library.facts import OnNode
 from flowactor.library.graph_nodes import (
-    Node,
+    GraphNode,
     NodeValue,
     Way,
     call_each,
@@ -85,7 +85,7 @@ class Graph(Generic[I]):
         self._on_node: Final = on_node
         self._version: Final = version
         self._input_type: Final[Any] = input
-        self._nodes: Final[list[Node]] = []
+        self._nodes: Final[list[GraphNode]] = []
         # How often each name was used. A repeated name gets a number, as in "charge 2".
         self._names: Final[dict[str, int]] = {}
         self._signals: Final[dict[str, Any]] = {}
@@ -290,7 +290,9 @@ class Graph(Generic[I]):
         self._check_owned(arguments)
         count = self._names[name] = self._names.get(name, 0) + 1
         unique = name if count == 1 else f"{name} {count}"
-        node = Node(len(self._nodes), unique, form, call, arguments, result, tells, ways, function)
+        node = GraphNode(
+            len(self._nodes), unique, form, call, arguments, result, tells, ways, function
+        )
         self._nodes.append(node)
         return NodeValue(self, node)
 

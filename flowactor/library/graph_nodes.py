@@ -5,9 +5,9 @@ A graph is built once, at import, and all its runs share it::
     stock = g.step(reserve, g.input)
     g.step(charge, [stock], 5)
 
-Each line adds a ``Node``, and returns a ``NodeValue`` as a placeholder for its result. A run keeps
-the real results in a list, by node number. Once ``reserve`` has finished, ``fill`` replaces the
-placeholder in ``[stock]``, and the run awaits the second node's ``call``.
+Each line adds a ``GraphNode``, and returns a ``NodeValue`` as a placeholder for its result. A run
+keeps the real results in a list, by node number. Once ``reserve`` has finished, ``fill`` replaces
+the placeholder in ``[stock]``, and the run awaits the second node's ``call``.
 
 Error messages can be part of a history, so ``worded`` gives older runs a phrase's old wording.
 ``isolated`` makes a deep copy, so that functions cannot change each other's values.
@@ -44,7 +44,7 @@ class Way:
 
 
 @frozen(eq=False)
-class Node:
+class GraphNode:
     """A node of a graph.
 
     Attributes:
@@ -89,7 +89,7 @@ class NodeValue:
 
     __slots__ = ("_flowactor_graph", "_flowactor_node")
 
-    def __init__(self, graph: object, node: Node) -> None:
+    def __init__(self, graph: object, node: GraphNode) -> None:
         self._flowactor_graph = graph
         self._flowactor_node = node
 
@@ -149,7 +149,7 @@ for _name, _what in _USES.items():
     setattr(NodeValue, _name, _refusing(_what))
 
 
-def node_of(value: NodeValue) -> Node:
+def node_of(value: NodeValue) -> GraphNode:
     return value._flowactor_node  # noqa: SLF001  # one module, one owner
 
 

@@ -4,11 +4,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from flowactor.library.annotations import graph_called_by, name_of, shown
-from flowactor.library.graph_nodes import Node, node_of, nodes_in
-from flowactor.library.pictures import Arrow, Form, LineStyle, Picture, Shape
+from flowactor.library.graph_nodes import GraphNode, node_of, nodes_in
+from flowactor.library.pictures import Form, LineStyle, Picture, PictureArrow, Shape
 
 
-def draw(name: str, nodes: Sequence[Node], results: tuple[Any, ...], prefix: str) -> Picture:
+def draw(name: str, nodes: Sequence[GraphNode], results: tuple[Any, ...], prefix: str) -> Picture:
     """The drawing of a graph.
 
     Args:
@@ -33,13 +33,13 @@ def draw(name: str, nodes: Sequence[Node], results: tuple[Any, ...], prefix: str
 class _Drawing:
     def __init__(self, prefix: str) -> None:
         self.shapes: list[Shape] = []
-        self.arrows: list[Arrow] = []
+        self.arrows: list[PictureArrow] = []
         self.inner: list[Picture] = []
         self._prefix = prefix
         self._exits: list[list[str]] = []
         """For each node, the shapes from which its value comes."""
 
-    def add(self, node: Node) -> None:
+    def add(self, node: GraphNode) -> None:
         id = f"{self._prefix}n{node.number}"  # noqa: A001  # the shape's id
         nested = graph_called_by(node.function)
         if nested is None:
@@ -59,10 +59,10 @@ class _Drawing:
             target = f"{id}_{count}"
             self.shapes.append(Shape(target, name_of(way.function)))
             line = LineStyle.FAILURE if way.on_failure else LineStyle.PLAIN
-            self.arrows.append(Arrow(entry, target, way.label, line))
+            self.arrows.append(PictureArrow(entry, target, way.label, line))
             exits.append(target)
         self._exits.append(exits)
 
     def connect(self, number: int, target: str) -> None:
         """Draw an arrow from each shape of a node."""
-        self.arrows += [Arrow(source, target) for source in self._exits[number]]
+        self.arrows += [PictureArrow(source, target) for source in self._exits[number]]

@@ -30,13 +30,13 @@ from flowactor.library.facts import (
     described,
     tell,
 )
-from flowactor.library.graph_nodes import Node, Tell, fill
+from flowactor.library.graph_nodes import GraphNode, Tell, fill
 from flowactor.library.graph_picture import draw
 from flowactor.library.pictures import Picture
 from flowactor.workflow import Nursery, Step
 
 
-class State:
+class GraphNodeState:
     """The progress of a node."""
 
     WAITING: Final = 0
@@ -62,7 +62,7 @@ class GraphPlan:
     def __init__(
         self,
         name: str,
-        nodes: Sequence[Node],
+        nodes: Sequence[GraphNode],
         results: tuple[Any, ...],
         on_node: OnNode | None = None,
     ) -> None:
@@ -117,14 +117,16 @@ class GraphRun:
                 cancelled.
         """
         self.values[0] = value
-        self.states[0] = State.DONE
+        self.states[0] = GraphNodeState.DONE
         try:
             async with Branches() as self._nursery:
                 for number in (*self._ready_after(0), *self._plan.first):
                     self._nursery.start_soon(self._follow, number)
         finally:
             self._nursery = None
-            self.states = self.states.replace(bytes([State.RUNNING]), bytes([State.STOPPED]))
+            self.states = self.states.replace(
+                bytes([GraphNodeState.RUNNING]), bytes([GraphNodeState.STOPPED])
+            )
         results = tuple(fill(result, self.values) for result in self._plan.results)
         return results[0] if len(results) == 1 else results
 
@@ -141,7 +143,7 @@ class GraphRun:
             for other in ready[1:]:
                 nursery.start_soon(self._follow, other)
 
-    async def _perform(self, node: Node) -> Any:
+    async def _perform(self, node: GraphNode) -> Any:
         """Collect the arguments of a node, call it, and record its state."""
         values = self.values
         number = node.number
@@ -156,7 +158,7 @@ class GraphRun:
         if node.tells:
             arguments.insert(0, self._teller(number))
         assert node.call is not None
-        self.states[number] = State.RUNNING
+        self.states[number] = GraphNodeState.RUNNING
         if self._plan.on_node is not None:
             return await self._watched(node, arguments, self._plan.on_node)
         try:
@@ -164,10 +166,10 @@ class GraphRun:
         except BaseException as error:
             self._failed(node, error)
             raise
-        self.states[number] = State.DONE
+        self.states[number] = GraphNodeState.DONE
         return value
 
-    async def _watched(self, node: Node, arguments: list[Any], on_node: OnNode) -> Any:
+    async def _watched(self, node: GraphNode, arguments: list[Any], on_node: OnNode) -> Any:
         """Call a node, and report its start and its outcome to the ``on_node`` callback."""
         assert node.call is not None
         # If ``tells`` is set, the first argument is the callback from ``_teller``. Skip it.
@@ -183,15 +185,15 @@ class GraphRun:
         except BaseException as error:
             self._failed(node, error)
             raise
-        self.states[node.number] = State.DONE
+        self.states[node.number] = GraphNodeState.DONE
         is_terminal = not self._plan.followers[node.number]
         await tell(on_node, NodeEvent(node.name, "processed", given, is_terminal=is_terminal))
         return value
 
-    def _failed(self, node: Node, error: BaseException) -> None:
+    def _failed(self, node: GraphNode, error: BaseException) -> None:
         """Record how a node has ended. A cancellation is not listed as an error."""
         is_error = isinstance(error, Exception)
-        self.states[node.number] = State.FAILED if is_error else State.STOPPED
+        self.states[node.number] = GraphNodeState.FAILED if is_error else GraphNodeState.STOPPED
         if is_error:
             self._errors.append(NodeError(node.name, described(error), recovered=False))
 
@@ -201,7 +203,7 @@ class GraphRun:
         return [
             NodeProgress(
                 node.name,
-                State.names[self.states[node.number]],
+                GraphNodeState.names[self.states[node.number]],
                 [nodes[number].name for number in node.after],
                 self.notes.get(node.number, ""),
             )
@@ -213,7 +215,7 @@ class GraphRun:
         return [
             PendingWork(node.name, [fill(each, self.values) for each in node.arguments], "running")
             for node in self._plan.nodes
-            if self.states[node.number] == State.RUNNING
+            if self.states[node.number] == GraphNodeState.RUNNING
         ]
 
     def errors(self) -> list[NodeError]:
@@ -223,8 +225,8 @@ class GraphRun:
     def metrics(self) -> dict[str, int]:
         """The number of nodes that have started, are done and have failed."""
         counts = Counter(self.states[1:])
-        done, failed = counts[State.DONE], counts[State.FAILED]
-        started = done + failed + counts[State.RUNNING] + counts[State.STOPPED]
+        done, failed = counts[GraphNodeState.DONE], counts[GraphNodeState.FAILED]
+        started = done + failed + counts[GraphNodeState.RUNNING] + counts[GraphNodeState.STOPPED]
         return {"started": started, "done": done, "failed": failed}
 
     def _teller(self, number: int) -> Tell:

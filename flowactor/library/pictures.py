@@ -44,7 +44,7 @@ class Shape:
 
 
 @frozen
-class Arrow:
+class PictureArrow:
     source: str
     target: str
     label: str = ""
@@ -58,10 +58,10 @@ class Picture:
     id: str
     name: str
     shapes: tuple[Shape, ...]
-    arrows: tuple[Arrow, ...]
+    arrows: tuple[PictureArrow, ...]
     inner: tuple["Picture", ...] = ()
 
-    def all_arrows(self) -> Iterator[Arrow]:
+    def all_arrows(self) -> Iterator[PictureArrow]:
         """Its arrows and the arrows of nested pictures."""
         for picture in self.inner:
             yield from picture.all_arrows()

@@ -49,7 +49,7 @@ from flowactor.machine.messages.awaited import Awaited
 from flowactor.machine.messages.lanes import Lanes
 from flowactor.machine.messages.outbox import GroupOutbox
 from flowactor.machine.migration.slots import SlotPlacements, SlotState
-from flowactor.machine.nodes import Nodes
+from flowactor.machine.nodes import RegisteredNodes
 from flowactor.machine.notices import (
     InboxGrew,
     Notice,
@@ -157,7 +157,7 @@ class LiveState:
         self.checkpoints = StepCheckpoints(self.records, self.history)
         self.retention = RetentionIndex(rows, chained, self.records, slots)
         self.lineage = Lineage(chained, self.records)
-        self.nodes = Nodes(rows)
+        self.nodes = RegisteredNodes(rows)
         self.dormant = DormantRuns(rows, slots, self.records)
         self._holds = Holds(self.records)
         self.hold_of = self._holds.of

@@ -25,7 +25,7 @@ _FINISHING: Final = 2
 """The value of the column ``draining`` for a node that is finishing its steps."""
 
 
-class Nodes(dict[NodeId, RegisteredNode]):
+class RegisteredNodes(dict[NodeId, RegisteredNode]):
     """The nodes by id. Change them only with ``put``, so that their rows are written."""
 
     def __init__(self, rows: RowReader) -> None:

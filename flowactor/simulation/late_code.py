@@ -21,10 +21,10 @@ import trio
 from flowactor.cluster.user_code import (
     Answer,
     Blocked,
+    CallQuery,
     CodeSource,
     HostedRun,
     OnAnswer,
-    Query,
     QueryAnswered,
     Request,
     RunCode,
@@ -142,10 +142,10 @@ class _LateRun:
         """
         answer: Answer | None
         if self._run is None:
-            if not isinstance(request, Query):
+            if not isinstance(request, CallQuery):
                 return
             answer = QueryAnswered(request.number, Unavailable("the code of the run is blocked"))
-        elif not isinstance(request, Query) and self._side.blocks(self._run_id):
+        elif not isinstance(request, CallQuery) and self._side.blocks(self._run_id):
             self.close()
             self._run, answer = None, Blocked("it blocks by chance", counts=True)
             self._last_ns = self._side.event_queue.now_ns + BLOCKED_NS

@@ -5,7 +5,7 @@ overlay to the worker, which writes it with the applied index in one transaction
 *applied_index_atomic*). So the file always has the state at exactly one index. Rows that a crash
 loses can be restored from the log, and a row that changes often is written once per flush.
 
-The file is written with ``synchronous=NORMAL``, so a request waits for one sync, that of the log,
+The file is written with ``synchronous=NORMAL``, so a request waits for one sync (the log's)
 instead of two. In return, the log can be compacted only up to ``durable_index``, and pending rows
 must be flushed before an SQL query.
 

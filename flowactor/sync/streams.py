@@ -37,7 +37,7 @@ from flowactor.sync.request_sender import BlockingSender
 T = TypeVar("T")
 
 _LOGGED_EVENTS_MAX: Final = 100
-"""So many of the last events of a run are searched for the log lines of failed attempts."""
+"""How many of a run's most recent events are searched for the log lines of failed attempts."""
 
 POLL_SECONDS: Final = 10.0
 """How long a node waits for something new before it sends an empty answer."""

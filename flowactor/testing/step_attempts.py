@@ -82,7 +82,7 @@ class StepAttempt:
     @property
     def checkpoints(self) -> Mapping[str, object]:
         """The results of ``fa.compute`` by key (``"plan"``, ``"plan#1"``, ``"plan/inner"``),
-        including those of earlier attempts. They are decoded without their type hints.
+        including results from earlier attempts. They are decoded without their type hints.
         """
         reports = self._reports
         return _Recorded(dict(reports.checkpoints), [reports.last_details, *reports.details])

@@ -46,7 +46,7 @@ class DrawnEdge:
 
 
 @frozen
-class Drawing:
+class GraphDrawing:
     """Shapes and edges in pixels."""
 
     width: float
@@ -57,7 +57,7 @@ class Drawing:
     shape_height: int = _HEIGHT
 
 
-async def graph_of(site: Site, handle: WorkflowHandle[Any], run: RunView) -> Drawing | None:
+async def graph_of(site: Site, handle: WorkflowHandle[Any], run: RunView) -> GraphDrawing | None:
     """The drawing, or None if the run is not a graph. Types without the query are asked once."""
     key = (run.workflow_type, run.version)
     if key in site.without_graph:
@@ -107,7 +107,7 @@ def _step_of(node: Mapping[str, Any]) -> str:
     return re.sub(r" \d+$", "", str(node["name"]))
 
 
-def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> Drawing:
+def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> GraphDrawing:
     """Place each node to the right of those whose values it gets."""
     columns: dict[str, int] = {}
     for node in nodes:
@@ -133,7 +133,7 @@ def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> Drawing:
         for name in node["after"]
         if name in shapes
     ]
-    return Drawing(
+    return GraphDrawing(
         max(shape.x for shape in shapes.values()) + _WIDTH + _MARGIN,
         max(shape.y for shape in shapes.values()) + _HEIGHT + _BEND + _MARGIN,
         tuple(shapes.values()),

@@ -26,6 +26,7 @@ from flowactor.cluster.user_code import (
     Activated,
     Answer,
     Blocked,
+    CallQuery,
     CaughtUp,
     CodeSource,
     Crashed,
@@ -34,7 +35,6 @@ from flowactor.cluster.user_code import (
     Follow,
     Paused,
     Proceed,
-    Query,
     QueryAnswered,
     Replay,
     Request,
@@ -219,7 +219,7 @@ class CodeSession:
         """Answer a query from the present state of the code."""
         number = next(self._query_numbers)
         self._queries[number] = query.promise
-        self._submit(Query(number, query.name, query.arguments))
+        self._submit(CallQuery(number, query.name, query.arguments))
 
     def _submit(self, request: Request, run: RunState | None = None) -> None:
         assert self._code is not None, "only an open session takes requests"

@@ -28,6 +28,7 @@ from flowactor.cluster.user_code.interface import (
     Activated,
     Answer,
     Blocked,
+    CallQuery,
     CaughtUp,
     CodeSource,
     Diverged,
@@ -35,7 +36,6 @@ from flowactor.cluster.user_code.interface import (
     Follow,
     Paused,
     Proceed,
-    Query,
     QueryAnswered,
     Replay,
     Request,
@@ -203,7 +203,7 @@ class HostedRun:
                     return Blocked(self._diverge(gone).mismatch, counts=False)
             case FindSteps():
                 return self._find(request)
-            case Query():
+            case CallQuery():
                 return self._query(request)
             case _:
                 assert_never(request)
@@ -385,7 +385,7 @@ class HostedRun:
                 continue  # it was cancelled at once
         return calls
 
-    def _query(self, request: Query) -> QueryAnswered:
+    def _query(self, request: CallQuery) -> QueryAnswered:
         try:
             outcome = self.query(request.name, request.arguments)
         except Exception as error:  # noqa: BLE001  # the query is user code: its caller gets any error

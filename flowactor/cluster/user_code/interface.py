@@ -100,7 +100,7 @@ class Proceed:
 
 
 @frozen
-class Query:
+class CallQuery:
     """Call a query method. Answered by a ``QueryAnswered`` with the same ``number``."""
 
     number: int
@@ -108,7 +108,7 @@ class Query:
     arguments: bytes
 
 
-Request = Replay | Follow | FindSteps | Activate | Proceed | Query
+Request = Replay | Follow | FindSteps | Activate | Proceed | CallQuery
 
 
 # -- answers ---------------------------------------------------------------------------------------

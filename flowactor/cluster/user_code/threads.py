@@ -33,10 +33,10 @@ from flowactor.cluster.user_code.inline import InlineCode
 from flowactor.cluster.user_code.interface import (
     Answer,
     Blocked,
+    CallQuery,
     CodeSource,
     Crashed,
     OnAnswer,
-    Query,
     QueryAnswered,
     Request,
     RunCode,
@@ -319,7 +319,7 @@ class _ThreadRun:
         if item is None:
             return False
         _, request = item
-        return isinstance(request, Query)
+        return isinstance(request, CallQuery)
 
     def give_up(self, item: tuple[Ticket, Request] | None, reason: str) -> None:
         """See ``WatchedTask``. Also answers all queries that wait."""
@@ -327,10 +327,10 @@ class _ThreadRun:
         if item is None:
             return
         ticket, request = item
-        if isinstance(request, Query):
+        if isinstance(request, CallQuery):
             failed = QueryFailed(f"query {request.name}: {reason}" if request.name else reason)
             self._on_answer(ticket, QueryAnswered(request.number, failed))
-        self._lose_code(ticket, reason, counts=not isinstance(request, Query))
+        self._lose_code(ticket, reason, counts=not isinstance(request, CallQuery))
 
     def postpone(
         self, item: tuple[Ticket, Request] | None, reason: str
@@ -348,7 +348,7 @@ class _ThreadRun:
         ``counts`` says whether the incident counts toward parking the run.
         """
         for waiting_ticket, request in filter(None, list(self._requests)):
-            if isinstance(request, Query):
+            if isinstance(request, CallQuery):
                 lost = Unavailable(f"the code of the run was busy: {reason}")
                 self._on_answer(waiting_ticket, QueryAnswered(request.number, lost))
         self._on_answer(ticket, Blocked(reason, counts))

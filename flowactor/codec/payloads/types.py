@@ -470,8 +470,8 @@ def class_named(name: str) -> type:
 
 
 def find_imported(name: str) -> object | None:
-    """The object named ``module.Qualified.Name``, or None. Imports no module, except those of
-    flowactor.
+    """The object named ``module.Qualified.Name``, or None. The only modules that it imports are
+    flowactor's own.
 
     A name that a caller has chosen is refused if looking it up would run code, such as a lazy
     import or a property.

@@ -341,7 +341,7 @@ class _Pacer:
             self._limit = min(self._limit + 1 + self._limit // 4, PERMITS_MAX)
         else:
             self._limit = max(PERMITS_MIN, min(self._limit, len(self._holders)) * 3 // 4)
-            # So many bodies compute at once that too many must have started together.
+            # If this many bodies compute at once, too many must have started together.
             if len(self._holders) > _WINDOW_MIN * 3 // 2:
                 self._window = max(_WINDOW_MIN, self._window // 2)
 

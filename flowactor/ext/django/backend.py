@@ -33,7 +33,7 @@ from flowactor.ext.django.framework import (
 from flowactor.ext.django.jobs import (
     NOT_ENQUEUED,
     Job,
-    Progress,
+    JobProgress,
     call_of,
     find_task,
     job_of,
@@ -98,7 +98,7 @@ class Backend(BaseTaskBackend):
                 raise
             # Leave the start in the outbox, where it waits for the deploy.
             routing.tables_of(databases[0]).add("starts", attrs.asdict(row))
-        result: Any = result_of(job, result_id, Progress())
+        result: Any = result_of(job, result_id, JobProgress())
         for signal in signals_named("task_enqueued"):
             signal.send(type(self), task_result=result)
         return cast("TaskResult[P, R]", result)
@@ -121,7 +121,7 @@ class Backend(BaseTaskBackend):
             raise TaskResultDoesNotExist(result_id) from error
 
 
-def _in_outbox(result_id: str) -> tuple[Job, Progress] | None:
+def _in_outbox(result_id: str) -> tuple[Job, JobProgress] | None:
     for alias in conf.load().databases:
         tables = Tables(alias)
         if not tables.has("starts"):
@@ -131,11 +131,11 @@ def _in_outbox(result_id: str) -> tuple[Job, Progress] | None:
             call = fa.Call.from_bytes(bytes(data))
             if call.name == run_task.name:
                 job = fa.decode_value(call.arguments, _ARGUMENTS)[0]
-                return job, Progress()
+                return job, JobProgress()
     return None
 
 
-def _in_cluster(result_id: str) -> tuple[Job, Progress]:
+def _in_cluster(result_id: str) -> tuple[Job, JobProgress]:
     """Reconstruct a task's call and its progress from the history of its run."""
     view = conf.get_client().get_handle(result_id).describe()
     if view.workflow_type != run_task.name:
@@ -146,7 +146,7 @@ def _in_cluster(result_id: str) -> tuple[Job, Progress]:
     events = run.history()
     inputs = [event.value_as(_ARGUMENTS)[0] for event in events if event.kind == "input"]
     job = inputs[-1]  # a debounce replaces the input
-    progress = Progress()
+    progress = JobProgress()
     # A stored call, such as a schedule's, only has a placeholder for this time.
     if job.enqueued_at == NOT_ENQUEUED:
         job = replace(job, enqueued_at=_time(view.started_ns, job))

@@ -69,7 +69,7 @@ class Job:
 
 
 @dataclass
-class Progress:
+class JobProgress:
     """The progress of a job's execution. The fields are as in Django's ``TaskResult``."""
 
     status: TaskResultStatus = TaskResultStatus.READY
@@ -181,7 +181,7 @@ def _as_enqueued(job: Job) -> "Task[..., Any]":
     return task
 
 
-def result_of(job: Job, result_id: str, progress: Progress) -> "TaskResult[..., Any]":
+def result_of(job: Job, result_id: str, progress: JobProgress) -> "TaskResult[..., Any]":
     """Describe a job to Django. Raises like ``find_task``."""
     result = TaskResult(
         task=_as_enqueued(job),
@@ -216,7 +216,7 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
     now = timezone.now()
     # Django counts the attempts by the length of ``worker_ids``.
     attempts = [socket.gethostname()] * info.attempt
-    progress = Progress(TaskResultStatus.RUNNING, now, now, worker_ids=attempts)
+    progress = JobProgress(TaskResultStatus.RUNNING, now, now, worker_ids=attempts)
     running = result_of(job, info.workflow_id, progress)
     sender = type(running.task.get_backend())
 

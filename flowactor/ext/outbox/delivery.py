@@ -1,7 +1,7 @@
 """Delivers the rows of the outbox exactly once, in the order that ``ordering`` has chosen.
 
 A batch goes through ``arrange``, ``mark``, ``send`` and ``settle``, in that order. Each row has a
-``Turn`` in the batch, and belongs to one or two *chains* whose rows must stay in order: its
+``RowTurn`` in the batch, and belongs to one or two *chains* whose rows must stay in order: its
 workflow id, and its *line* in a queue. Two columns hold the state of a row's delivery:
 
 - ``attempted`` is the time of the first delivery whose outcome is unknown, or 0.
@@ -39,7 +39,7 @@ import flowactor as fa
 from flowactor.errors import MalformedDataError
 from flowactor.ext import system
 from flowactor.ext.outbox import ordering
-from flowactor.ext.outbox.ordering import Batch, Chain, Turn
+from flowactor.ext.outbox.ordering import Chain, DeliveryBatch, RowTurn
 from flowactor.ext.outbox.reading import Pending, by_id
 from flowactor.ext.outbox.rows import CONFLICT, CleanupError, Message, Row, Start
 from flowactor.ext.outbox.tables import IS_WAITING, NEVER, Condition, Table, Tables
@@ -83,7 +83,7 @@ class _DoubtError(fa.Refused):
 
 
 @frozen
-class Outcome:
+class TurnOutcome:
     """The outcome of a turn.
 
     Attributes:
@@ -96,7 +96,7 @@ class Outcome:
         awaits_cleanup: it is a start, and the run that has its id is being cancelled.
     """
 
-    turn: Turn
+    turn: RowTurn
     is_sent: bool = True
     error: fa.FlowactorError | None = None
     due: float = 0.0
@@ -111,7 +111,7 @@ class Outcome:
         return self.is_sent and self.error is None
 
 
-async def arrange(client: fa.Client, rows: Sequence[Pending], unordered: set[str]) -> Batch:
+async def arrange(client: fa.Client, rows: Sequence[Pending], unordered: set[str]) -> DeliveryBatch:
     """Ask the cluster what the order of these rows depends on, and plan their batch. This updates
     ``unordered``, the lines whose order does not matter.
     """
@@ -137,7 +137,7 @@ async def arrange(client: fa.Client, rows: Sequence[Pending], unordered: set[str
     return ordering.plan(rows, holders, unordered)
 
 
-def is_repeatable_for(batch: Batch, seconds: float) -> bool:
+def is_repeatable_for(batch: DeliveryBatch, seconds: float) -> bool:
     """True if the cluster can tell for this long whether each row has arrived. That holds for a
     start without policies whose run is retained for long enough, such as a Django task.
     """
@@ -150,7 +150,7 @@ def is_repeatable_for(batch: Batch, seconds: float) -> bool:
     return True
 
 
-def mark(tables: Tables, batch: Batch, now: float) -> bool:
+def mark(tables: Tables, batch: DeliveryBatch, now: float) -> bool:
     """Note that the delivery of these rows begins. A negative ``due`` names the latest relay that
     has begun it, since two relays of one cluster may overlap.
 
@@ -170,7 +170,7 @@ def mark(tables: Tables, batch: Batch, now: float) -> bool:
     return is_current
 
 
-async def send(client: fa.Client, batch: Batch) -> list[Outcome]:
+async def send(client: fa.Client, batch: DeliveryBatch) -> list[TurnOutcome]:
     """Deliver each row after its predecessors. A long chain stops after ``_SEQUENCE_SECONDS``, so
     that it does not delay the next batch.
     """
@@ -188,16 +188,16 @@ class _Sending:
         _advanced: the chains in which a row was delivered. They stop once ``_until`` has passed.
     """
 
-    def __init__(self, client: fa.Client, batch: Batch) -> None:
+    def __init__(self, client: fa.Client, batch: DeliveryBatch) -> None:
         self._client: Final = client
         self._turns: Final = batch.turns
         self._by_id: Final = by_id(turn.pending for turn in batch.turns)
-        self._obstacles: Final[dict[Chain, Outcome]] = {}
+        self._obstacles: Final[dict[Chain, TurnOutcome]] = {}
         self._undeployed: Final = defaultdict[Chain, dict[object, fa.FlowactorError]](dict)
         self._advanced: Final[set[Chain]] = set()
         self._until = math.inf
 
-    async def run(self) -> list[Outcome]:
+    async def run(self) -> list[TurnOutcome]:
         """Send the batch, and return an outcome for each turn.
 
         Simple starts without predecessors are sent together first, and are done if they have
@@ -213,7 +213,7 @@ class _Sending:
         unblocked = [turn for turn in self._turns if not predecessors[turn.pending]]
         answers = await _start_together(self._client, unblocked)
         outcomes = {
-            turn.pending: self._note(Outcome(turn))
+            turn.pending: self._note(TurnOutcome(turn))
             for turn in unblocked
             if isinstance(turn.row, Start) and answers.get(turn.row.key) == turn.row.run_id
         }
@@ -221,7 +221,7 @@ class _Sending:
         ended = {turn.pending: anyio.Event() for turn in remaining}
         self._until = anyio.current_time() + _SEQUENCE_SECONDS
 
-        async def take(turn: Turn) -> None:
+        async def take(turn: RowTurn) -> None:
             for earlier in predecessors[turn.pending]:
                 if earlier not in outcomes:
                     await ended[earlier].wait()
@@ -232,7 +232,7 @@ class _Sending:
         await for_each(remaining, take)
         return [outcomes[turn.pending] for turn in self._turns]
 
-    def _note(self, outcome: Outcome) -> Outcome:
+    def _note(self, outcome: TurnOutcome) -> TurnOutcome:
         """Record whether the row has advanced or blocked its chains, and return ``outcome``."""
         chains = outcome.turn.chains
         if outcome.is_delivered:
@@ -243,7 +243,7 @@ class _Sending:
                 self._obstacles.setdefault(chain, outcome)
         return outcome
 
-    async def _take(self, turn: Turn, answer: _Answer | None) -> Outcome:
+    async def _take(self, turn: RowTurn, answer: _Answer | None) -> TurnOutcome:
         """Send one row, unless an earlier row blocks it or its chain has used up its time."""
         id_chain = turn.chains[0]
         line_chain = turn.chains[-1]  # the same as ``id_chain`` if the row has no ordered line
@@ -251,15 +251,15 @@ class _Sending:
             self._note_undeployed(turn, obstacle.turn.pending.call, obstacle.error)
             is_refused = obstacle.is_refused and obstacle.turn.pending.table == "messages"
             leaves_line = obstacle.leaves_line
-            return Outcome(turn, is_sent=False, is_refused=is_refused, leaves_line=leaves_line)
+            return TurnOutcome(turn, is_sent=False, is_refused=is_refused, leaves_line=leaves_line)
         is_late = anyio.current_time() > self._until and not self._advanced.isdisjoint(turn.chains)
         if turn.row is None or is_late or line_chain in self._obstacles:
-            return Outcome(turn, is_sent=False)
+            return TurnOutcome(turn, is_sent=False)
         error = turn.error or await self._send_in_line(turn, turn.row, answer)
-        return Outcome(turn) if error is None else await self._refused(turn, turn.row, error)
+        return TurnOutcome(turn) if error is None else await self._refused(turn, turn.row, error)
 
     async def _send_in_line(
-        self, turn: Turn, row: Row, answer: _Answer | None
+        self, turn: RowTurn, row: Row, answer: _Answer | None
     ) -> fa.FlowactorError | None:
         """Send a row, and return its error, if any.
 
@@ -277,12 +277,12 @@ class _Sending:
         return error
 
     def _note_undeployed(
-        self, turn: Turn, call: fa.Call | None, error: fa.FlowactorError | None
+        self, turn: RowTurn, call: fa.Call | None, error: fa.FlowactorError | None
     ) -> None:
         if call and isinstance(error, fa.UnknownWorkflowType | fa.NotFound):
             self._undeployed[turn.chains[-1]][ordering.missing_part(error, call)] = error
 
-    async def _refused(self, turn: Turn, row: Row, error: fa.FlowactorError) -> Outcome:
+    async def _refused(self, turn: RowTurn, row: Row, error: fa.FlowactorError) -> TurnOutcome:
         """Decide when to retry a refused row, and whether a later row resolves or replaces it."""
         due = _next_attempt(row, error, system.now())
         fa.logger.warning(
@@ -292,7 +292,7 @@ class _Sending:
             "has given up" if due == NEVER else "will retry",
             _text_of(error),
         )
-        outcome = Outcome(turn, error=error, due=due, is_refused=_may_last(error))
+        outcome = TurnOutcome(turn, error=error, due=due, is_refused=_may_last(error))
         rows_of_id = self._by_id[row.id]
         later = rows_of_id[rows_of_id.index(turn.pending) + 1 :]
         if due == NEVER or not outcome.is_refused:
@@ -319,13 +319,13 @@ class _Sending:
         )
 
 
-def _with_postponements(outcomes: list[Outcome]) -> list[Outcome]:
+def _with_postponements(outcomes: list[TurnOutcome]) -> list[TurnOutcome]:
     """Let the starts that are stuck behind a refused row wait for its next attempt. Otherwise they
     would fill every batch. ``reading`` skips such messages by their workflow id.
     """
     dues = dict[Chain, float]()  # the next attempt of the row that blocks each chain
     moving = set[Chain]()  # the chains that the next batch can continue immediately
-    result = list[Outcome]()
+    result = list[TurnOutcome]()
     for each in outcomes:
         chains = each.turn.chains
         due = each.due
@@ -342,7 +342,7 @@ def _with_postponements(outcomes: list[Outcome]) -> list[Outcome]:
     return result
 
 
-async def _start_together(client: fa.Client, turns: Sequence[Turn]) -> dict[str, _Answer]:
+async def _start_together(client: fa.Client, turns: Sequence[RowTurn]) -> dict[str, _Answer]:
     """Send the starts that need no other request first, and return the answers by their keys."""
     if is_tracing():  # ``start_all`` creates no spans
         return {}
@@ -357,7 +357,7 @@ async def _start_together(client: fa.Client, turns: Sequence[Turn]) -> dict[str,
     return dict(zip(calls, await start_all(client, calls.values()), strict=True)) if calls else {}
 
 
-def settle(tables: Tables, outcomes: Sequence[Outcome], began: float, now: float) -> None:
+def settle(tables: Tables, outcomes: Sequence[TurnOutcome], began: float, now: float) -> None:
     """Delete the rows that were delivered, and update the others."""
     for table in (Message.table, Start.table):
         by_key = {x.turn.pending.key: x for x in outcomes if x.turn.pending.table == table}
@@ -373,7 +373,7 @@ def settle(tables: Tables, outcomes: Sequence[Outcome], began: float, now: float
 
 
 def _update_remaining(
-    tables: Tables, table: Table, left: dict[str, Outcome], began: float, now: float
+    tables: Tables, table: Table, left: dict[str, TurnOutcome], began: float, now: float
 ) -> None:
     """Store the errors and retry times of the undelivered rows, which ``left`` has by key.
     ``began`` is the time with which ``mark`` has marked this batch.
@@ -404,7 +404,7 @@ def _is_recent(tables: Tables, start: Start, now: float) -> bool:
     return start.created > since or (tables.has("journal") and tables.count("journal", *where) > 0)
 
 
-def _give_up(tables: Tables, refused: Outcome) -> None:
+def _give_up(tables: Tables, refused: TurnOutcome) -> None:
     """Give up a row that has a remedy. For a start, also give up the messages to its run."""
     row = refused.turn.row
     error = refused.error

@@ -2,8 +2,8 @@
 
 The *relay* delivers the rows of the outbox to the cluster in batches. If the cluster is later
 restored from a backup, it forgets the latest deliveries, while the application's database still has
-the transactions that caused them. So each delivered row becomes an ``Entry`` in a table of that
-database, the *journal*.
+the transactions that caused them. So each delivered row becomes a ``JournalEntry`` in a table of
+that database, the *journal*.
 
 **The counter.** The relay advances a counter in the cluster before and after each batch, and stores
 the two values with the batch's entries as ``first`` and ``last``. A backup is one instant of the
@@ -70,7 +70,7 @@ has that origin, so queries for delivered rows never find it.
 
 
 @frozen
-class Entry:
+class JournalEntry:
     """A delivered row. The fields from ``key`` to ``attempted`` are copied from that row.
 
     Attributes:
@@ -106,7 +106,7 @@ class Entry:
 
 
 @frozen
-class Span:
+class BatchSpan:
     """The counter and the time before a batch (``first``, ``began``) and after it (``last``,
     ``ended``). ``last`` is 0 if the counter's group is stopped.
     """
@@ -118,7 +118,7 @@ class Span:
     ended: float
 
 
-def record(tables: Tables, rows: Sequence[Row], span: Span) -> None:
+def record(tables: Tables, rows: Sequence[Row], span: BatchSpan) -> None:
     """Add delivered rows to the journal, before they are deleted from the outbox. A row that is
     already in the journal keeps its ``first``, because another backup may have that delivery.
     """
@@ -144,7 +144,7 @@ def record(tables: Tables, rows: Sequence[Row], span: Span) -> None:
     )
 
 
-def _entry(row: Row, attempted: float, span: Span) -> Entry:
+def _entry(row: Row, attempted: float, span: BatchSpan) -> JournalEntry:
     if isinstance(row, Start):
         data = row.call
         number = 0
@@ -155,7 +155,7 @@ def _entry(row: Row, attempted: float, span: Span) -> Entry:
         not_before = 0.0
     # If an earlier batch has attempted the row, it may have arrived at any lower counter.
     first = span.first if attempted == span.began else 0
-    return Entry(
+    return JournalEntry(
         key=row.key,
         id=row.id,
         data=data,
@@ -205,7 +205,7 @@ def set_recovering(tables: Tables, since: float | None) -> None:
     """
     tables.delete("journal", [_RECOVERING])
     if since is not None:
-        entry = Entry(
+        entry = JournalEntry(
             key=_RECOVERING,
             id="",
             data=b"",
@@ -245,7 +245,7 @@ def requeue(tables: Tables, origin: str, missing: range, counter: int, now: floa
         return missing.stop
     count = fitting((size for _, size in page), BATCH_BYTES)
     until: int = page[count - 1][0]  # whole batches, which share their counter
-    entries = load(tables, "journal", Entry, *where, ("last", "lte", until))
+    entries = load(tables, "journal", JournalEntry, *where, ("last", "lte", until))
     # A run that starts over may need as long as before to reach a promise or to start a child.
     oldest = tables.select(
         "journal", ["at"], has_origin, ("last", "gt", counter), order=["last"], limit=1

@@ -37,7 +37,7 @@ Chain = tuple[str, str]
 
 
 @frozen
-class Turn:
+class RowTurn:
     """The place of a row in a batch.
 
     Attributes:
@@ -53,10 +53,10 @@ class Turn:
 
 
 @frozen
-class Batch:
+class DeliveryBatch:
     """The rows to deliver next, in order."""
 
-    turns: Sequence[Turn]
+    turns: Sequence[RowTurn]
 
     @property
     def rows(self) -> list[Row]:
@@ -95,7 +95,7 @@ def queues_to_look_up(rows: Sequence[Pending]) -> dict[str, str]:
 
 def plan(
     rows: Sequence[Pending], holders: Mapping[str, Holder], unordered: Collection[str]
-) -> Batch:
+) -> DeliveryBatch:
     """Arrange the result of ``reading.read_batch``.
 
     Args:
@@ -124,13 +124,15 @@ def plan(
             earlier.append(each)
         sendable.update(earlier)
 
-    def turn_of(each: Pending) -> Turn:
+    def turn_of(each: Pending) -> RowTurn:
         line = [("line", each.line)] if each.line and each.line not in unordered else []
         holder = holders.get(each.id)
         error = holder if isinstance(holder, fa.FlowactorError) else None
-        return Turn(each, (("id", each.id), *line), each.row if each in sendable else None, error)
+        return RowTurn(
+            each, (("id", each.id), *line), each.row if each in sendable else None, error
+        )
 
-    return Batch([turn_of(each) for each in sorted(rows, key=places.__getitem__)])
+    return DeliveryBatch([turn_of(each) for each in sorted(rows, key=places.__getitem__)])
 
 
 def _reorder(rows: list[Pending], holder: Holder, places: dict[Pending, float]) -> Pending | None:

@@ -36,7 +36,7 @@ import flowactor as fa
 from flowactor.ext import system
 from flowactor.ext.outbox import delivery, journal, pruning, reading, stopping, waking
 from flowactor.ext.outbox.lease import LEASE_SECONDS, Lease, Watch, claimed
-from flowactor.ext.outbox.ordering import Batch
+from flowactor.ext.outbox.ordering import DeliveryBatch
 from flowactor.ext.outbox.rows import seconds_of
 from flowactor.ext.outbox.tables import (
     IS_WAITING,
@@ -279,7 +279,7 @@ class Round:
             return self._counter
         return 0
 
-    async def _counter_before(self, batch: Batch) -> int:
+    async def _counter_before(self, batch: DeliveryBatch) -> int:
         """Return the counter to record as the start of a batch, or 0 if it is unknown.
 
         Reusing the previous value saves a commit before the delivery. A backup from just before the
@@ -501,7 +501,7 @@ class Round:
         def settle(tables: Tables) -> None:
             self._check_lease(tables)
             if lease and delivered:
-                span = journal.Span(lease.origin, first, began, last, system.now())
+                span = journal.BatchSpan(lease.origin, first, began, last, system.now())
                 journal.record(tables, delivered, span)
             delivery.settle(tables, outcomes, began, system.now())
 
@@ -510,7 +510,7 @@ class Round:
         if is_current:
             outcomes = await delivery.send(self._impatient, batch)
         else:
-            outcomes = [delivery.Outcome(turn, is_sent=False) for turn in batch.turns]
+            outcomes = [delivery.TurnOutcome(turn, is_sent=False) for turn in batch.turns]
         delivered = [each.turn.row for each in outcomes if each.is_delivered and each.turn.row]
         last = await self._advance() if lease and delivered else 0
         await self._use(settle)

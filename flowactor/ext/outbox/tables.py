@@ -7,7 +7,7 @@ writes them during an upgrade, so their columns must not change.
 ``steps``     key, workflow_id, run_id, step, result, at: the transactions of ``once``
 ``starts``    the fields of ``rows.Start``, due, error
 ``messages``  the fields of ``rows.Message``, due, error
-``journal``   the fields of ``journal.Entry``
+``journal``   the fields of ``journal.JournalEntry``
 ``lease``     the fields of ``lease.Lease``
 ============  ======================================================================================
 

@@ -27,5 +27,5 @@ policy can also change between releases, because it is not replicated.
 - Code that no longer matches a dormant run's history is noticed only when the run wakes. Each node
   therefore wakes a sample when it starts.
 - If many timers fall due together, they fire at the pace that the group can handle. An operation on
-  one run can then overtake the timers of other runs, but never those of its own run.
+  one run can then overtake the timers of other runs, but never the timers of its own run.
 """

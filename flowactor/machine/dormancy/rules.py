@@ -65,7 +65,7 @@ class Dormancy:
         self._spent_ns: int = (rows.get(WAKE_PACE.name, META_KEY) or (0,))[0]
 
     def apply(self, operation: UnloadRuns | WakeRuns) -> None:
-        """Apply an operation to those of its runs that it still fits, and ignore the others."""
+        """Apply an operation to each of its runs that it still fits, and ignore the others."""
         if isinstance(operation, UnloadRuns):
             self._unload(operation)
         else:
@@ -160,7 +160,7 @@ class Dormancy:
 
     def wake_due(self) -> None:
         """Load as many of the runs that are due as the pace allows. The caller fires their timers,
-        in order with those of the other loaded runs.
+        in order with the timers of the other loaded runs.
         """
         if not self.is_behind:
             return

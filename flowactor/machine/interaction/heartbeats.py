@@ -4,7 +4,7 @@ Workflow code never sees them, and only checkpoints are part of the history. Oth
 would read data that it has no use for.
 
 A report is refused unless its step is running, its epoch and attempt are the current ones, and its
-number follows that of the attempt's last report (``StepProgress.is_next``). Refusals are normal:
+number is the next after the attempt's last report (``StepProgress.is_next``). Refusals are normal:
 the owner proposes a report again until it is applied, and a deposed owner does not know yet that it
 has lost the run. So nothing is logged, and only the notice ``OperationRefused`` records it. The
 body notices when its attempt is cancelled.

@@ -6,7 +6,7 @@ The queue's group holds back a child's events until the children before it have 
 that creates no run sends ``skipped`` instead.
 
 For example, a parent announces A and then B. B joins first, so its event is stored in its ``Turn``.
-When A joins, the queue gets the events of A and then those of B, and both turns are deleted.
+When A joins, the queue gets A's events and then B's events, and both turns are deleted.
 
 A stopped group thus delays the later children of the same parent, but no other run of the queue.
 The alternative, sending each start only after the previous child has joined, would take three round

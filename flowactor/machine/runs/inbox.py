@@ -32,8 +32,8 @@ _PAGE_ROWS: Final = 8
 @frozen
 class StoredArguments:
     """Stands for the arguments of an event in ``RunState.inbox`` that are only in its row. It is
-    deliberately not ``bytes``, so that it cannot be mistaken for a value. ``size`` is that of the
-    plain value.
+    deliberately not ``bytes``, so that it cannot be mistaken for a value. ``size`` is the size of
+    the plain value.
     """
 
     size: int

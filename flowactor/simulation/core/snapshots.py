@@ -157,7 +157,7 @@ class CoreStates:
         self._rng: Final = rng
         self._log: Final = log
         self._vault: Final = vault
-        # Counts crashes. Callbacks carry this number, so those of a dead process are dropped.
+        # Counts crashes. Callbacks carry this number, so a dead process's callbacks are dropped.
         self._life = 0
         # The number of the latest request for a copy. Raising it cancels a pending request.
         self._copies = 0

@@ -71,7 +71,7 @@ class CoreLog:
         self._failed: Final = failed
         self._waiting: deque[_Waiting] = deque()
         self._syncing: list[_Waiting] = []
-        # Counts crashes. Callbacks carry this number, so those of a dead process are dropped.
+        # Counts crashes. Callbacks carry this number, so a dead process's callbacks are dropped.
         self._life = 0
         # The last result of ``size``: (first index, last index, bytes). It lets ``size`` count
         # only the new entries. Zeros force a full count, because no log begins at index 0.

@@ -1,5 +1,5 @@
 """Runs a scenario with real steps, and compares the outside state and the outcomes of the workflows
-with those of a run without faults.
+against a run without faults.
 
 *Real steps* execute the user's code against test systems, such as a database. The user's *setup
 function* resets these systems, and the *state function* reads them. ``Outside`` records which steps

@@ -21,7 +21,7 @@ CLIENT: Final = "client"
 
 
 @frozen
-class Lane:
+class TimelineLane:
     """A horizontal lane.
 
     Attributes:

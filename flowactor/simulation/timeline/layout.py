@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from attrs import asdict, frozen
 
-from flowactor.simulation.timeline.elements import CLIENT, FAULTS, NODE, RUN, Lane
+from flowactor.simulation.timeline.elements import CLIENT, FAULTS, NODE, RUN, TimelineLane
 
 NAMES_WIDTH: Final = 196
 """Width of the column with the lane names, including its edge."""
@@ -79,7 +79,7 @@ class LanePlace:
         size: sizes for this kind of lane.
     """
 
-    lane: Lane
+    lane: TimelineLane
     heads: bool
     y: int
     height: int
@@ -98,7 +98,7 @@ class LanePlace:
         return self.rows_y + row * self.size.row + 1
 
 
-def arrange(lanes: Iterable[Lane], struck: Collection[int], top: int) -> list[LanePlace]:
+def arrange(lanes: Iterable[TimelineLane], struck: Collection[int], top: int) -> list[LanePlace]:
     """Position the lanes below each other.
 
     Args:

@@ -9,7 +9,7 @@ from attrs import frozen
 from flowactor.simulation.faults import Fault
 from flowactor.simulation.outcome import Failure
 from flowactor.simulation.timeline.axis import Axis, Quiet, quiet_stretches
-from flowactor.simulation.timeline.elements import Arrow, Band, Lane, PhaseBand, Point, Span
+from flowactor.simulation.timeline.elements import Arrow, Band, PhaseBand, Point, Span, TimelineLane
 from flowactor.simulation.timeline.trace_reader import TraceReading
 from flowactor.simulation.timeline.wording import counted, virtual_text
 from flowactor.simulation.trace import Line
@@ -40,7 +40,7 @@ class Timeline:
     seed: int | None
     nodes: int
     end_ns: int
-    lanes: tuple[Lane, ...]
+    lanes: tuple[TimelineLane, ...]
     spans: tuple[Span, ...]
     points: tuple[Point, ...]
     arrows: tuple[Arrow, ...]

@@ -12,7 +12,7 @@ from typing import Final
 
 from attrs import frozen
 
-from flowactor.simulation.timeline.elements import NODE, Lane, LaneKey, Point, Span
+from flowactor.simulation.timeline.elements import NODE, LaneKey, Point, Span, TimelineLane
 from flowactor.simulation.timeline.model import Timeline
 from flowactor.simulation.timeline.wording import length_text
 
@@ -89,7 +89,7 @@ def _failure(timeline: Timeline) -> Iterator[Moment]:
         yield Moment(timeline.failed_ns, said, mark="failure")
 
 
-def _span(span: Span, lane: Lane, timeline: Timeline) -> Iterator[Moment]:
+def _span(span: Span, lane: TimelineLane, timeline: Timeline) -> Iterator[Moment]:
     begin_ns = span.begin_ns
     end_ns = span.end_ns
     who = lane.title
@@ -122,7 +122,7 @@ def _span(span: Span, lane: Lane, timeline: Timeline) -> Iterator[Moment]:
             return
 
 
-def _point(point: Point, lanes: dict[LaneKey, Lane]) -> Iterator[Moment]:
+def _point(point: Point, lanes: dict[LaneKey, TimelineLane]) -> Iterator[Moment]:
     who = lanes[point.lane].title
     details = point.details
     match point.kind:

@@ -7,7 +7,7 @@ are placed in separate rows.
 
 from typing import Final
 
-from flowactor.simulation.timeline.elements import NODE, Lane, Point, Span, Value
+from flowactor.simulation.timeline.elements import NODE, Point, Span, TimelineLane, Value
 from flowactor.simulation.timeline.rows import Rows
 from flowactor.simulation.trace import Kind
 
@@ -63,14 +63,14 @@ class NodeReader:
             case _:
                 return
 
-    def finish(self, end_ns: int) -> Lane:
+    def finish(self, end_ns: int) -> TimelineLane:
         """End everything that still lasts, at the end of the simulated run."""
         self._end_role(end_ns)
         if self._down:
             self._absence(end_ns)
         for key in list(self._steps):
             self._end_step(key, end_ns, "running", "not over at the end")
-        return Lane(self._key, self._title, "", len(self._rows))
+        return TimelineLane(self._key, self._title, "", len(self._rows))
 
     def _point(self, at_ns: int, kind: str, details: tuple[Value, ...]) -> None:
         self.points.append(Point(self._key, at_ns, kind, "", self._node, details))

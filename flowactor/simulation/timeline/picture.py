@@ -20,7 +20,7 @@ from typing import Final
 
 from flowactor.simulation.timeline.assets import part
 from flowactor.simulation.timeline.axis import Axis
-from flowactor.simulation.timeline.elements import FAULTS, NODE, RUN, Arrow, Lane, LaneKey
+from flowactor.simulation.timeline.elements import FAULTS, NODE, RUN, Arrow, LaneKey, TimelineLane
 from flowactor.simulation.timeline.layout import (
     ARROWS_MAX,
     MARGIN,
@@ -121,7 +121,7 @@ def _begin_of_last(times: Iterable[int], most: int, until_ns: int) -> int:
     return before[-most] if len(before) > most else 0
 
 
-def _lanes(timeline: Timeline, scale: Scale) -> tuple[list[Lane], int]:
+def _lanes(timeline: Timeline, scale: Scale) -> tuple[list[TimelineLane], int]:
     """The lanes to show, and the number of omitted runs. Shows the runs that were active last."""
     last_active_ns: dict[LaneKey, int] = {}
     for span in timeline.spans:

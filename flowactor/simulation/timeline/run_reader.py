@@ -7,7 +7,7 @@ time during which one node owned the run, or the time from a request to its answ
 
 from typing import Final, NamedTuple
 
-from flowactor.simulation.timeline.elements import CLIENT, RUN, Lane, Point, Span, Value
+from flowactor.simulation.timeline.elements import CLIENT, RUN, Point, Span, TimelineLane, Value
 from flowactor.simulation.timeline.rows import Rows
 from flowactor.simulation.trace import Kind
 
@@ -61,10 +61,10 @@ class RunReader:
             case _:
                 return
 
-    def finish(self, end_ns: int) -> Lane:
+    def finish(self, end_ns: int) -> TimelineLane:
         """End everything that still lasts, at the end of the simulated run."""
         self._end_owner(end_ns)
-        return Lane(self._key, self._title, self._subtitle, 0)
+        return TimelineLane(self._key, self._title, self._subtitle, 0)
 
     def _point(self, at_ns: int, kind: str, form: str, details: tuple[Value, ...]) -> None:
         node = self._owner.node if self._owner else 0
@@ -130,12 +130,12 @@ class ClientReader:
         elif kind == Kind.ANSWERED and known:
             self._end(number, at_ns, "answered", description)
 
-    def finish(self, end_ns: int) -> Lane:
+    def finish(self, end_ns: int) -> TimelineLane:
         """End everything that still lasts, at the end of the simulated run."""
         for number in list(self._asked):
             self._end(number, end_ns, "unanswered", "no answer")
         title = self._name if self._name.startswith("client") else f"client {self._name}"
-        return Lane(self._key, title, "", len(self._rows))
+        return TimelineLane(self._key, title, "", len(self._rows))
 
     def _end(self, number: Value, at_ns: int, form: str, answer: Value) -> None:
         begin_ns, row, what, node = self._asked.pop(number)

@@ -5,7 +5,15 @@ from itertools import chain
 from typing import Final
 
 from flowactor.simulation.faults import Fault
-from flowactor.simulation.timeline.elements import FAULTS, NODE, Band, Lane, Point, Span, Value
+from flowactor.simulation.timeline.elements import (
+    FAULTS,
+    NODE,
+    Band,
+    Point,
+    Span,
+    TimelineLane,
+    Value,
+)
 from flowactor.simulation.timeline.fault_reader import WorldReader
 from flowactor.simulation.timeline.message_reader import MessageReader
 from flowactor.simulation.timeline.node_reader import NodeReader
@@ -62,13 +70,13 @@ class TraceReading:
             self._nodes[node] = NodeReader(self._lanes, str(details[0]))
             self._nodes[node].take(at_ns, kind, details)
 
-    def lanes(self, bands: Sequence[Band]) -> tuple[Lane, ...]:
+    def lanes(self, bands: Sequence[Band]) -> tuple[TimelineLane, ...]:
         """End everything that still lasts, and return the lanes from top to bottom."""
         lanes = tuple(reader.finish(self.last_ns) for reader in self._readers())
         if not bands:
             return lanes
         rows = max(band.row for band in bands) + 1
-        return (Lane((FAULTS, 0), "faults", "", rows), *lanes)
+        return (TimelineLane((FAULTS, 0), "faults", "", rows), *lanes)
 
     def spans(self, bands: Sequence[Band]) -> tuple[Span, ...]:
         """All spans sorted by their beginning. Call ``lanes`` first."""

@@ -59,7 +59,7 @@ from flowactor.worker.bodies import BodyProbe, WorkerBody
 from flowactor.workflow import App
 
 FIRST_WORKER: Final = 5001
-"""The number of the first worker's machine, which is far from those of nodes and clients."""
+"""The number of the first worker's machine, which is far from the numbers of nodes and clients."""
 RESTART_NS: Final = NANOSECONDS
 """Delay before a supervisor restarts a worker that a step has ended."""
 
@@ -135,7 +135,7 @@ class _Machine:
 
 
 class Fleet:
-    """All workers of a run. Pauses must begin in the event queue, as those of nodes do.
+    """All workers of a run. Pauses must begin in the event queue, as node pauses do.
 
     Attributes:
         machines: by the name of their worker.

@@ -38,7 +38,7 @@ from flowactor.testing.crashes.patching import replace
 from flowactor.testing.crashes.paths import TestedPaths, paths_of
 from flowactor.testing.crashes.sources import is_test_file
 from flowactor.testing.crashes.summary import LEFT_OUT, NO_POINT, NO_STEP, Result, Summary, relative
-from flowactor.testing.crashes.trial import AttemptKey, Point, Trial
+from flowactor.testing.crashes.trial import AttemptKey, FaultPoint, Trial
 from flowactor.testing.crashes.watchdog import Watchdog
 
 POINTS_PER_LINE: Final = 4
@@ -168,7 +168,7 @@ class CrashTest:
         item: pytest.Item,
         first: Trial,
         seconds: float,
-        targets: Collection[Point] = (),
+        targets: Collection[FaultPoint] = (),
         *,
         answers_reads: bool = False,
     ) -> Trial:
@@ -365,7 +365,7 @@ class CrashTest:
 
     def _worth_testing(
         self, first: Trial, paths: dict[AttemptKey, Hashable], result: Result
-    ) -> list[Point]:
+    ) -> list[FaultPoint]:
         """Return the points to crash at, and count the others in ``result``."""
         points = self._chosen(first)
         result.count("skipped in loops", len(self._eligible(first)) - len(points))
@@ -428,16 +428,16 @@ class CrashTest:
             else f"{finding.title}\n  the same fault as in {first_test}"
         )
 
-    def _eligible(self, first: Trial) -> list[Point]:
+    def _eligible(self, first: Trial) -> list[FaultPoint]:
         """Return the crash points, followed by the overlap points if ``--crash-overlap`` is set."""
         overlaps = self._config.getoption("crash_overlap")
         points = (each for each in first.points if overlaps or each.kind != "overlap")
         return sorted(points, key=lambda each: each.kind == "overlap")
 
-    def _chosen(self, first: Trial) -> list[Point]:
+    def _chosen(self, first: Trial) -> list[FaultPoint]:
         """The eligible points, without the middle iterations of loops."""
         points = self._eligible(first)
-        by_line: dict[object, list[Point]] = {}
+        by_line: dict[object, list[FaultPoint]] = {}
         for each in points:
             by_line.setdefault((each.place.step, each.kind, first.points[each]), []).append(each)
         skipped = {x for same in by_line.values() for x in same[POINTS_PER_LINE - 1 : -1]}
@@ -454,7 +454,7 @@ class CrashTest:
         return shlex.join(["pytest", test, "--crash-test", *options, "--crash-point", name])
 
 
-def _count_as_tested(points: list[Point], trial: Trial, result: Result) -> None:
+def _count_as_tested(points: list[FaultPoint], trial: Trial, result: Result) -> None:
     """Record in ``result`` that one trial has crashed at all these points."""
     result.count("tested", len(points))
     result.steps += (each.place.step for each in points)
@@ -470,14 +470,14 @@ def _unless_repeated(subtest: Callable[..., Any]) -> Callable[..., Any]:
     )
 
 
-def _listed(item: pytest.Item, first: Trial, point: Point, name: str, verdict: str) -> str:
+def _listed(item: pytest.Item, first: Trial, point: FaultPoint, name: str, verdict: str) -> str:
     """Return the line that ``pytest -v`` prints for one crash point."""
     site = first.points[point]
     side = "before" if point.kind == "overlap" else "after"
     return f"{item.nodeid} {name} {side} {site.what} ({site.line}) {verdict}"
 
 
-def _names_of(points: Sequence[Point] | dict[Point, Any]) -> dict[Point, str]:
+def _names_of(points: Sequence[FaultPoint] | dict[FaultPoint, Any]) -> dict[FaultPoint, str]:
     """Names for ``--crash-point`` that do not depend on the order of concurrent steps."""
     counts = Counter[str]()
     names = {}

@@ -1,6 +1,6 @@
 """A *trial* is one execution of a test, either without faults or with faults at chosen points.
 
-The first trial is *clean*. It collects every ``Point`` at which a fault could happen, such as
+The first trial is *clean*. It collects every ``FaultPoint`` at which a fault could happen, such as
 "after the second effect of the first attempt of ``ship``". The plugin then repeats the test with a
 point as its *target*. A target that is actually reached is *struck*. There are two kinds of fault.
 
@@ -18,8 +18,8 @@ Each trial records the messages that were sent and the final contents of databas
 
 An *effect* is a write to a store, or a message such as an email, a request or a call of a
 *stand-in* (a mock or a fake). In a *direct call*, the test calls a step or task without a node. A
-``place`` is an ``AttemptKey``. Effects, lines and outcomes arrive here as strings, and ``Site``,
-``innermost_line`` and ``CallOutcome`` interpret them for ``verdicts``.
+``place`` is an ``AttemptKey``. Effects, lines and outcomes arrive here as strings, and
+``EffectSite``, ``innermost_line`` and ``CallOutcome`` interpret them for ``verdicts``.
 """
 
 import inspect
@@ -91,7 +91,7 @@ class AttemptKey(NamedTuple):
     attempt: int
 
 
-class Point(NamedTuple):
+class FaultPoint(NamedTuple):
     """A point at which a fault can be injected: after an effect, at the end of an attempt that has
     had none, or, for an overlap, before a write. ``index`` counts the points of that kind in the
     attempt.
@@ -103,7 +103,7 @@ class Point(NamedTuple):
 
 
 @frozen
-class Site:
+class EffectSite:
     """The effect at a point, and the user's line."""
 
     what: str
@@ -193,12 +193,12 @@ class Trial:
 
     def __init__(
         self,
-        targets: Collection[Point] = (),
+        targets: Collection[FaultPoint] = (),
         clean: "Trial | None" = None,
         harmless: Collection[str] = (),
     ) -> None:
-        self.points: Final[dict[Point, Site]] = {}
-        self.struck: Final[dict[Point, Site]] = {}
+        self.points: Final[dict[FaultPoint, EffectSite]] = {}
+        self.struck: Final[dict[FaultPoint, EffectSite]] = {}
         self.sent: Final[list[Sent]] = []
         self.notes: Final[dict[str, None]] = {}
         self.steps: Final[dict[str, Advice]] = {}
@@ -478,9 +478,9 @@ class Trial:
             return False  # only a workflow could handle its unknown outcome
         place = attempt.place
         with self._lock:
-            point = Point(place, kind, self._counts[place, kind])
+            point = FaultPoint(place, kind, self._counts[place, kind])
             self._counts[place, kind] += 1
-        self.points[point] = site = Site(what, line, place in self._at_most_once)
+        self.points[point] = site = EffectSite(what, line, place in self._at_most_once)
         if point in self._targets:
             self.struck[point] = site
         return point in self._targets
@@ -551,20 +551,20 @@ class Trial:
         """Let the node continue without the thread of this attempt."""
         self._abandon.get(attempt.place, lambda: None)()
 
-    def prevented(self) -> list[Site]:
+    def prevented(self) -> list[EffectSite]:
         """The effects that the dead attempt would still have had."""
         places = {point.place for point in self.struck}
         usual = self._clean._effects(places.__contains__) if self._clean else []  # noqa: SLF001
         return _without(usual, self._effects(places.__contains__))
 
-    def skipped(self) -> list[Site]:
+    def skipped(self) -> list[EffectSite]:
         """The prevented effects that the retry did not have either."""
         places = {point.place for point in self.struck}
         calls = set(map(_call_at, places))
         later = self._effects(lambda x: x not in places and _call_at(x) in calls)
         return _without(self.prevented(), later)
 
-    def _effects(self, is_wanted: Callable[[AttemptKey], bool]) -> list[Site]:
+    def _effects(self, is_wanted: Callable[[AttemptKey], bool]) -> list[EffectSite]:
         points = self.points.items()
         return [site for x, site in points if x.kind == "effect" and is_wanted(x.place)]
 
@@ -575,7 +575,7 @@ class Trial:
         return bool(pairs) and all(plain(x.values) == plain(y.values) for x, y in pairs)
 
 
-def _without(sites: list[Site], others: list[Site]) -> list[Site]:
+def _without(sites: list[EffectSite], others: list[EffectSite]) -> list[EffectSite]:
     """Subtract ``others`` from ``sites``, counting duplicates. Sites are compared by their line and
     the first word of their description, because the rest may contain a generated name.
     """

@@ -12,11 +12,11 @@ A *trial* is one execution of a test. A ``Judge`` starts from the first trial, w
 4. ``report`` describes the symptoms, and suggests fixes from ``advice``.
 
 **Terms.** An *effect* is a write to a store, or a *message*: an email, a request, or a call of a
-*stand-in* (a mock or a fake). ``what`` is an effect's description, and a ``Site`` adds the user's
-line. An effect is *harmless* if it may be repeated, for example because the user has said so. In a
-*direct call*, the test calls a step or task itself, without a node. A ``State`` maps the name of
-each table or file to its rows. ``trial.error`` says why the test has failed, and ``trial.stuck``
-why the retry kept failing or never ended. Both are empty otherwise.
+*stand-in* (a mock or a fake). ``what`` is an effect's description, and an ``EffectSite`` adds the
+user's line. An effect is *harmless* if it may be repeated, for example because the user has said
+so. In a *direct call*, the test calls a step or task itself, without a node. A ``State`` maps the
+name of each table or file to its rows. ``trial.error`` says why the test has failed, and
+``trial.stuck`` why the retry kept failing or never ended. Both are empty otherwise.
 
 Suppose that a step usually has the effects A, B and C. It crashes after A, and its retry does only
 C. Then ``trial.struck`` maps the crash point to A, ``trial.prevented()`` is B and C, and
@@ -25,7 +25,7 @@ C. Then ``trial.struck`` maps the crash point to A, ``trial.prevented()`` is B a
 **Changing a message.** No decision depends on the wording of a note, or of a symptom's ``text`` or
 ``fixes``. A symptom's ``subject`` and the keys in ``finding_of`` must stay as they are, because
 users store them in their files of known findings. To find out what an effect or a direct call did,
-ask ``Site`` or ``CallOutcome``, which know the formats in which these are recorded.
+ask ``EffectSite`` or ``CallOutcome``, which know the formats in which these are recorded.
 """
 
 import re
@@ -48,7 +48,7 @@ from flowactor.testing.crashes.observers.files import (
     removals,
     without_name,
 )
-from flowactor.testing.crashes.trial import CallOutcome, Sent, Site, Trial, innermost_line
+from flowactor.testing.crashes.trial import CallOutcome, EffectSite, Sent, Trial, innermost_line
 
 SYMPTOMS_SHOWN_MAX: Final = 4
 _FIX_OF_WAITING: Final = (
@@ -688,7 +688,7 @@ def finding_of(first: Trial, trial: Trial, symptoms: list[Symptom], test: str) -
     return findings.Finding(kind, _title(trial), keys, test, list(map(list, first.writes)))
 
 
-def _listed(sites: list[Site]) -> str:
+def _listed(sites: list[EffectSite]) -> str:
     """List the first few distinct effects with their lines."""
     names = [*dict.fromkeys(f"{site.what} ({innermost_line(site.line)})" for site in sites)]
     shown = ", ".join(names[: states.SHOWN_ROWS_MAX])

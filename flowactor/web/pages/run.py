@@ -204,7 +204,7 @@ async def _parent_warning(visit: Visit, run: RunView) -> tuple[str, str, str] | 
     """Warn that retrying a child will not change the outcome that its parent has received.
 
     Returns the parent's workflow id, its run id and the warning, or None if no warning is needed.
-    For a fork, the parent is that of the original run.
+    For a fork, this uses the original run's parent.
     """
     if run.status is RunStatus.COMPLETED or not FORK.fits(run):
         return None

@@ -47,7 +47,7 @@ class FormField:
 
     Attributes:
         name: the name of its input.
-        control: that of a ``Scalar``, or ``fixed``, ``choice``, ``radio``, ``union``, ``group``,
+        control: a ``Scalar``'s control, or ``fixed``, ``choice``, ``radio``, ``union``, ``group``,
             ``list`` or ``dict``. A ``fixed`` field has only one possible value, and no input.
         steps: the ways in which the path of an error may name it within its parent.
         value: its JSON, or ``MISSING``.

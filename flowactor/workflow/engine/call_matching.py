@@ -39,7 +39,7 @@ calls would rewind cursors. Accounting for every finished call would stop each j
 
 **The fields of a call.** ``EarlierCall`` describes both earlier and new calls:
 
-- ``key`` is (task path, name, occurrence). The path of a branch extends that of its parent.
+- ``key`` is (task path, name, occurrence). The path of a branch extends its parent's path.
 - ``kind`` is equal for all calls of one step, or all messages with one name.
 - ``outcome`` is set only if the call has completed.
 - ``is_reused``: it has completed, or has a child run that the retry can wait for.

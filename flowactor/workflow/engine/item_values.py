@@ -35,7 +35,7 @@ def values_of(call: EarlierCall) -> Values:
 
 
 def values_in_order(call: EarlierCall) -> list[str]:
-    """The values of the arguments, then those of the context, and last the target."""
+    """The argument values, then the context values, and last the target."""
     found = values_of_payload(without_context(call.arguments))
     found += (repr(value) for name, value in context_in(call).items() if name)
     if call.target not in ("", ANY_TARGET):

@@ -66,7 +66,7 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
     stored = payloads.decode_payload(row, dict[str, Any], _WHERE) if row else _from_keys(rows)
     if not stored["names"]:
         return usual
-    # The stored layout differs, so match its names with those of the current class.
+    # The stored layout differs, so match its names with the names in the current class.
     names = Names(stored["names"], stored["other"], stored["removed"])
     match = match_names(names, names_of(cls, dict(keys)))
 

@@ -38,7 +38,7 @@ import attrs
 CAPTURED_PARTS_MAX: Final = 1000
 """How many items and fields of a captured value count."""
 _PART_BYTES: Final = 1024
-"""So many bytes of an array or a data frame count as one part."""
+"""The number of bytes of an array or a data frame that count as one part."""
 _DEPTH_MAX: Final = 100
 _RECORD_DEPTH_MAX: Final = 4
 """How deep objects without ``__eq__`` may be nested. This also ends the search in a cycle."""
@@ -60,8 +60,8 @@ _Seen = dict[int, tuple[object, bytes]]
 
 
 def inputs_of(function: object, args: tuple[Any, ...]) -> tuple[tuple[Any, ...], tuple[Any, ...]]:
-    """The arguments of a call, including those of a partial, and the values that its function has
-    captured: the object of a method, or the defaults and variables of a lambda.
+    """The arguments of a call, including any bound by a partial, and the values that its function
+    has captured: the object of a method, or the defaults and variables of a lambda.
     """
     if isinstance(function, partial):
         return inputs_of(function.func, (*function.args, *args, *function.keywords.values()))

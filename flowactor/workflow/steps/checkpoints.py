@@ -255,7 +255,7 @@ class Checkpoints:
         return self._shared
 
     def here(self) -> "Checkpoints":
-        """The object that numbers the caller's calls: this one, or that of its task in a graph."""
+        """The object that numbers the caller's calls: ``self``, or its graph task's object."""
         task = graph_task() if self.level >= CHECKPOINT_POSITIONS else ""
         if not task or task == self._task:
             return self

@@ -65,11 +65,15 @@ def only_candidates(self, candidates):
     return [each for each in ADDED(self, candidates) if each.key in keys]
 
 
-ROW, PLAN = journal.Entry.row, ordering.plan
+ROW, PLAN = journal.JournalEntry.row, ordering.plan
 NOTE, ADDED = delivery._Sending._note, reading._Predecessors.added_to
 MUTANTS = {
     "nothing is repeated": (journal, "newest", lambda *_: 0),
-    "no doubt about a batch": (journal.Entry, "row", lambda *x: evolve(ROW(*x), attempted=0)),
+    "no doubt about a batch": (
+        journal.JournalEntry,
+        "row",
+        lambda *x: evolve(ROW(*x), attempted=0),
+    ),
     "never confirmed": (journal, "provisional_batches", lambda *_: []),
     "no wait for the recovery": (journal, "is_recovering", lambda _: False),
     "ids last for good": (delivery, "_SIGNAL_ID_SECONDS", 1e12),

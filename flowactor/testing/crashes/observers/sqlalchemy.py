@@ -1,7 +1,7 @@
 """Keeps a crash from damaging what a step shares with its test: connections and sessions.
 
 A real crash ends the process, and the retry gets new connections. A simulated crash only raises
-``Crash``, a ``BaseException``, and the test goes on with the same objects.
+``Crash``, a ``BaseException``, and the test continues with the same objects.
 
 SQLAlchemy closes a connection after a ``BaseException``, which would lose a database in memory, and
 a session may roll back the whole transaction of the test. Neither is needed, because the driver's

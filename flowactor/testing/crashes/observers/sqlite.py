@@ -190,7 +190,7 @@ def _connecting(connect: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _opened_unobserved(how: str) -> None:
-    """Called by the driver. Only the user's own connections count, and not those of flowactor."""
+    """Called by the driver. Only the user's own connections count, not flowactor's."""
     caller = next(x for x in callers() if x.f_globals.get("__name__") != __name__)
     if is_users_file(caller.f_code.co_filename):
         line = f"{caller.f_code.co_filename}:{caller.f_lineno}"
