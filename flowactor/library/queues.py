@@ -242,7 +242,9 @@ class QueueActor:
     def view(self) -> QueueView | None:
         if self.queue is None:
             return None
-        since_ns = next(iter(self.arrivals.values()), None)
+        # A run that has stepped aside returns with a negative number, and sorts before older runs.
+        firsts = (*islice(self.arrivals, 1), *islice(self.arrivals.keys_from(0), 1))
+        since_ns = min((self.arrivals[number] for number in firsts), default=None)
         return QueueView(
             self.queue.name,
             self.queue,

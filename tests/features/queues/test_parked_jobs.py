@@ -71,8 +71,11 @@ async def test_a_job_without_its_code_lets_the_next_one_run(tmp_path, autojump_c
             await c.client(1).start(job.run, "", number, 20, id=str(number), queue="q")
         await trio.sleep(1)
         assert await holders(await deploy(c, release(*bad))) == ["1"]
+        (before,) = await c.client(1).queues.list()
         client = await deploy(c, release(fragile))
         assert await holders(client) == ["1"]
+        (after,) = await client.queues.list()
+        assert (after.waiting, after.oldest) == (2, before.oldest)
         await client.get_handle("2").result()
         assert [number for _, number in BEGUN] == [0, 1, 1, 0, 2]
         assert PEAKS["all"] == 1
