@@ -44,14 +44,11 @@ class Failure:
         """Describe the exception that ended a run."""
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
-        # Both are suffixes of the message: ``place`` comes from the traceback, and ``lines`` says
-        # where runs are waiting. Only ``lines`` goes into the field ``Failure.place``.
         place = ""
-        lines = ""
         match error:
             case CheckFailed():
                 checker = error.checker
-                lines = f" (at {', '.join(error.places)})" if error.places else ""
+                place = f" (at {', '.join(error.places)})" if error.places else ""
             case Endless():
                 checker = ENDLESS
             case Deadlocked():
@@ -64,8 +61,8 @@ class Failure:
             case _:
                 checker = type(error).__name__
                 place = _place(error)
-        message = str(error).removeprefix(f"{checker}: ") + place + lines
-        return cls(checker, message, at_seconds, lines)
+        message = str(error).removeprefix(f"{checker}: ") + place
+        return cls(checker, message, at_seconds, place)
 
 
 def _place(error: BaseException) -> str:

@@ -15,6 +15,7 @@ from flowactor.simulation.faults import (
     Pause,
     Wipe,
 )
+from flowactor.simulation.outcome import Failure
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import (
     AskQuery,
@@ -350,3 +351,13 @@ def test_an_upgrade_is_part_of_a_run(play):
     assert not first.marks.get("level raised under open runs")
     both = play(sleeper, old=(1, 2), faults=restarts, seconds=3.0)
     assert both.marks["level raised under open runs"] == 1
+
+
+@pytest.mark.parametrize("kind", [AssertionError, ValueError])
+def test_the_trace_of_an_exception_has_no_file_path(kind):
+    """Otherwise a failing seed would have another digest on each machine."""
+    with pytest.raises(kind) as raised:
+        raise kind("wrong total")
+    failure = Failure.of(raised.value, 0.0)
+    assert __file__ in failure.message
+    assert failure.recorded == "wrong total"
