@@ -1,10 +1,13 @@
 """Tasks and their schedules during deploys, without Django."""
 
+import random
+
 import pytest
 import trio
 
 import flowactor as fa
 from flowactor.extending import as_job, require_code
+from flowactor.identity import SCHEDULE_TYPE, slot_of
 from flowactor.limits import TASK_DEPLOY_SECONDS
 from flowactor.testing.deployment import check_deployment
 from tests.cluster.harness import cluster
@@ -93,3 +96,32 @@ async def test_a_schedule_follows_rolling_deploys(tmp_path, autojump_clock):
                 seen.append([x.schedule.every for x in await c.client(node).schedules.list()])
             assert not (await c.client(1).status()).problems
     assert seen == [[100], [100], [200], [200], [200], [], [100], [100], [100]]
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_a_schedule_follows_deploys_while_its_slot_moves(tmp_path, autojump_clock, seed):
+    """Each deploy ends with its own setting in force, whichever group has the schedule."""
+    rng = random.Random(seed)
+    slot = slot_of(f"{SCHEDULE_TYPE}/periodic")
+    async with cluster(tmp_path, app_with("old", every=100), 3, seconds=2000) as c:
+
+        async def finish_moves():
+            is_moving = True
+            while is_moving:
+                await trio.sleep(5)
+                is_moving = bool((await c.client(1).status()).moves)
+
+        await c.client(1).cluster.create([1, 2, 3])
+        await finish_moves()
+        for number, every in enumerate(rng.sample([None, 100, 200], 3)):
+            app = app_with("old", every=every)
+            first, second, last = rng.sample([1, 2, 3], 3)
+            await deploy(c, first, app)
+            await deploy(c, second, app)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(c.client(first).cluster.move, [slot], number % 2 + 1)
+                await trio.sleep(rng.uniform(0, 0.5))
+                await deploy(c, last, app)
+            await finish_moves()
+            found = [x.schedule.every for x in await c.client(1).schedules.list()]
+            assert found == ([every] if every else [])
