@@ -218,7 +218,8 @@ def _check(name: str, value: Any, kind: type) -> None:
     if value is None:
         return
     # A fast path: most values are within the smallest limit of their type.
-    if type(value) is kind and (
+    has_exact_type = type(value) is kind
+    if has_exact_type and (
         (kind is str and len(value) <= NAME_BYTES_MAX and value.isascii())
         or (kind is int and 0 <= value <= REQUEST_NUMBER_MAX)
         or (kind is bytes and len(value) <= PAYLOAD_BYTES_MAX)

@@ -124,12 +124,12 @@ def check_repaired(machines: Sequence[Machine], run_ids: Iterable[RunId]) -> Non
         if fork.status is not RunStatus.COMPLETED:
             continue
         origin = machine.lineage.origin_of(fork_id)
-        if not origin:
+        if origin is None:
             continue  # this run is not a fork
         started = machine.history.started(fork_id)
         if not started or started.level < REPAIRED_ANCESTORS:
             continue
-        while origin and origin.run_id in found:
+        while origin is not None and origin.run_id in found:
             origin_machine, _ = found[origin.run_id]
             lineage = origin_machine.lineage
             noted = lineage.noted_fork(origin.run_id)
