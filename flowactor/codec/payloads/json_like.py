@@ -51,12 +51,13 @@ def without_missing_classes(wire: Any, *, may_import: bool) -> Any:
         if not (isinstance(part, CBORTag) and part.tag == OBJECT_TAG):
             return part
         match part.value:
+            case [str(name), *_] if may_import and "." in name and find_imported(name) is None:
+                _try_import(name)
+        match part.value:
             # Tags among the attributes would escape the validation if they were dropped here.
             case [str(name), str() | int() | float() as value, *attributes] if (
                 "." in name and not _has_tags(attributes)
             ):
-                if may_import and find_imported(name) is None:
-                    _try_import(name)
                 return value if _is_missing(name, value) else part
         return CBORTag(OBJECT_TAG, copy(part.value))
 

@@ -32,7 +32,9 @@ def describe(*values, keys=(), padding=""):
 @task
 def produce():
     import only_in_task
-    return [only_in_task.Color.RED]
+    length = only_in_task.Meters(2)
+    length.bounds = (1, 3)
+    return [length]
 """
 CLASSES = """
 import os, random
@@ -48,6 +50,9 @@ class Color(models.TextChoices):
 class Meters(float):
     def __init__(self, value):
         self.is_exact = True
+
+    def __repr__(self):
+        return f"{float(self)} m"
 """
 WEB = """
 import enum, time, django
@@ -98,8 +103,8 @@ def test_a_value_keeps_its_class_if_the_receiver_can_import_it(tmp_path, capfd):
             node.kill()
     assert "in workflow code" not in capfd.readouterr().err
     assert output.splitlines() == [
-        "'Meters:1.5' 'Color:red' 'str:a'",
+        "'Meters:1.5 m' 'Color:red' 'str:a'",
         "'Color:red'",
         "'Color:red' 'str:blue' 'int:3'",
-        "Color.RED",
+        "2.0 m",
     ]
