@@ -242,8 +242,9 @@ class QueueActor:
     def view(self) -> QueueView | None:
         if self.queue is None:
             return None
-        # A run that has stepped aside returns with a negative number, and sorts before older runs.
-        firsts = (*islice(self.arrivals, 1), *islice(self.arrivals.keys_from(0), 1))
+        # A run that has stepped aside returns with a negative number, whatever its time.
+        returned = islice(takewhile(lambda number: number < 0, self.arrivals), AT_ONCE_MAX)
+        firsts = (*returned, *islice(self.arrivals.keys_from(0), 1))
         since_ns = min((self.arrivals[number] for number in firsts), default=None)
         return QueueView(
             self.queue.name,
