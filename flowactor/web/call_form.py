@@ -171,6 +171,7 @@ async def open_form(
     is_stalled = form.unknown and form.mode != _UNTYPED
     if is_stalled:
         form.failure = f"Nothing was sent, because the types cannot be read now: {form.unknown}"
+    # ``EDIT`` is sent by the buttons that only change the form, such as the one that adds a row.
     if visit.request.method == "POST" and EDIT not in sent and not is_stalled:
         return await form.submit() or form
     wants_json = sent.get(EDIT) == _JSON

@@ -80,6 +80,7 @@ class Histories:
             reading.places[reading.rows.count] = reading.place
             is_whole = not page.events or bool(reading.rows.closed_ns)
         is_long = reading.rows.count > _SHORT_EVENTS_MAX or not is_whole
+        # A reader gets placeholders even if the node has the key, so its entry can stay cached.
         if is_whole and reading.has_placeholders and account.role is not Role.READER:
             self._readings.pop(key, None)  # the node may get the missing key at any moment
         elif is_long and run.version != ACTOR_VERSION:  # the history of an actor is cut regularly

@@ -59,7 +59,7 @@ class Bar:
 
     Attributes:
         kind: ``done``, ``running``, ``failed``, ``lost``, ``cancelled``, ``backoff``, ``timer``,
-            ``promise``, ``saga``, ``owner``, ``signal``, ``cancel`` or ``checkpoint``.
+            ``promise``, ``saga``, ``owner``, ``signal``, ``cancel``, ``queued`` or ``checkpoint``.
         node: the node that worked on it.
         left, width: the position in percent, once it is drawn.
     """
@@ -149,7 +149,7 @@ class DisplayRows:
         self.variables: Final[dict[str, bytes]] = {}
         self.logged: Final[dict[str, EventView]] = {}
         self._latest: dict[tuple[str, str], Row] = {}  # the newest row for each (kind, name)
-        self._unanswered: dict[tuple[str, str, bool], deque[Row]] = {}  # see ``_ask``
+        self._unanswered: dict[tuple[str, str, bool], deque[Row]] = {}  # open calls, oldest first
         self._children: dict[str, list[Row]] = {}  # children without an outcome, by workflow id
         # By branch, the sagas that are compensating now. Each row comes with the number of earlier
         # sub-branches, which run beside the compensation and are not part of it.
@@ -323,7 +323,11 @@ class DisplayRows:
         )
 
     def _call(self, event: EventView) -> None:
-        """Updates, promises and messages: each lasts until its answer."""
+        """Updates, promises and messages: each lasts until its answer.
+
+        A call and its answer are paired by the key (kind, id or target, whether it expects a
+        reply). A message without a reply ends when it is delivered.
+        """
         first, _, rest = event.detail.partition(": ")
         match event.kind.split("_"):
             case ["update", outcome] if found := _UPDATE.fullmatch(event.detail):

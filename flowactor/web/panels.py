@@ -191,16 +191,24 @@ async def _family(page: RunPageData) -> Values | None:
     if groups:  # the view of the run has only some children, and may lack these
         named = {child.workflow_id for child in ungrouped}
         singles = (row for row in items if not isinstance(row, Group) and row.name not in named)
-        ungrouped += tuple(ChildView(row.name, "", "", pending=False) for row in singles)
+        ungrouped += tuple(
+            ChildView(row.name, run_id="", on_parent_close="", pending=False) for row in singles
+        )
     run_without_groups = evolve(
         run, family=evolve(run.family, children=ungrouped, children_total=total)
     )
+    # ``read_tree`` describes each child, and descends into it unless it has more than ``widest``
+    # children. A child is ``pending`` while its parent waits for its outcome.
     tree = await read_tree(client, run_without_groups, widest=GROUP_SIZE_MIN - 1)
     if not (tree or groups or run.family.parent):
         return None
     # The history does not tell whether a child without an outcome is parked, or has ended since.
     shown = (row for group in groups for row in page.slice(group.members, group.id).items)
-    unknown = tuple(ChildView(row.name, "", "", pending=True) for row in shown if not row.outcome)
+    unknown = tuple(
+        ChildView(row.name, run_id="", on_parent_close="", pending=True)
+        for row in shown
+        if not row.outcome
+    )
     members = await read_tree(client, evolve(run, family=FamilyView(children=unknown)), widest=0)
     runs = {each.child.workflow_id: each.run for each in members if each.run is not None}
     rows = list(tree_rows(run_without_groups, tree))
@@ -217,7 +225,7 @@ async def _repaired_children(page: RunPageData) -> dict[str, RunView]:
     ended = (row for row in page.history.rows if row.outcome in ("failed", "cancelled"))
     if any(row.kind == "child" for row in ended):
         with anyio.move_on_after(RELATIVES_SECONDS), suppress(FlowactorError):
-            lineage = await with_origins(page.visit.client, page.run)
+            lineage = await with_origins(page.visit.client, page.run)  # newest first
             for parent in dict.fromkeys(run.workflow_id for run in lineage):
                 # The bound is exclusive and in microseconds, so 1000 ns are added to the end.
                 children = page.visit.client.select(

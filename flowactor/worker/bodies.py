@@ -350,7 +350,7 @@ class Bodies:
 
     def _finish(self, body: WorkerBody, outcome: bytes | Failure | OutOfTime) -> None:
         """Send the outcome to every waiting owner, and keep it if a later attempt may adopt it."""
-        self._report(body)
+        self._report(body)  # the last reports must reach the owner before ``Ended``
         body.outcome = outcome
         body.is_delivered = bool(body.claims)
         for claimant, number in body.claims:
@@ -361,6 +361,8 @@ class Bodies:
         if self._bodies.get(body.key) is body:
             del self._bodies[body.key]
             if may_hold(body):
+                # Or the scope would count as cancelled at its deadline, and ``may_hold`` would
+                # fail.
                 body.scope.deadline = math.inf
                 self._keep(body)
 

@@ -239,6 +239,7 @@ class Link:
         if taken is not None and 0 < begin.slots < taken.count:
             taken.keep(begin.slots)  # the step needs fewer slots than were reserved
         self._bodies.begin(self, begin, taken)
+        # This comes last, so that ``run`` still releases the slots if ``begin`` raises.
         self._taken.pop(begin.number, None)
 
 

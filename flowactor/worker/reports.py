@@ -38,7 +38,7 @@ _PAUSE_SECONDS: Final = 0.1
 _OVER: Final = "the attempt was cancelled, or has timed out"
 
 Message = Callable[..., object]
-"""Makes a message for the attempt with a given number."""
+"""Makes a message from a ``Begin.number``, which names the attempt on one connection."""
 
 
 class BodyReports:
@@ -73,6 +73,8 @@ class BodyReports:
         self._token: Final = trio.lowlevel.current_trio_token()
         self._thread: Final = threading.get_ident()
         self._fork_depth: Final = FORKS.depth  # it differs in a process that the body has forked
+        # Makes ``take`` atomic with ``send`` and ``heartbeat``. ``_lines`` needs no lock, because a
+        # deque is thread-safe, and ``_requests`` is used only in the event loop.
         self._lock: Final = threading.Lock()
         self._values: list[tuple[str, bytes]] = []  # unsent (stream name, payload) pairs
         self._lines: Final[deque[Logged]] = deque(maxlen=LOG_LINES_MAX)
@@ -160,7 +162,7 @@ class BodyReports:
         self._signal()
 
     async def load_checkpoints(self) -> dict[str, bytes]:
-        """See ``CheckpointStore``."""
+        """Fetch the step's recorded checkpoints from the owner, by key."""
         values = dict[str, bytes]()
         cursor = None  # None asks for the first page, and the last page returns 0
         while cursor != 0:
@@ -252,6 +254,7 @@ class BodyReports:
 
     def _wake(self) -> None:
         """Announce the buffered reports now, or after the pause. Stream values never wait."""
+        # Clear this before the buffers are read, or a report added in between would wake nobody.
         self._is_signalled = False
         if self.is_over:
             return
@@ -271,6 +274,8 @@ class BodyReports:
     def take(self) -> Iterator[Message]:
         """Yield the messages that are due. Details and checkpoints come after stream values, so an
         attempt that continues from them leaves no gap in a stream.
+
+        This empties the buffers, so the caller must consume all messages.
         """
         with self._lock:
             values = self._values

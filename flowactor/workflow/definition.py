@@ -1,4 +1,9 @@
-"""The decorators for workflows, signal handlers and queries."""
+"""The decorators for workflows, signal handlers and queries.
+
+A recorded call may outlive a change to its function. So runs, signals and updates use
+``Signature.keeping_names``, which keeps track of parameter names and defaults. Queries are never
+recorded, and do not need it. Creating a ``WorkflowDefinition`` also registers it in ``_IMPORTED``.
+"""
 
 import copy
 import enum
@@ -86,7 +91,9 @@ class WorkflowDefinition:
         standby: which nodes interpret a run; see ``workflow``.
         run: the signature of the main method, without ``self``.
         around: the hooks of the app that this copy of the definition belongs to.
-        is_job, is_task, steps: see ``as_job``.
+        is_job: it only calls one step, and gives its queue slot back while it is parked.
+        is_task: it is a job that also gives its slot back during a backoff.
+        steps: the variants of a job's step that workers must offer.
     """
 
     name: str
@@ -286,7 +293,9 @@ def single_step(name: str, step: Callable[..., Coroutine[Any, Any, Any]], run: S
     SingleStep.__qualname__, SingleStep.__module__ = name, step.__module__
     signature = run.keeping_names()
     signature.keeps_defaults = False  # the defaults of a step may change, like its body
-    definition = WorkflowDefinition(name, 1, SingleStep, "warm", signature, {}, {})
+    definition = WorkflowDefinition(
+        name, version=1, cls=SingleStep, standby="warm", run=signature, signals={}, queries={}
+    )
     setattr(SingleStep, DEFINITION, definition)
     setattr(SingleStep.run, DEFINITION, definition)
     return as_job(SingleStep.run)
@@ -400,7 +409,7 @@ def _define_function(
     members = {"run": staticmethod(function), "__module__": function.__module__}
     cls = type(function.__name__, (), {**members, "__qualname__": shown})
     declared = WorkflowFunction(function, name)
-    definition = WorkflowDefinition(name, version, cls, standby, signature, {}, {})
+    definition = WorkflowDefinition(name, version, cls, standby, signature, signals={}, queries={})
     for reference in (cls, declared, declared.run):
         setattr(reference, DEFINITION, definition)
     return declared

@@ -161,7 +161,10 @@ _KEEPS = "A new run (a fork) keeps the results of the earlier steps, and"
 
 
 def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
-    """The action ``FORK`` with the wording for this run."""
+    """The action ``FORK`` with the wording for this run.
+
+    ``repair`` is the step whose failed calls the visitor has chosen to repeat, if any.
+    """
     if ended.status is RunStatus.COMPLETED:
         return evolve(
             FORK,
@@ -170,11 +173,12 @@ def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
             fields=(ActionField("before", "Step", "its name in the timeline", is_required=True),),
         )
     if repair:
+        match_by_arguments = FORK.fields[-1]
         return evolve(
             FORK,
             title="Retry the failed calls",
             help=f"{_KEEPS} starts at the first failure of {repair}.",
-            fields=(ActionField("repair", "Repair step", value=repair), FORK.fields[-1]),
+            fields=(ActionField("repair", "Repair step", value=repair), match_by_arguments),
         )
     # Sagas get an extra sentence at the end. The cases to which it does not apply clear this list.
     sagas = [row for row in history.rows if row.kind == "saga"]
@@ -211,7 +215,7 @@ async def _parent_warning(visit: Visit, run: RunView) -> tuple[str, str, str] | 
     child = run
     parent = None
     with anyio.move_on_after(RELATIVES_SECONDS), suppress(FlowactorError):
-        child = (await with_origins(visit.client, run))[-1]
+        child = (await with_origins(visit.client, run))[-1]  # the oldest in a chain of forks
         if child.family.parent:
             parent = await visit.client.get_handle(child.family.parent).describe()
     parent_id = child.family.parent

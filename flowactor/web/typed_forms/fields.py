@@ -49,9 +49,12 @@ class FormField:
         name: the name of its input.
         control: a ``Scalar``'s control, or ``fixed``, ``choice``, ``radio``, ``union``, ``group``,
             ``list`` or ``dict``. A ``fixed`` field has only one possible value, and no input.
-        steps: the ways in which the path of an error may name it within its parent.
+        steps: the ways in which the path of an error may name it within its parent, such as
+            ``.sku`` or ``[0]``.
         value: its JSON, or ``MISSING``.
         text: the content of its input. For a list or a dict, these are the numbers of its rows.
+        is_required: at first, the value has no default. ``_blank`` then clears it if None is
+            allowed, because the control may stay empty.
         blanks, blank: what an empty control can mean, if the user has a choice, and that choice.
         key: the input for its key, if it is a row of a dict.
     """
@@ -191,6 +194,7 @@ class _Builder:
             self._rows(field, shape, "dict", member["additionalProperties"])
         else:
             self._scalar(field, shape, member)
+        # This adds a "$type" if another member of an enclosing union could take the value.
         field.value = shape.selected(member, field.value)
         return field
 
@@ -228,7 +232,7 @@ class _Builder:
         if shape.default not in (MISSING, None, "") and scalar is not scalars.PASSWORD:
             field.placeholder = f"Default: {shown(shape.default):.100}"
         if is_string and not schema.get("minLength"):
-            self._blank(field, shape, "", "an empty string")
+            self._blank(field, shape, empty="", label="an empty string")
         else:
             self._blank(field, shape)
         entered = field.text if is_string else field.text.strip()  # spaces are a valid string
@@ -247,6 +251,8 @@ class _Builder:
         For ``note: str | None = "hi"``, an empty box could mean the default, None or "", so the
         user gets a menu. ``empty`` is the value of the type that looks like an empty control, if
         there is one, and ``label`` names that value in the menu.
+
+        This adds an error if the control must not be empty, and updates ``field.is_required``.
         """
         # The label and value of each meaning. The first one applies unless the user has chosen.
         meanings: dict[str, tuple[str, Any]] = {}
@@ -354,7 +360,7 @@ class _Builder:
         for row in rows:
             name = f"{row.name}:key"
             key = self._form.get(name, "")
-            row.key = FormField(name, "Key", (), "text", text=key)
+            row.key = FormField(name, "Key", control="text", text=key)
             row.steps = (f".{key}", f"[{key!r}]")
             if not key or key in entries:
                 row.key.errors.append("Another row has this key." if key else _REQUIRED)

@@ -40,6 +40,7 @@ calls would rewind cursors. Accounting for every finished call would stop each j
 **The fields of a call.** ``EarlierCall`` describes both earlier and new calls:
 
 - ``key`` is (task path, name, occurrence). The path of a branch extends its parent's path.
+- ``number`` is an earlier call's index in the list, so ``number + 1`` is the call after it.
 - ``kind`` is equal for all calls of one step, or all messages with one name.
 - ``outcome`` is set only if the call has completed.
 - ``is_reused``: it has completed, or has a child run that the retry can wait for.
@@ -47,6 +48,9 @@ calls would rewind cursors. Accounting for every finished call would stop each j
 - ``is_handling``: the code made it while handling an error, as cleanup.
 - ``is_unique``: the failed run made no equal call.
 - ``role``: after an error, it was another item's work, or a *closing call* such as a final report.
+- ``needs_decision``: the retry is *strict*, so it asks before it reuses this closing call, or puts
+  the items of this cleanup into another batch.
+- ``target`` is the receiver of a message, or ``ANY_TARGET`` for a child with a generated id.
 
 **Names in this file.** ``new`` is the call that the retry is making, ``place`` is the cursor of its
 task, ``following`` is the earlier call that came next at that cursor, and ``failed`` is the failed
@@ -55,6 +59,16 @@ call that is being repaired. ``x.key[0]`` is the path of the task that made ``x`
 For each new call, the caller uses ``judge``, then ``resolve`` if there is a doubt, and finally
 ``note_call`` and ``take``. A change must err towards a doubt: a needless question costs time, but a
 wrong match skips or repeats a payment.
+
+**What a change must preserve.**
+
+- ``take`` removes the matched call, so no result is reused twice.
+- ``left`` and its indexes stay in the order of the numbers, on which the searches rely.
+- A replay skips ``judge`` and ``resolve``, so it must get the same state without them.
+- ``earlier_calls`` and ``script_journal.retries`` also write to cursors and to ``repeated``, for
+  repairs that ``take`` does not see. ``is_repairing`` can be true while ``failed`` is None.
+
+``tests/features/repair/test_retry_property.py`` checks that only cleanup happens twice.
 """
 
 from collections import Counter, defaultdict
@@ -516,7 +530,10 @@ class Matching:
         return all(added.isdisjoint(x) for x in (*map(values_of, ahead), *nearest))
 
     def _is_changed(self, place: TaskCursor, new: EarlierCall, failed: EarlierCall) -> bool:
-        """True if the call repeats the next earlier call, which had failed, with other values."""
+        """True if the call repeats the next earlier call, which had failed, with other values.
+
+        Here ``failed`` is that next call, not ``place.failed``. It may turn out to have completed.
+        """
         if failed.outcome or failed.kind != new.kind or _shares_checkpoints(failed, new):
             return False
         if failed.has_work and not place.is_at_start:
@@ -528,7 +545,7 @@ class Matching:
         others = (x for x in calls if x.key[0] != failed.key[0] and _is_rival(x, new))
         if any(added & values_of(x) & self._private for x in others):
             return False  # in a pool of workers, it may be about the item of another task
-        after = TaskCursor(failed.key[0], failed.number)
+        after = TaskCursor(path=failed.key[0], number=failed.number)
         if self._belongs(new, failed, after, self.next_call(after)):
             return True
         # The values prove nothing. Position is enough only at the start, and without other rivals.
@@ -555,16 +572,17 @@ class Matching:
             if _is_rival(x, new) and new.target in (x.target, ANY_TARGET)
         ]
 
-        def likeness(call: EarlierCall) -> tuple[int, ...]:
+        def rank(call: EarlierCall) -> tuple[int, ...]:
             shared = values & values_of(call)
             is_ahead = call.key[0] == place.path and call.number > place.number
             return sum(map(is_string, shared)), len(shared), call is following, is_ahead
 
-        return max(rivals, key=likeness, default=None)
+        return max(rivals, key=rank, default=None)
 
 
 def _has_hidden_data(call: EarlierCall) -> bool:
     """True for a ``compute`` whose function has captured an object that cannot be compared."""
+    # The scheduler stores the digest of the captured data in the context, under the empty key.
     return bool(call.context) and cbor2.loads(call.context).get("", "").endswith(HIDDEN_DATA)
 
 

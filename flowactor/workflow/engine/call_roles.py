@@ -21,6 +21,11 @@ All this is read from the history. A *site* is a step together with the line tha
 loop shows as a site that recurs. So a client can list the closing calls before a retry begins,
 without the workflow's source. Where the history is too short to show a loop, a call counts as a
 closing call, which costs a question but does no harm.
+
+In an ``EarlierCall``, ``key`` is (task path, name, occurrence), and ``kind`` is (name, whether it
+is a message). ``outcome`` is set only if the call has completed, and ``is_handling`` marks cleanup,
+which the code did while handling an error. A change must err towards ``CLOSING``, because a retry
+reuses the result of an ``OTHER_ITEM`` without asking.
 """
 
 from bisect import bisect_left

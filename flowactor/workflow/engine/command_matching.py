@@ -156,8 +156,9 @@ def compare(
     Compares everything that determines the course of the run: kinds, keys, arguments, values, due
     times and outcomes. The retry policy and timeouts of a step, contexts and line numbers may
     change. So may the classes of values: ``reread`` returns a recorded command as the current
-    classes encode it (``Interpreter.reread``). Marks are left out, so that a patch can be deleted.
-    For ``python`` see ``Mismatch``.
+    classes encode it (``Interpreter.reread``). Marks, the commands without an effect, are left out
+    so that a patch can be deleted. ``python`` is the minor version of the Python that recorded
+    the commands, or 0 if it is unknown.
     """
     if recorded == produced:
         return None
@@ -191,11 +192,16 @@ def _comparable(fields: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def _compared_fields(command: Command) -> tuple[Any, ...]:
-    """Return the parts of a command that a replay must reproduce."""
+    """Return the parts of a command that a replay must reproduce.
+
+    A change to a field that is left out goes unnoticed. Adding a field can park open runs. Commands
+    without a case are compared whole, except for ``site`` (the source line), which ``==`` ignores.
+    """
     match command:
         case ScheduleStep():
             return (ScheduleStep, command.step, command.name, command.arguments, command.local)
         case Send():  # the key names it; a child's options, reasons and parameters may change
+            # A node may add defaults to a call by name. ``given`` then has the original arguments.
             return (
                 Send,
                 command.key,

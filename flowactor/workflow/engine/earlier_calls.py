@@ -23,9 +23,17 @@ A key is (task path, name, occurrence). An earlier call has an ``outcome`` only 
 is ``EQUAL``, ``CHOSEN`` (an operator reuses it despite other values), or ``CHANGED`` (the new call
 runs in its place).
 
+An earlier call ``is_reused`` if it completed, or has a child run that the retry can wait for. It
+``has_work`` if it is reused or has checkpoints. It ``is_known`` if its history recorded contexts
+and cleanup, which older versions did not. ``Matching.left`` has the unmatched calls by number, and
+``scheduler.recorded`` is None except in a replay.
+
 A retry has the random seed of its origin. A repair that draws a random id may therefore get the id
 that a later item has already used. ``_has_drawn`` detects that risk, and ``_draw_afresh`` and
 ``_reseed`` avoid it.
+
+A change must keep the seed strings and the choice of keys, because recorded retries replay with
+them. The tests are in ``tests/features/repair``, such as ``test_decisions.py``.
 """
 
 from collections import deque
@@ -140,7 +148,7 @@ class EarlierCalls:
         # The warnings that were logged, as (name of the call, its result may be outdated).
         self._warned: Final[set[tuple[str, bool]]] = set()
         for task in scheduler.tasks:
-            self.spawned(task, None)
+            self.spawned(task, spawner=None)
         # The code has already made the kept calls, so they never reach ``claim``. They are executed
         # again, which puts their tasks in a repair from the start.
         self._matching.repeated.extend(call for call in calls if call.is_kept)
@@ -457,7 +465,7 @@ def _obstacle_to_reuse(earlier: EarlierCall, new: EarlierCall) -> Doubt | None:
     has_only_checkpoints = not earlier.is_reused
     if has_only_checkpoints and earlier_path != new_path:
         # Checkpoints belong to a key, and a task cannot take the key of another task.
-        return Doubt("another branch has recorded its checkpoints", None)
+        return Doubt("another branch has recorded its checkpoints", rival=None)
     return None
 
 

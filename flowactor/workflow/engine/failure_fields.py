@@ -6,6 +6,10 @@ be recorded. So a part that cannot be encoded is replaced with a *description* s
 
 ``fitting`` is the current algorithm. ``fitting_or_none``, with ``_cut`` and ``_storable``, remains
 for runs that started at an older feature level. Throughout, ``room`` is a budget in bytes.
+
+A value that fits must be returned as the same object, and so must a nonempty dict of fields that
+fits as a whole. ``failures`` compares with ``is`` to find out what was lost. ``level`` selects the
+version of the encoding. ``tests/workflow/engine/test_error_fields.py`` tests the stored fields.
 """
 
 import math
@@ -56,8 +60,8 @@ class _Reducer:
 
     def field(self, name: str, value: Any, room: int) -> Any:
         if name == _ARGS and type(value) is list:  # the exception is rebuilt from this list
-            return [self._part(item, room // len(value), 1) for item in value]
-        return self._part(value, room, 0)
+            return [self._part(item, room // len(value), depth=1) for item in value]
+        return self._part(value, room, depth=0)
 
     def _part(self, value: Any, room: int, depth: int) -> Any:
         """Return the value if it fits, and otherwise a reduced copy or a description."""

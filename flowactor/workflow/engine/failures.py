@@ -24,8 +24,15 @@ A run keeps the *level* (the version of the rules) at which it started, and its 
 unchanged. So the branches for older levels must stay, and a change that workflow code can observe
 needs a new level.
 
+Levels are tested in three ways. The encoder's ``level`` is given by its caller. ``level_in_effect``
+replaces it with the run's level inside workflow code. The decoder uses ``has_level``, which tests
+the run's level, and is always true outside workflow code.
+
 ``CALL.source`` is set while a node decodes a failure from an untrusted caller. ``payload_guard``
 must then approve any code of the class before it runs.
+
+``CALL.is_request`` is set while a client encodes a request. ``note_sent`` then remembers that this
+process has itself sent the class.
 """
 
 import re
@@ -297,6 +304,7 @@ class _Encoder:
         """Encode one error. ``depth`` counts the causes and groups that lead to it."""
         error_type = _qualified(type(error))
         cause = error.__cause__
+        # ``was_handled``: the stored cause is the implicit ``__context__``, not a ``raise from``.
         was_handled = self._keeps_tracebacks and cause is None and not error.__suppress_context__
         if was_handled and isinstance(error.__context__, Exception):
             cause = error.__context__
@@ -349,7 +357,7 @@ class _Encoder:
         fit = failure_fields.fitting if self._is_faithful else failure_fields.fitting_or_none
         restore = self._library_parts(error, original) if self._restores else {}
         fields, size = fit(original, max(0, self._left), self._level)
-        may_be_reduced = fields is not original
+        may_be_reduced = fields is not original  # ``fit`` returns the same dict if all of it fits
         self._left -= size
         if self._restores and (lost := _not_stored(original, fields)):
             restore["lost"] = lost
@@ -400,6 +408,7 @@ class _Encoder:
             self._left = room = left_before // 2
             marked = nested_errors.with_markers(value, partial(self._marker, name))
             self._left = left_before
+            # ``with_markers`` returns the same object if it has found nothing to replace.
             if marked is not given[name] and room > 0:
                 fitted, size = failure_fields.fitting({name: marked}, room, self._level)
                 # Another type means that the field was dropped or replaced with a description.
@@ -426,7 +435,11 @@ class _Encoder:
         with suppress(Exception):  # as in ``encode_failure``
             if CALL.is_request:
                 note_sent(type(error))
-            return [_qualified(type(error)), self._text(_message(error)), self._details(error, 0)]
+            return [
+                _qualified(type(error)),
+                self._text(_message(error)),
+                self._details(error, depth=0),
+            ]
         return None
 
     def _shown(self, message: str, given: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
@@ -710,7 +723,7 @@ def _instance(
         return _attrs_instance(cls, fields)
     args = fields.pop(_ARGS, [message])
     make: Callable[..., Exception] = cls
-    if cls.__init__.__class__.__name__ == "function":
+    if cls.__init__.__class__.__name__ == "function":  # it is written in Python
         # The parameters of a custom ``__init__`` may differ from the ``args`` it passes to
         # Exception. The fields already hold its result, so it is not called again.
         make = cls.__new__

@@ -19,6 +19,19 @@ code. A run keeps the *level* (the version of the rules) at which it started, so
 workflow code can observe needs a check of the level. A *turn* of an activation normally delivers
 one event. ``loop_turns`` counts something smaller: how often the scheduler has resumed a task.
 
+**Similar names.** ``_root`` has the run's top-level tasks and their outcome. ``scheduler.root`` is
+the outermost cancel scope, and its ``called`` means that the run was asked to cancel. ``_unread``
+has the messages that are held back for continue-as-new, whereas ``unread_from`` concerns signals
+that the code missed by ending.
+
+**What a change must preserve.**
+
+- The same events must give the same commands, wherever the slices of an activation end.
+- Every accepted signal is handled, dropped by ``_drop``, or carried over by continue-as-new.
+- An unreadable value or an undecided call raises in ``_conclude``, where user code cannot catch it.
+
+``tests/workflow/engine/test_determinism.py`` and ``test_readings.py`` beside it check replays.
+
 **Rejected alternatives.**
 
 - *Trio tasks.* Trio deliberately shuffles ready tasks, so branches would interleave differently in
@@ -196,7 +209,8 @@ class Interpreter:
         closed: the code has ended; further events have no effect.
         unfinished: the last activation reached its size limit (``Activation.more``).
         live: set by the owner for activations that happen for the first time, so that their log
-            lines are written. With a ``last_turn``, that holds only for the late handlers.
+            lines are written. With a ``last_turn``, that holds only for the handlers of messages
+            that the activation's first attempt did not reach.
     """
 
     def __init__(
@@ -224,7 +238,8 @@ class Interpreter:
         self._scheduler.is_task = definition.is_task
         self._root: Final = RunTasks(self._scheduler)
         self._instance: Any = None  # the workflow object, once the start has created it
-        self._earlier_signals: tuple[str, ...] = ()  # see ``RunStarted``
+        # After a move to a new version: the previous version's signals, which must not be dropped.
+        self._earlier_signals: tuple[str, ...] = ()
         self._updates: RunUpdates | None = None  # most runs have none
         # How often each signal id has arrived. Created on first use.
         self._signal_ids: Counter[str] | None = None
@@ -312,6 +327,8 @@ class Interpreter:
             if type(event) is CallDecided:
                 decisions.append(event)
             elif type(event) is Forked:
+                # The origin has handled the first ``replayed`` events of the fork's inbox. Events
+                # left over from a full activation are delivered before them, so they count too.
                 self._inherited = event.replayed + len(self._events) if event.replayed else 0
                 is_forking = True
         self._decisions = decisions
@@ -327,6 +344,8 @@ class Interpreter:
             raise UnreadableValue(scheduler.unreadable)
         if isinstance(scheduler.earlier, EarlierCalls) and scheduler.earlier.doubt:
             raise scheduler.earlier.doubt
+        # A pending step must keep its recorded idempotency key, even if this code encodes its
+        # arguments differently.
         if work.recorded and scheduler.steps:
             for command in work.recorded:
                 if type(command) is ScheduleStep and (step := scheduler.steps.get(command.step)):
@@ -388,7 +407,7 @@ class Interpreter:
                 ``sys.exit()``.
             Exception: any exception that the method raises.
         """
-        if name == PRECHECK:
+        if name == PRECHECK:  # an internal query that validates an update or a promise's value
             self._scheduler.live = False
             with ActiveRun(self._scheduler):
                 run = (self.definition, self._scheduler, self._instance)
@@ -443,7 +462,7 @@ class Interpreter:
         try:
             return self._reread(command)
         except InvalidInput as error:
-            if ADVICE in str(error):
+            if ADVICE in str(error):  # the codec asks for ``@fa.changed``: the change is ambiguous
                 raise UnreadableValue(str(error)) from None
             return command
         except Exception:  # noqa: BLE001  # user code may raise anything; the value stays as it is
@@ -464,6 +483,8 @@ class Interpreter:
             case SetVariable():
                 return evolve(command, value=_rewritten(command.value, None, level))
             case AnswerUpdate(failure=None):
+                # ``run_updates`` encodes every answer at level ``UPDATES``, whatever the run's
+                # level is.
                 returns = self.definition.update_named(command.name).signature.returns
                 return evolve(command, result=_rewritten(command.result, returns, UPDATES))
             case CompleteRun():
@@ -602,9 +623,9 @@ class Interpreter:
                 if run_id != scheduler.info.run_id:  # otherwise the run has started as this fork
                     self._expect(event.earlier)
                 scheduler.info = evolve(scheduler.info, workflow_id=workflow_id, run_id=run_id)
-                scheduler.identity = b""
+                scheduler.identity = b""  # new idempotency keys derive from the fork's own run id
             case CallDecided():
-                pass  # see ``_begin``
+                pass  # ``_begin`` has already collected it
             case Reminder():
                 raise AssertionError("only keyed actors have reminders")
             case CancelRequested():
@@ -626,6 +647,8 @@ class Interpreter:
         """Give a fork the calls of its origin whose results it may reuse."""
         scheduler = self._scheduler
         warn = partial(_warn_about_retry, scheduler)
+        # ``is_checked`` selects the rules of ``call_matching``, which ask an operator when in
+        # doubt. Other forks match calls by their arguments alone.
         if calls and calls[0].is_checked:
             scheduler.earlier = EarlierCalls(calls, scheduler, warn)
             scheduler.earlier.begin(self._decisions)
@@ -642,6 +665,7 @@ class Interpreter:
     def _start(self, event: RunStarted) -> None:
         """Create the workflow object and spawn the main task."""
         assert self._instance is None, "a run starts once"
+        # The era grows with each continue-as-new. It is part of task paths, so keys never repeat.
         self._scheduler.level, self._scheduler.era = event.level, event.position
         self._scheduler.scheduled = event.scheduled
         self._earlier_signals = event.earlier_signals
@@ -652,13 +676,15 @@ class Interpreter:
             self._scheduler.info, self._scheduler.seed = info, origin.seed
             self._expect(origin.earlier)
         self._scheduler.generation = event.generation
+        # A child has an identity, which replaces its run id as the source of its random seed and
+        # idempotency keys. ``origin.seed`` is the id of the first run in a chain of forks.
         if event.identity:
             self._scheduler.seed = event.identity.hex()
             if origin is None or origin.run_id == origin.seed:  # otherwise it starts as a fork
                 self._scheduler.identity = event.identity
         try:
             args, kwargs = recorded_arguments(
-                self._scheduler, "", self.definition.run, event.arguments
+                self._scheduler, handler="", signature=self.definition.run, data=event.arguments
             )
             self._scheduler.values = context_of(event.arguments)
             if event.alert is not None:
@@ -678,6 +704,7 @@ class Interpreter:
 
     def _signal(self, event: SignalReceived, work: "_Work") -> None:
         scheduler = self._scheduler
+        # The history names a dropped signal by this count, so it must be the same in every replay.
         self._signals += 1
         if work.recorded and marked(scheduler, ReadingKind.DROPPED_SIGNAL, str(self._signals)):
             return
@@ -762,6 +789,7 @@ class Interpreter:
         except Exception as error:  # noqa: BLE001  # user code: an error in a handler fails the run
             self._root.fail(awaits.translated(error, self._scheduler.level))
             return
+        # A call that the code has forgotten to await fails the run.
         if forgotten := self._scheduler.forgotten.error(None if handler.is_async else result):
             self._root.fail(forgotten)
         if handler.is_async:
@@ -811,6 +839,8 @@ class Interpreter:
                 )
             except InvalidInput as invalid:
                 return FailRun(encode_failure(invalid, level=self._scheduler.level), site)
+        # A later retry needs ``cleanup``, the calls that were made while handling this error or a
+        # cancellation, and ``causes``, the calls that raised the error.
         cleanup = cleanup_among(self._scheduler.handling, error)
         if self._scheduler.root.called:
             if isinstance(error, BaseExceptionGroup):

@@ -49,7 +49,11 @@ _ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 
 
 def marked(scheduler: Scheduler, kind: ReadingKind, subject: str) -> dict[str, bytes]:
-    """The values of this activation's marks about a subject, by parameter."""
+    """The values of this activation's marks about a subject, by parameter.
+
+    The subject is a handler's name for a default, a class's name for an unknown error, and the
+    signal's number in the run for a dropped signal.
+    """
     if scheduler.readings is None:
         scheduler.readings = {}
         for each in scheduler.recorded or ():
@@ -81,10 +85,15 @@ def recorded_result(
     data: bytes, hint: Any, where: str, *, keeps_type: bool, is_returned: bool = True
 ) -> Any:
     """Like ``decode_payload``, for an outcome in the history of the calling run. ``is_returned`` is
-    false for a value that a caller has sent.
+    false for a value that a caller has sent. ``keeps_type`` means that ``hint`` comes from the
+    declaration that wrote the value.
+
+    A value that does not fit raises ``InvalidInput``. It also parks a run that records readings.
     """
     scheduler = ACTIVE.scheduler
     has_readings = scheduler is not None and scheduler.level >= RECORDED_READINGS
+    # This tells the decoder that a map is a finished object, not input for a constructor. ``HEAD``
+    # begins a payload that was stored with a description of its types.
     CALL.is_result = has_readings and is_returned and keeps_type and data.startswith(HEAD)
     try:
         return payloads.decode_payload(data, hint, where, keeps_type=keeps_type)
@@ -151,7 +160,8 @@ def recorded_arguments(
     scheduler: Scheduler, handler: str, signature: Signature, data: bytes
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
     """Like ``Signature.decode``, with the defaults that the call had when it was first handled.
-    ``handler`` is empty for the input of a run.
+    ``handler`` is empty for the input of a run. One activation runs one version of the code, so its
+    calls of a handler can share their marks.
     """
     if not signature.keeps_defaults or scheduler.level < RECORDED_READINGS:
         return signature.decode(data)
