@@ -30,7 +30,9 @@ _BY_HAND: Final = "give up this retry, and handle the remaining items in a new r
 def shown_values(call: EarlierCall) -> str:
     """The arguments, the context and the target of a call."""
     parts = [repr(argument) for argument in arguments_in(call)]
+    # The entry with the empty name is an internal digest, which would mean nothing to a person.
     parts += (f"{name}={value!r}" for name, value in context_in(call).items() if name)
+    # A step has no target, and ``ANY_TARGET`` stands for the generated id of a child.
     if call.target not in ("", ANY_TARGET):
         parts.append(f"id={call.target!r}")
     return _shortened(", ".join(parts))
@@ -38,7 +40,8 @@ def shown_values(call: EarlierCall) -> str:
 
 def shown_call(call: EarlierCall) -> str:
     """A call as it would look in code, such as ``pay('bob', 100)``."""
-    return f"{call.key[1]}({shown_values(call)})"
+    _, name, _ = call.key
+    return f"{name}({shown_values(call)})"
 
 
 def shown_calls(calls: Sequence[EarlierCall]) -> str:
@@ -63,13 +66,13 @@ def explanation(
         if earlier_values != values:
             yield f"The earlier call had: {earlier_values}"
         yield f"What differs: {'; '.join(differences)}"
-    if matching.repeated:
+    if matching.repeated:  # the failed calls that the retry has made again
         yield f"The retry has repeated: {shown_calls(matching.repeated)}"
     if doubt.is_closing:
         yield "Rerun it if it must include that work, as a report must. Otherwise reuse it."
         yield 'To answer this for every retry, give the step after_repair="rerun" or "reuse".'
         return
-    if place.latest:
+    if place.latest:  # the task's last call with values, which shows the item that it has reached
         yield f"This call follows: {shown_call(place.latest)}"
     if rival and (before := matching.call_before(rival)):
         yield f"The earlier call followed: {shown_call(before)}"
@@ -83,6 +86,7 @@ def _batch_advice(new: EarlierCall, rival: EarlierCall | None, matching: Matchin
     """Explain what each answer would do to a batch that lists items which are already finished.
     Returns an empty string for any other call.
     """
+    # If there is a rival, only the lists that differ between the two calls count.
     elements = regrouped_elements(new, rival) if rival else sorted(elements_of(new))
     if not elements:
         return ""

@@ -70,8 +70,10 @@ def refusal_of(
     *,
     copies: bool = True,
 ) -> Failure | None:
-    """Call the validator of an update, if it has one, and return its error. Without ``copies``
-    it gets ``instance`` itself.
+    """Call the validator of an update, if it has one, and return its error.
+
+    The validator gets a view that protects ``instance`` from changes. With ``copies=False`` it gets
+    ``instance`` itself, which is safe only if the caller then discards that object.
     """
     if not handler.validators:
         return None
@@ -126,6 +128,8 @@ class RunUpdates:
             )
         except (NotFound, InvalidInput) as error:
             if recorded is not None:
+                # The code no longer fits the history. ``park`` returns normally, but the activation
+                # will be discarded, so the refusal below is never recorded.
                 park(self._scheduler, f"the run has accepted the update {event.name!r}: {error}")
             self._refuse(event, encode_failure(error))
             return
@@ -134,6 +138,7 @@ class RunUpdates:
         ):
             self._refuse(event, refusal)
             return
+        # The handler gets the ``fa.context`` that its caller sent with the arguments.
         with receiving(self._scheduler, event.arguments):
             self._handle(instance, event, handler, args, kwargs)
 
@@ -152,6 +157,7 @@ class RunUpdates:
             self._answer(event.id, handler, None, awaits.translated(error, UPDATES))
             return
         if not handler.is_async:
+            # The update fails if the handler has made a call that lacks its ``await``.
             self._answer(event.id, handler, result, self._scheduler.forgotten.error(result))
             return
         scope = self._scheduler.root if handler.is_awaited else self._scope
@@ -186,7 +192,7 @@ class RunUpdates:
         Returns True if it did so.
         """
         if (
-            self._scope.called
+            self._scope.called  # they are already cancelled
             or not self._in_scope
             or not self._root.waits_only_for(self._in_scope)
         ):

@@ -111,6 +111,7 @@ class RunInfo:
 
 
 _PAUSE: Final = Yielded()
+"""The wait of a task that is already back in the ready queue, so nothing needs to wake it."""
 
 
 class StopReason(enum.Enum):
@@ -136,11 +137,12 @@ class Scheduler:
         now_ns: the timestamp of the current activation.
         commands: the commands issued since ``begin``.
         issued: the number of commands in earlier activations.
-        scheduled: see ``RunStarted``.
+        scheduled: the time for which a schedule started the run, in ISO 8601; otherwise empty.
         level: the level of the group at which the run started (``RunStarted``).
         era: increases each time the run continues as new. Unless it is 0, it is part of all
             task paths, and below level 7 of the seed.
-        identity, generation: see ``RunStarted``. Without an identity, the run id is used.
+        identity: if not empty, it replaces the run id in idempotency keys. A child has one.
+        generation: how many times the run has continued as new.
         cause: the message whose handler is being called. New top-level tasks serve it.
         events, event_bytes: how many events the code has received, and their payload size.
         continuation: set once the code has called ``continue_as_new``.
@@ -156,7 +158,8 @@ class Scheduler:
         is_inherited: the code is handling an event that the origin of this fork has handled.
         disposed: the run is being removed from memory; its code must not act any more.
         around: the hooks of the app.
-        is_job, is_task: as in the definition of the workflow.
+        is_job: the run consists of a single step.
+        is_task: it is a job that gives its queue slot back during each backoff.
         values: the ``fa.context`` of code without a task. New top-level tasks start with it.
         forgotten: the calls without ``await``.
         earlier: in a fork, which retries another run, the calls of that run that it may reuse.
@@ -263,7 +266,9 @@ class Scheduler:
         self._exits_raised = 0  # in the task that ``dispose`` is closing
         self.live = False
         self.is_inherited = False
-        self.repeated_handlers: int | None = None  # see ``RunTasks.begin_new_handlers``
+        # Set when a repeated activation delivers new messages: the number of handlers that had
+        # started before. Later handlers run for the first time, so their log lines are written.
+        self.repeated_handlers: int | None = None
         self.disposed = False
         self.forgotten = ForgottenAwaits()
         self._read_only = ""  # see ``reader``
@@ -427,6 +432,9 @@ class Scheduler:
     ) -> Claim:
         """Describe a call for a later retry. In a retry, also look for the same call of the origin.
 
+        The *origin* is the run that is being retried. The result has the key that the caller must
+        use, the note for its command, and the matching call, which no other call can then claim.
+
         Args:
             task: the caller.
             key: the key that the task has given to the call.
@@ -436,6 +444,8 @@ class Scheduler:
             function: the function of a ``compute``.
             declared: the ``after_repair`` option of a step.
         """
+        # ``EarlierCalls`` also compares the notes, whereas ``CallsByArguments`` ignores them. A
+        # replay makes no note, because notes do not count when commands are compared.
         earlier = self.earlier
         note = None
         is_noted = self.level >= CHECKED_RETRIES and self.info.version != ACTOR_VERSION
@@ -813,6 +823,7 @@ class Scheduler:
         self._exits_raised += 1
         if self._exits_raised <= _EXITS_MAX:
             raise GeneratorExit
+        # This makes ``_must_return`` true at every level, so the next ``await`` yields.
         self._pause_at = self._turns_max = 0
         silence_ignored_exits()
 

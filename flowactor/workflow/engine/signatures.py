@@ -91,8 +91,10 @@ class Signature:
         declare_hints_of(function)
 
     def keeping_names(self, *, is_input: bool = True) -> "Signature":
-        """A copy for calls that may wait while the function changes. The functions of flowactor
-        itself keep their parameters. ``is_input`` is false for a handler.
+        """Return a copy that also stores the parameter names, so that a call still fits after a
+        deploy has changed the parameters. The functions of flowactor itself do not need that.
+
+        ``is_input`` is True for the input of a run, and False for the arguments of a handler.
         """
         named = copy.copy(self)
         if not (self.function.__module__ or "").startswith("flowactor."):
@@ -166,6 +168,7 @@ class Signature:
             args = self._bound(args, kwargs)
         if not args:
             return _NO_ARGUMENTS
+        # This must come first, because resolving the hints also fills ``_errors``.
         hints = self._hints or self.hints
         if self._errors:
             args = self._convert(args, lambda form: form.write)
@@ -177,7 +180,8 @@ class Signature:
         self, data: bytes, *, strict: bool = False
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Decode arguments, to be passed as ``function(*args, **kwargs)``. Set ``strict`` for
-        arguments that come from a caller: see ``payloads.decode_arguments``.
+        arguments that come from a caller. They get more checks, and unknown fields are refused
+        instead of dropped.
 
         Raises:
             InvalidInput: the payload does not match the parameters; names the path of the field.
@@ -302,7 +306,7 @@ def _plain_return(hint: Any) -> Any:
 
 
 _SIGNATURES: Final[WeakKeyDictionary[Any, Signature]] = WeakKeyDictionary()
-"""A cache. Entries depend only on the function."""
+"""A cache by function. An entry keeps the ``where`` and ``skip_self`` of its first use."""
 
 
 def signature_of(function: Callable[..., Any], where: str, count: int) -> Signature | None:

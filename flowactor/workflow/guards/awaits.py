@@ -100,7 +100,7 @@ class ForgottenAwaits:
         the coroutine is gone before it was awaited.
         """
         lasts = may_last(caller)
-        if lasts is not None:
+        if lasts is not None:  # None means that the value is used
             text = _text(caller, kind, name, is_older=True)
             self._suspects += (_Suspect(weakref.ref(body), lasts, text),)
 
@@ -129,7 +129,7 @@ class ForgottenAwaits:
 
     def error(self, result: object = None) -> WorkflowMisuse | None:
         """The error for a mistake since the last time, if any. ``result`` is the result of a task
-        or handler that has ended.
+        or handler that has ended. This consumes the reports, so the caller must use the error.
         """
         if self._suspects:
             return self._older_error(result)
@@ -352,6 +352,8 @@ def _guarded(body: Body, owner: ForgottenAwaits, text: str, use: Use | None) -> 
 def watched(body: Body, name: str, caller: FrameType, kind: str = "step ") -> Body:
     """The value that workflow code gets for its call of ``name``, whose coroutine is ``body``.
 
+    ``kind`` precedes the name in messages. It is empty for a function of the workflow API.
+
     Raises:
         WorkflowMisuse: the caller is a query, a validator or a condition, which cannot await it.
     """
@@ -374,6 +376,7 @@ def watched(body: Body, name: str, caller: FrameType, kind: str = "step ") -> Bo
             " attribute"
         )
         if not scheduler.is_in_query:
+            # Record the mistake, so that the running task fails even if it catches the error.
             scheduler.forgotten.failure(str(error))
         raise error
     text = _text(caller, kind, name)
@@ -425,12 +428,13 @@ _STEP_BODY: Final[contextvars.ContextVar["StepBody"]] = contextvars.ContextVar("
 
 class StepBody(ForgottenAwaits):
     """A block around the body of a step. It raises ``WorkflowMisuse`` at its end if the body has
-    called another step that never ran.
+    called another step that never ran. ``is_plain`` means that the body is not async.
     """
 
     __slots__ = ("_token", "is_plain")
 
     def __init__(self, *, is_plain: bool) -> None:
+        # Unlike the base constructor, this installs no hook, since only workflow code needs it.
         self._suspects = self._found = self._failed = ()
         self._stored = None
         self.is_plain: Final = is_plain
@@ -460,6 +464,9 @@ def refuse_in_step(reason: str) -> None:
 def watched_in_step(body: Body, name: str, caller: FrameType, *, is_plain: bool) -> Body:
     """The value that code outside workflows gets for its call of the step ``name``.
 
+    ``is_plain`` means that the called step is not async. ``owner.is_plain`` says the same about the
+    calling step.
+
     Raises:
         WorkflowMisuse: the caller is a plain step, and discards or tests the value. Or the step
             is the target of a thread or a pool.
@@ -482,6 +489,7 @@ def watched_in_step(body: Body, name: str, caller: FrameType, *, is_plain: bool)
         f"{place_of(caller, caller.f_lineno)} calls step {name} in a plain step, which cannot await"
         f" it, so it never runs. Await both steps in the workflow, or {advice}"
     )
+    # ``may_last`` returns None if the value is used. Both True and False mean that it is lost.
     # The call that ``calls.extend(map(step, items))`` discards is not the call of the step.
     if may_last(caller) is not None and "map" not in caller.f_code.co_names:
         body.close()

@@ -9,6 +9,11 @@ The check for a forgotten ``await`` (see ``awaits``) needs to tell these cases a
 
 Each function is analyzed once. The results are stored by bytecode offset, so a running frame only
 needs a lookup of its ``f_lasti``. In this module, a ``step`` is a bytecode instruction.
+
+These results decide whether a run fails, so a replay must get the same ones. That is why there are
+two similar analyses: ``_loss`` is the rule for runs that started below level 6 (the version of the
+rules that a run keeps), and ``_use`` and ``_drops`` are the rule for later runs. Steps that are not
+async also use ``_loss``.
 """
 
 import dis
@@ -141,7 +146,7 @@ def _use(
         return Use.AWAITED
     if first.opname.startswith("STORE_FAST"):
         is_awaited = variables.get(_names(first)[0])
-        if is_awaited is None:
+        if is_awaited is None:  # ``variables`` omits a variable whose value is never used
             return Use.UNREAD
         return Use.AWAITED_LATER if is_awaited else None
     if first.opname not in _COLLECTORS:

@@ -41,11 +41,13 @@ FORMATTING: Final = frozenset({"str", "repr", "print"})
 _SETS: Final = (set, frozenset)
 _OWN_ITERATORS: Final = (set.__iter__, frozenset.__iter__)
 _PYTHONS: Final = (type, types.BuiltinFunctionType, types.MethodDescriptorType)
+"""The kinds of callables that may be Python's own: classes, and functions written in C."""
 _MODULES: Final = frozenset({"builtins", "itertools", "_functools", "collections"})
 _SEQUENCES: Final = (list, deque, bytearray, array.array)
 _MAPPINGS: Final = frozenset({dict, defaultdict, OrderedDict})
 _SHOWN: Final = frozenset({list, tuple, deque, *_SETS, *_MAPPINGS})
 _YIELDING_TUPLES: Final = frozenset({enumerate, zip, type({}.items())})
+"""Their items are never sets, so they can be unpacked as they are."""
 
 
 def _level() -> int:
@@ -91,7 +93,12 @@ class _SetIterator:
 
 
 def ordered(value: Any, caller: Any = list, level: int = SETS_IN_ORDER) -> Any:
-    """The object to iterate over. ``caller`` is the function that receives it."""
+    """Return the object to iterate over.
+
+    ``caller`` is the function that receives it. ``list`` also stands for syntax such as ``for``,
+    which certainly iterates. ``level`` belongs to the rewritten function: runs that started below
+    it keep Python's order there.
+    """
     if not issubclass(type(value), _SETS) or (run_level := _level()) < level:
         return value
     if run_level < ONLY_SET_ORDER:
@@ -111,7 +118,7 @@ def method(
         iterated: the positions of the arguments that it may iterate over. Those after a starred
             argument count from the end.
         is_path: the code names it without a call or a subscript. Older runs checked only these.
-        level: see above.
+        level: runs that started below this level keep Python's order.
     """
     if (run_level := _level()) < level:
         return function

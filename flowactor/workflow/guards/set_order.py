@@ -21,6 +21,10 @@ version. Recompiling all dependencies would parse much of Django or pandas at ev
 
 **Costs.** The first ``App`` parses the workflow files, and each loop makes one extra call, which a
 debugger steps into. For code that is not covered, an embedded node can only warn.
+
+**What a change must preserve.** A run keeps the *level* (the version of the rules) at which it
+started. Ordering more or fewer functions at an existing level would break the replay of its
+histories. The tests are in ``tests/workflow/guards/test_set_order.py``.
 """
 
 import ast
@@ -55,6 +59,7 @@ def order_sets(cls: type) -> None:
         if sources.read_reloaded():  # an unchanged class may use the new functions
             _DONE.clear()
         if cls not in _DONE:
+            # A function that both searches find keeps the lower level.
             for function in functions_before_level_6(cls):
                 _compile_again(function, SETS_IN_ORDER)
             program = Program(cls, cls.__mro__)
@@ -88,7 +93,9 @@ _ORDERED_FROM: Final[WeakKeyDictionary[types.FunctionType, int]] = WeakKeyDictio
 
 
 def _compile_all(program: Program) -> list[str]:
-    """Returns the names of the functions that may iterate over a set and could not be compiled."""
+    """Replace the code of the program's functions in place. Return the names of the functions that
+    may iterate over a set and could not be compiled.
+    """
     return [
         f"{function.__module__}.{function.__qualname__}"
         for function in program.functions
@@ -184,6 +191,8 @@ def _compiled(filename: str, source: str, place: int) -> Compiled:
     """
     statements = _statements(filename, source)
     tree = ast.Module([*_imports_in(statements), statements[place]], [])
+    # The rewrite changes the cached statement in place. So the plain version must be compiled
+    # first, and the cache of this function must keep a statement from being rewritten twice.
     plain = _compile(tree, filename)
     changed = _compile(with_ordered_sets(tree), filename)
     functions: Compiled = {}

@@ -14,6 +14,11 @@ Those helpers give sets a fixed order in workflow code, and pass other values th
 
 A helper is also given the called function, because only at run time can it tell Python's ``list``
 from a user's function of that name.
+
+A rewrite must not add or remove a function, a lambda or a closure variable, because ``set_order``
+pairs the old and new code objects. Ordering sets in a new place changes replays, so its helper must
+check a new *level* (the version of the rules that a run keeps). The suffix ``_6`` marks the helpers
+that act only from level 6 on.
 """
 
 import ast
@@ -145,7 +150,8 @@ class _Orderer(ast.NodeTransformer):
 
     def visit_FormattedValue(self, node: ast.FormattedValue) -> ast.AST:
         self.generic_visit(node)
-        if node.format_spec is None or node.conversion != -1:  # a set accepts no format
+        # A set accepts a format only after a conversion such as ``!r``. -1 means no conversion.
+        if node.format_spec is None or node.conversion != -1:
             node.value = _call(shown, node.value)
         return node
 
@@ -208,6 +214,7 @@ def _order_arguments(node: ast.Call, name: str) -> None:
     stars = [at for at, each in enumerate(args) if isinstance(each, ast.Starred)]
     candidates = range(len(args))[_ITERATED.get(name, slice(None))]
     iterated = [at for at in candidates if at not in stars]
+    # A path is a dotted name such as ``itertools.chain``, without calls or subscripts.
     is_path = all(isinstance(each, _PATH) for each in ast.walk(function))
     if isinstance(function, ast.Name) and name in ordered_sets.FORMATTING:
         for at in iterated:

@@ -149,14 +149,14 @@ def _define(cls: object, name: str | None, idle: Span) -> ActorDefinition:
     updates[DELETE] = handler_of(delete, HandlerKind.UPDATE)
     no_input = Signature(lambda: None, f"arguments of {name}")
     return ActorDefinition(
-        name,
-        ACTOR_VERSION,
-        cls,
-        "cold",
-        no_input,
-        signals,
-        queries,
-        updates,
+        name=name,
+        version=ACTOR_VERSION,
+        cls=cls,
+        standby="cold",
+        run=no_input,
+        signals=signals,
+        queries=queries,
+        updates=updates,
         idle_ns=idle_ns,
         takes_key=_takes_key(cls),
     )

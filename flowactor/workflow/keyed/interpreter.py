@@ -16,6 +16,9 @@ An *activation* consumes some events and returns commands, which are recorded to
 handle many messages. A message that ends at once records its ``EndMessage`` without a
 ``BeginMessage``. One that waits, for example for a step, records a ``BeginMessage`` and blocks the
 later messages. Only this unfinished message is ever replayed.
+
+``rows.lost`` holds the error of a row that could not be read. A handler may catch that error, so it
+must be checked after the code has run, before any commands are returned.
 """
 
 from collections.abc import Generator, Iterable, Sequence
@@ -52,11 +55,12 @@ class ActorInterpreter:
 
     Args:
         rows: the state after the last message that has ended.
-        call_user_code, strict: see ``Interpreter``.
+        call_user_code: calls user code, and hides the driver's event loop from it.
+        strict: for tests: using the real clock, randomness or files raises an error.
 
     Attributes:
-        live: see ``Interpreter``.
-        identity: for the messages that it begins; see ``machine.call_identities``.
+        live: activations happen for the first time, so their log lines are written.
+        identity: the basis of the idempotency keys and random values of new messages.
         searchable: the context keys that become attributes of the actor.
         begun: how many messages it has begun.
     """
@@ -83,7 +87,7 @@ class ActorInterpreter:
 
     @property
     def unfinished(self) -> bool:
-        """See ``Interpreter``."""
+        """True if the current message has filled its activation, and needs another one."""
         return self._message is not None and self._message.unfinished
 
     def activate_in_slices(
@@ -100,6 +104,7 @@ class ActorInterpreter:
             raise self._rows.lost
         level = level if level >= ACTOR_MESSAGE_LEVELS else KEYED_ACTORS
         is_queue = self._definition.name == QUEUE_TYPE
+        # This may drop the cached rows, so the changes of earlier activations must be committed.
         self._rows.shrink(QUEUE_CACHE_BYTES_MAX if is_queue else ACTOR_CACHE_BYTES_MAX)
         # ``offered`` has each event as the history records it: itself, or its number in the inbox.
         # Events other than messages, such as step results, belong to the current message.
@@ -199,7 +204,7 @@ class ActorInterpreter:
         return activation.commands
 
     def call_of(self, step: StepKey) -> StepCall:
-        """See ``Interpreter``."""
+        """Return the call that executes a pending step of the current message."""
         if self._message is None:
             raise NotFound(f"the actor does not wait for step {describe_key(step)}")
         return self._message.call_of(step)

@@ -102,12 +102,12 @@ class MessageInterpreter(Interpreter):
         self._is_accepted = False  # the arguments were decoded, and no validator has refused them
         self._result = b""  # the encoded result of an update
         # Deletes the row of the reminder that has fired. Unlike ``_writes``, it survives a failure.
-        self._used: dict[bytes, bytes] = {}
+        self._fired_reminder: dict[bytes, bytes] = {}
         # New values by row key. An empty value deletes the row.
         self._writes: dict[bytes, bytes] = {}
         # Prefixes of the rows to delete first. The empty prefix deletes the whole state.
         self._cleared: list[bytes] = []
-        self._events.append(RunStarted(b"", message.level))
+        self._events.append(RunStarted(arguments=b"", level=message.level))
 
     def _start(self, event: RunStarted) -> None:
         # The number is in the keys of all steps, so that no two messages share them.
@@ -130,11 +130,12 @@ class MessageInterpreter(Interpreter):
     async def _run(self) -> None:
         event = self._event
         rows = self._rows
+        # A redelivered reminder has no row to check: it was deleted when the reminder failed.
         if isinstance(event, Reminder) and not event.redelivered:
             key = reminder_key(event.name, event.key)
             if rows.get(key) != records.encode(event):
                 return  # it was replaced or removed while it waited
-            self._used[key] = b""
+            self._fired_reminder[key] = b""
         if self.name == DELETE:
             self._result = payloads.encode_exact(rows.has_any(), bool, DELETE)
             self._cleared = [b""]
@@ -230,10 +231,11 @@ class MessageInterpreter(Interpreter):
             failure = None  # the answer has it
         elif error is not None and self._rows.lost is None:
             self._log(error)
-        writes = tuple(sorted((self._used | self._writes).items()))
+        writes = tuple(sorted((self._fired_reminder | self._writes).items()))
         idle_ns = self._actor.idle_ns
         cleared = tuple(self._cleared)
         cause = self._scheduler.cause
+        # The identity is recorded only if a call or a random value was derived from the message.
         identity = self._identity if cause is not None and cause.is_used else b""
         end = EndMessage(
             self._number, self.name, idle_ns, cleared, writes, failure, site, self._level, identity
@@ -299,6 +301,7 @@ def _attributes(actor: ActorObject) -> dict[bytes, bytes] | None:
     """The changed rows, without the entries of collections. None if they cannot be encoded."""
     try:
         writes, _ = actor.changes()
+        # The keys of attributes and of the heads of collections sort before all entries.
         return {key: value for key, value in writes.items() if key < ENTRY}
     except InvalidInput:
         return None

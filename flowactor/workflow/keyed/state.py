@@ -173,6 +173,9 @@ class ActorObject:
             name for name in definition.hints if getattr(self.instance, name, _MISSING) is None
         }
         self._layout = layout = self._find_layout()
+        # A renamed collection (``places``) stays under its old name, since it may be too large to
+        # move. A renamed single row (``moved``) is read under the old name and written under the
+        # new.
         for name, place in layout.places.items():
             self._attributes[name] = self._attributes[name].at(place)
         for name, attribute in self._attributes.items():
@@ -204,6 +207,8 @@ class ActorObject:
         key = attribute.row
         where = attribute.where
         value: Any
+        # Messages share ``rows.decoded`` until a row changes. It must hold only immutable values,
+        # or the changes of a failed handler would reach the next message.
         if key in rows.decoded:
             value = self._as_stored[attribute.name] = rows.decoded[key]
         elif head := rows.get(attribute.head):
@@ -284,7 +289,7 @@ class ActorObject:
         if attribute.plain and isinstance(value, attribute.plain):
             value = attribute.declared(value)
         # An attribute has either a plain row or a head. The other stays empty, which deletes it.
-        plain = b""
+        encoded = b""
         head = b""
         replaces = True
         if isinstance(value, Map | Log):
@@ -294,10 +299,11 @@ class ActorObject:
             hint = attribute.hint
             if value is None and attribute.name in self._optional and has_level(NONE_ATTRIBUTES):
                 hint = Any
+            # ``write_value`` only encodes. It reads the old row for the fields that must be kept.
             place = self._layout.moved.get(attribute.name)
             key = attribute.row if place is None else ATTRIBUTE + place.encode()
-            plain = write_value(self._rows, key, value, hint, attribute.where)
-        rows = ((attribute.row, plain), (attribute.head, head))
+            encoded = write_value(self._rows, key, value, hint, attribute.where)
+        rows = ((attribute.row, encoded), (attribute.head, head))
         writes.update((key, data) for key, data in rows if data != self._rows.get(key))
         return replaces
 
@@ -309,5 +315,5 @@ def _read_head(row: bytes) -> Mapping[str, Any]:
 
 
 @lru_cache(1024)
-def _write_head(*sizes: tuple[str, Any]) -> bytes:
-    return payloads.encode_exact(dict(sizes), dict[str, Any], "head")
+def _write_head(*head_fields: tuple[str, Any]) -> bytes:
+    return payloads.encode_exact(dict(head_fields), dict[str, Any], "head")

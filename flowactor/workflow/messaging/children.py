@@ -155,11 +155,14 @@ async def _child(
     # generated id differs between the two runs, so it matches any target.
     outbox.claim(task, key, ANY_TARGET if explicit_id is None else child_id, start, sent)
     if sent.earlier is not None and sent.earlier.is_reused:
+        # The command must describe the existing child, so it takes that child's id and input.
         child_id = sent.earlier.target
         arguments = sent.earlier.arguments
         digest = digest_in_advance(arguments, scheduler.level)
         start = evolve(start, arguments=arguments, digest=digest)
     to = (child_id, run_id)
+    # Each answer costs the parent an activation. ``execute_child`` waits for the reply anyway, so
+    # it asks for an answer only if the start is refused.
     await outbox.send(task, key, to, start, sent, Wanted.REFUSAL if to_end else Wanted.ANY)
     try:
         if to_end:
@@ -171,7 +174,9 @@ async def _child(
             cancel = SendCancel(f"its parent {scheduler.info.workflow_id!r} has stopped waiting")
             outbox.emit(task, outbox.key(task, "cancel"), to, cancel, Wanted.NONE)
         raise
-    if start.if_closed is not IfTaken.BY_INPUT:  # it may be an earlier run, whose reply came first
+    # ``BY_INPUT`` means that ``if_closed`` was omitted. With that option, the start may have
+    # attached to an earlier run, whose id is in the answer, or in the reply if that came first.
+    if start.if_closed is not IfTaken.BY_INPUT:
         run_id = sent.reply.run_id if sent.reply else RunId(answer.run_id or run_id)
     return RunHandle(
         child_id, run_id, returns, None if start.on_end else sent, keeps_type=keeps_type

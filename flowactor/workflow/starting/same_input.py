@@ -15,6 +15,10 @@ machine recognizes two cases without the classes: equal digests and equal finger
 For example, a client repeats a start after ``Order`` has gained the field ``gift=False``. The bytes
 differ, but both inputs decode to equal objects. Each input is decoded twice (``_Part``): a value
 that differs between the two decodings came from a default factory, and is ignored.
+
+A wrong True silently gives a caller the result for another input. So equal objects are not enough
+if decoding has dropped a field (``_is_complete``), and after an error only the encoded values are
+compared.
 """
 
 import dataclasses
@@ -205,11 +209,12 @@ def _is_complete(signature: Signature, data: bytes, values: tuple[Any, ...]) -> 
     return before <= after
 
 
-def _has_changed(signature: Signature, tail: bytes) -> bool:
+def _has_changed(signature: Signature, description: bytes) -> bool:
     """True if an input was written for other classes or parameters, so its names may differ."""
-    types = stored_types(tail)
+    types = stored_types(description)
     if types.parameters is not None and types.parameters.current != signature.names:
         return True
+    # ``types_tail`` describes the classes alone, without the parameters.
     return bool(types.types_tail) and not is_unchanged(
         types.types_tail, (*signature.hints.values(),)
     )

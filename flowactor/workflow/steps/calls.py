@@ -80,6 +80,7 @@ class StepCall:
 
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
+        # List every field, in order. An omitted field would silently fall back to its default.
         return StepCall(
             self.name,
             function,
@@ -111,6 +112,7 @@ class StepCall:
         """
         if self.is_plain:
             return self.invoke_plainly()
+        # Even an empty context must be set if the body would otherwise inherit another one.
         if self.context or self.around or CONTEXT.get():
             with in_context(self.context):
                 call = Invocation("step", self.name, is_async=True)
@@ -379,7 +381,7 @@ class SagaMarks:
         self._mark: MarkUndo | None = None
         # For each ``covering``: task path, branches started so far, start and end position.
         self._covered: Final[list[tuple[tuple[int, ...], int, int, int]]] = []
-        self._covers_block = False
+        self._covers_block = False  # a compensation was registered without a step
 
     @contextmanager
     def covering(self) -> Iterator[None]:
@@ -410,9 +412,16 @@ class SagaMarks:
         is_marked = scheduler.level >= FAITHFUL_FORKS and scheduler.info.version != ACTOR_VERSION
         if is_marked and self._first is not None:
             failure = encode_failure(error, level=scheduler.level)
-            place = (self._scope, self._spawned, self._first, self._unexplained)
-            self._mark = MarkUndo(*place, (failure.error_type, failure.message), is_finished=False)
+            self._mark = MarkUndo(
+                scope=self._scope,
+                spawned=self._spawned,
+                first=self._first,
+                unexplained=self._unexplained,
+                error=(failure.error_type, failure.message),
+                is_finished=False,
+            )
             is_exact = scheduler.level >= REUSED_CALLS and not self._covers_block
+            # An empty tuple tells a fork that any call of the block may have been compensated.
             covered = tuple(self._covered) if is_exact else ()
             scheduler.marks += (evolve(self._mark, covered=covered),)
 

@@ -13,6 +13,14 @@ calls although it has read its heartbeat, such as the setup before its loop.
 
 These notes are inside the payloads, so they are recorded and encrypted together with them. Nodes
 convert them for older workers.
+
+**What a change must preserve.** A wrong number gives a call another call's result. The tests are in
+``tests/workflow/steps/test_checkpoint_positions.py``.
+
+- Notes are stored. The order of their fields and the results of ``digest_of`` must stay the same.
+- An empty digest means that the arguments are unknown, and does not show that two calls are equal.
+- The rules of ``resumed_index`` overlap, and the first that applies wins. They look for evidence
+  that the body is repeating a call. Without any, the loop continues after the heartbeat.
 """
 
 import dataclasses
@@ -60,9 +68,9 @@ class CheckpointOrigin(NamedTuple):
 
     Attributes:
         beat: the number of the last heartbeat before the call returned.
-        digest: see ``digest_of``.
-        data: see ``call_data``. It is left out of the note if it is empty, as below level
-            ``CHECKPOINT_DATA``.
+        digest: a digest of the simple arguments (``digest_of``), which helps to number a call.
+        data: a fuller digest (``call_data``), which only decides whether to warn. It is left out of
+            the note if it is empty, as below level ``CHECKPOINT_DATA``.
     """
 
     beat: int = 0
@@ -91,6 +99,7 @@ def for_level(payload: bytes, level: int) -> bytes:
         return payload
     if level < CHECKPOINT_POSITIONS:
         return without_note(payload)
+    # This worker knows notes, but not their third field, ``CheckpointOrigin.data``.
     return with_note(without_note(payload), _note_in(payload)[:2])
 
 
@@ -131,6 +140,7 @@ def resumed_index(
     """
     # First check whether the arguments fit the next checkpoint, and not the previous one.
     if count and recorded[count - 1].digest != recorded[count].digest == digest:
+        # Call 0 may be a setup call with the same name as the loop, unless a heartbeat followed it.
         is_past_setup = count > 1 or recorded[0].beat < recorded[1].beat
         if is_past_setup:
             return count  # the body is repeating its calls one by one
@@ -161,6 +171,8 @@ def is_ambiguous(
     call with equal arguments. ``resumed_index`` assumes the former.
     """
     first, *later = recorded
+    # All recorded calls precede the saved heartbeat. A heartbeat also separates the first two, so
+    # the first looks like an iteration rather than setup.
     is_iteration = 1 < len(recorded) == saved.counts.get(name) and first.beat < later[0].beat
     return is_iteration and bool(digest) and first.digest == digest
 

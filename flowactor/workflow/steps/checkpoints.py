@@ -18,6 +18,17 @@ attempt reads the heartbeat and begins at page 3, so its first call must get the
 For that, a heartbeat carries a *position*: its own number (the *beat*) and the counts by name. A
 checkpoint carries its *origin*: the beat before it, and digests of its arguments. Both are *notes*
 attached to the payload. Keys are stored, so their format must not change.
+
+**What a change must preserve.** The key alone selects a result, so a wrong count returns another
+call's result. ``test_checkpoints.py`` and ``test_checkpoint_positions.py`` in
+``tests/workflow/steps`` test the numbering.
+
+- A call returns, and uses up its number, only after its result is committed. So a position never
+  counts a result that could be lost, and the repetition of a failed call gets the same key.
+- Calls are skipped only after the body has read its heartbeat (``resume``). A body that only sends
+  heartbeats starts from the beginning.
+- Both digests are computed before the function runs, because it may change its arguments.
+- The first attempt also returns the decoded payload, so that all attempts see the same value.
 """
 
 import inspect
@@ -128,7 +139,8 @@ class _Attempt:
     Attributes:
         results: None until the first call has loaded them.
         uses_heartbeats: the body has sent details with a heartbeat, or asked for the last ones.
-        saved: the position in the heartbeat of earlier attempts, once the body has read it.
+        saved: the position in the heartbeat of earlier attempts, once the body has read it. It
+            decides which calls are skipped. New heartbeats advance only ``_position``.
         beat: the number of the latest heartbeat.
         recent: the names that the next position may need, with the keys of their enclosing calls.
     """
@@ -160,6 +172,7 @@ class _Attempt:
 
     def with_origin(self, payload: bytes, digest: bytes, data: bytes) -> bytes:
         """Attach the origin to a checkpoint, unless it is not needed or would not fit."""
+        # Both are digests: ``digest`` finds the place to resume, and ``data`` serves the warning.
         if not (self.uses_heartbeats or data):
             return payload
         noted = positions.with_note(payload, positions.CheckpointOrigin(self.beat, digest, data))
@@ -202,6 +215,11 @@ class _Attempt:
     def _next_position(self) -> positions.Position:
         """Begin the next beat. Its position has the names that are running, have returned since
         the last beat, or were used in several beats. If they do not all fit, the newest win.
+
+        Dropping a name from ``recent`` does not reset its count, which ``Checkpoints._names``
+        keeps, and its next call adds it again. If a position lacks a name, a resumed attempt treats
+        it as setup that is repeated. If the arguments contradict that, it derives the count from
+        the beats in the checkpoints' origins.
         """
         counts = dict(self.saved.counts) if self.saved else {}
         for name, calls in list(self.recent.items()):  # heartbeats may come from another thread
@@ -283,15 +301,14 @@ class Checkpoints:
         full_name = self.prefix + name.translate(_ESCAPES)
         try:
             results = attempt.results or await attempt.load(cast("CheckpointStore", info.reporter))
-            # ``digest`` finds the place at which to resume. ``data`` only serves the warning.
-            digest = (
+            resume_digest = (
                 positions.digest_of(_inputs(function, args)) if attempt.uses_heartbeats else b""
             )
             if attempt.saved is not None:
-                _skip(calls, full_name, digest, attempt.saved, results)
+                _skip(calls, full_name, resume_digest, attempt.saved, results)
             key = _key(full_name, calls.count)
             where = f"result of compute {key}"
-            data = data_digest(function, args) if self.level >= CHECKPOINT_DATA else b""
+            warning_digest = data_digest(function, args) if self.level >= CHECKPOINT_DATA else b""
             if key not in results.values:
                 inner = Checkpoints(self.level, f"{key}/", attempt, self._task)
                 own_key = _idempotency_key(info.idempotency_key, key)
@@ -300,10 +317,12 @@ class Checkpoints:
                     if inspect.isawaitable(value):
                         value = await value
                 payload = payloads.encode_payload(value, returns, where)
-                results.add(key, attempt.with_origin(payload, digest, data))
-            elif data:
+                results.add(key, attempt.with_origin(payload, resume_digest, warning_digest))
+            elif warning_digest:
                 stored = positions.origin_in(results.values[key]).data
-                if stored not in (b"", data) and not has_old_digest(function, args, stored):
+                if stored not in (b"", warning_digest) and not has_old_digest(
+                    function, args, stored
+                ):
                     attempt.report_other_data(info, name, key)
             if key in results.uncommitted:
                 await results.commit(key)
@@ -320,15 +339,22 @@ class Checkpoints:
         )
 
     def upcoming(self, ending: str) -> Iterator[bytes]:
-        """For each name with this ending, the payload that its next call will receive, if any."""
+        """For each name with this ending, the payload that its next call will receive, if any.
+
+        The Pydantic AI integration looks ahead with this, to restore the recorded changes of tool
+        calls in their original order. No count advances.
+        """
         values = {} if self._attempt.results is None else self._attempt.results.values
         ending = ending.translate(_ESCAPES)
         counts = {name.translate(_ESCAPES): calls.count for name, calls in self._names.items()}
+        # The key of a name's first call has no number, so it equals the full name.
         for full_name in values:
             if full_name.endswith(ending) and full_name.startswith(self.prefix):
                 name = full_name.removeprefix(self.prefix)
-                if "/" not in name and (data := values.get(_key(full_name, counts.get(name, 0)))):
-                    yield positions.without_note(data)
+                if "/" not in name and (
+                    payload := values.get(_key(full_name, counts.get(name, 0)))
+                ):
+                    yield positions.without_note(payload)
 
     def with_position(self, details: bytes, last_details: bytes) -> bytes:
         """The details of a heartbeat, with the counts if the step has any checkpoints."""
@@ -370,11 +396,16 @@ def _key(name: str, count: int) -> str:
 def _skip(
     calls: _Name, name: str, digest: bytes, saved: positions.Position, results: _Results
 ) -> None:
-    """Advance the count past the calls that a resumed attempt leaves out."""
+    """Advance the count past the calls that a resumed attempt leaves out.
+
+    The count normally jumps to its value at the saved heartbeat. It stays if the call looks like
+    setup or a repetition, judging by the ``digest`` of its arguments. Once the count is past all
+    recorded calls, nothing is skipped.
+    """
     if calls.recorded is None:
         calls.recorded = []
-        while data := results.values.get(_key(name, len(calls.recorded))):
-            calls.recorded.append(positions.origin_in(data))
+        while payload := results.values.get(_key(name, len(calls.recorded))):
+            calls.recorded.append(positions.origin_in(payload))
     if calls.count < len(calls.recorded):
         calls.count = positions.resumed_index(saved, name, calls.count, calls.recorded, digest)
         if not calls.count and positions.is_ambiguous(saved, name, calls.recorded, digest):

@@ -74,7 +74,7 @@ from flowactor.workflow.logs import logger
 from flowactor.workflow.names import checked_label, checked_name
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.starting.queues import Queue, place_of
-from flowactor.workflow.steps.at_most_once import note_call
+from flowactor.workflow.steps.at_most_once import note_call as note_at_most_once_call
 from flowactor.workflow.steps.calls import IS_UNDOING, LoopKind, StepCall
 from flowactor.workflow.steps.checkpoints import compute_in_step
 from flowactor.workflow.steps.hooks import Hook
@@ -204,6 +204,8 @@ class _Plan:
 
 _BY_PLACE_OR_NAME: Final = inspect.Parameter.POSITIONAL_OR_KEYWORD
 _DEFAULT_RETRY: Final = RetryPolicy()
+_NO_TARGET: Final = ""
+"""Unlike a message, a step is not addressed to a workflow id."""
 
 
 def _limit_ns(where: str, name: str, seconds: Span | None) -> int:
@@ -861,8 +863,10 @@ class AwaitedStep(Wait):
         self.site = site
         self.is_undo = IS_UNDOING.get()
         self.cancellation: Cancelled | None = None
-        # No body can run during the activation that schedules it, so there is nothing to wait for.
-        # A threshold for ``abort``: infinity never waits for a cancelled body, and -1 always does.
+        # ``abort`` waits for the body only if ``scheduler.issued`` exceeds this threshold:
+        # - infinity: never, because the step has ``on_cancel="abandon"``.
+        # - the current count: from the next activation on, since no body can run before then.
+        # - -1: always, because the history has the step with ``"wait"`` (``was_recorded``).
         self._waits_after = scheduler.issued if plan.cleanup_ns else math.inf
 
     def abort(self) -> bool:
@@ -915,9 +919,16 @@ class AwaitedStep(Wait):
         )
 
 
-# In the retry of a failed run, ``scheduler.claim`` finds the ``earlier`` call whose work this call
-# takes over. It also makes the ``note`` by which a later retry recognizes this call. A plain call
-# in an ordinary run needs neither.
+# ``key`` identifies the call in this run's history. ``identity`` is the basis of its idempotency
+# key where the run id and ``key`` would not be stable, as in a handler. Otherwise it is empty.
+#
+# In the retry of a failed run (``scheduler.earlier``), ``scheduler.claim`` finds the ``earlier``
+# call whose work this call takes over. In any run, it makes the ``note`` that tells a later retry
+# what the arguments do not show: the data that a ``compute`` has captured (``plan.local``), the
+# ``fa.context`` (``task.values``), and whether an error is being handled. Other calls skip it.
+#
+# ``size`` decides where an activation is full, which replays must reproduce. It is the size of the
+# call's own arguments, even if the command gets the earlier call's bytes.
 async def _perform(
     plan: _Plan, signature: Signature | None, args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Any:
@@ -934,22 +945,22 @@ async def _perform(
         await scheduler.count_turn()  # the code may try it again and again
         raise
     if plan.retry.at_most_once:
-        note_call(plan.name)
+        note_at_most_once_call(plan.name)
     key = task.next_key(plan.name)
     note = None
     earlier = None
     if scheduler.earlier or plan.local or task.values or handled_error() is not None:
         function = plan.function if plan.local else None
         key, note, earlier = scheduler.claim(
-            task, key, "", arguments, signature, function, plan.after_repair
+            task, key, _NO_TARGET, arguments, signature, function, plan.after_repair
         )
     site = call_sites.here(task.site)
     identity = scheduler.identity_of(task, key)
     size = len(arguments)
-    scheduler.note_call(key)
+    scheduler.note_call(key)  # remembers the error that the task is handling, if any
     if earlier:  # its checkpoints belong to these bytes
         arguments = earlier.arguments
-        earlier = as_recorded(earlier)
+        earlier = as_recorded(earlier)  # without a second copy of the arguments
     scheduler.emit(
         ScheduleStep(
             key,
@@ -965,8 +976,8 @@ async def _perform(
             plan.place,
             plan.cleanup_ns,
             note,
-            scheduler.is_job and scheduler.level >= PARKED_JOBS_STEP_ASIDE,
-            scheduler.is_task and scheduler.level >= TASKS,
+            scheduler.is_job and scheduler.level >= PARKED_JOBS_STEP_ASIDE,  # the run's only step
+            scheduler.is_task and scheduler.level >= TASKS,  # frees its queue slot during a backoff
         ),
         size,
     )
