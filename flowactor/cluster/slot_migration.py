@@ -4,7 +4,7 @@ Each workflow id hashes to a *slot*, and one group serves each slot. In a *move*
 freezes some slots, their rows are copied in *pages*, the target group activates the slots, and the
 source deletes its rows. ``machine.migration`` has the rules, and this module drives them.
 
-Every step except sending pages is an entry in the group's own log, and is idempotent. To send a
+Every stage except sending pages is an entry in the group's own log, and is idempotent. To send a
 page, the source's leader asks a replica of the target for its progress, reads the next page, and
 has the target's leader propose it. The target ignores a page that does not follow the last page it
 received. Lost, late and duplicate pages are therefore harmless, and a new leader can take over.
@@ -80,7 +80,7 @@ class SlotMigrator:
         ] = {}
 
     def carry_out(self, group: ExecutionGroup, step: AdvanceMigration) -> None:
-        """Carry out the next step of a move in a group that this node leads."""
+        """Carry out the next stage of a move in a group that this node leads."""
         if step.operation is not None:
             self._propose(group, step.move.id, step.operation)
         elif step.move.id not in self._sending:
@@ -90,15 +90,18 @@ class SlotMigrator:
     def _propose(self, group: ExecutionGroup, move: MoveId, operation: MoveOperation) -> None:
         """Propose an operation, unless it was proposed recently. ``ForgetSlots`` deletes rows in
         batches, so it is proposed again as soon as the group has applied more entries. So is
-        ``FreezeSlots``, once the steps that it waits for have finished.
+        ``FreezeSlots``, once the workflow steps that are executing in the slots have finished.
         """
         key = (group.group, move, type(operation))
         now = trio.current_time()
+        # The default makes a first proposal due at once.
         applied_then, proposed_at = self._proposed.get(key, (-1, -RESEND_SECONDS))
         has_applied_more = group.applied > applied_then
         progressed = isinstance(operation, ForgetSlots) and has_applied_more
         if isinstance(operation, FreezeSlots) and group.machine.level >= PLANNED_HANDOVERS:
             operation = evolve(operation, patience_ns=round(DRAIN_SECONDS * NANOSECONDS))
+            # Once the group knows the move, an earlier ``FreezeSlots`` has begun the wait for
+            # workflow steps, which ``patience_ns`` limits.
             if move in group.machine.moves and has_applied_more:
                 progressed = group.machine.may_freeze(operation.slots)
         if progressed or now - proposed_at >= RESEND_SECONDS:
@@ -138,8 +141,11 @@ class SlotMigrator:
 
     async def _progress(self, move: SlotMove, level: int) -> CopyProgress | None:
         """Return the target's progress according to one of its replicas, which may be slightly
-        behind. Return None if no replica answers, or while the target is below ``level``, the
-        source's version of the replicated rules.
+        behind. Return None if no replica answers.
+
+        ``level`` is the source's version of the replicated rules. A replica on this node gives None
+        while it is below that level. A remote replica is not told the level: it delays its answer
+        until its group has the level that all nodes support (``OwnerLeases.announced``).
         """
         replica = self._groups().get(move.target)
         if replica is not None:

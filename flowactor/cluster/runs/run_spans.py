@@ -119,6 +119,8 @@ class RunSpans:
         key = f"{info.idempotency_key}:{info.attempt}"
         name = f"step {info.task or call.name}"
         plan = SpanPlan(name, key, self._parent_of_steps(run, key), attributes)
+        # The executor enters ``around`` while it runs the body. ``body_span`` creates the span
+        # there, whereas ``below`` only makes it the parent of the body's own spans.
         if not (call.in_process or call.on):
             around = partial(body_span, plan, info.stopped_at, partial(_totals, info))
             return await executor.run(call, evolve(info, around=around), seconds, ended)
@@ -136,13 +138,14 @@ class RunSpans:
         """The context of the span that ``run_step`` records, for a worker. ``key`` is the step's
         idempotency key.
         """
-        key = f"{key}:{attempt}"
+        key = f"{key}:{attempt}"  # must equal the key in ``run_step``
         return str(_context_of(self._parent_of_steps(run, key)).child(key))
 
     def notify(self, applied: Sequence[Notice]) -> None:
         """Record the spans of a log entry: ends of runs, messages, patches and new histories."""
         if not self.is_on:
             return
+        # With an empty workflow id, ``find`` looks a run up by its run id alone.
         for notice in applied:
             if isinstance(notice, RunClosed):
                 run = self._group.machine.find("", notice.run_id)

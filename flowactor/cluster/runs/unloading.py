@@ -95,7 +95,7 @@ class Unloader:
         if len(machine.runs) <= allowance or machine.level < DORMANT_RUNS:
             return 0
         waiting = machine.dormancy.waiting_in_memory - len(machine.actors.active)
-        if waiting <= allowance or machine.disks.blocking():
+        if waiting <= allowance or machine.disks.blocking():  # full disks have stopped the group
             return 0
         return waiting - self._policy.kept_per_voter * len(machine.voters)
 
@@ -130,6 +130,7 @@ class Unloader:
             if verdict is not _Verdict.KEEP:
                 self._settled_index = -1
             if verdict is _Verdict.UNLOAD:
+                # The state machine skips the run if its epoch or history has changed since.
                 chosen.append((run.run_id, run.epoch, run.history_length))
             if len(chosen) == wanted:
                 break

@@ -27,6 +27,14 @@ These are the special cases:
   about one write for each node.
 - The node is below level 6, or the client is older: the client reads and retries without taking
   turns.
+
+A change must preserve these rules (see ``tests/cluster/runs/test_variable_actors.py``):
+
+- An actor joins ``due`` only when its mailbox gets its first message. So ``process`` must take all
+  messages, or the actor would never be called again.
+- ``_actor_of`` must be followed by ``ask`` without an ``await``, because an idle actor removes
+  itself and closes its mailbox.
+- Every ``group.ask`` is paired with one ``group.leave``, unless the replica stops.
 """
 
 from collections.abc import Callable, Collection
@@ -409,6 +417,7 @@ class VariableActors:
         self._tasks: Final = tasks
         self._group: Final = group
         self._actors: Final[dict[str, VariableActor]] = {}
+        # The capacity does not matter, because actors are added with ``put_always``.
         self._due: Final[Mailbox[VariableActor]] = Mailbox("variables", 1)  # each at most once
 
     def __len__(self) -> int:

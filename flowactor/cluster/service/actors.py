@@ -166,6 +166,7 @@ def _with_checked_starts(
     """Validate the runs that a message asks a debounce or a schedule to start, and return the
     message's arguments with the results of ``_checked_start``.
     """
+    # These are the positional arguments. In the built-in handlers, bytes are an encoded ``Call``.
     given = handler.signature.decode(arguments)[0]
     values = list(given)
     for index, each in enumerate(given):
@@ -240,6 +241,7 @@ async def _wait_until_current(context: RequestContext, request: Request, actor_i
     """
     await context.barrier(request)
     run = _if_ready(context.group.machine, actor_id)
+    # The inbox number of the newest waiting signal, or 0 if there is none.
     last_signal = max(waiting_signals(run), default=0) if run else 0
     while run is not None and last_signal in run.inbox:
         deadline = trio.current_time() + RESEND_SECONDS
@@ -277,6 +279,8 @@ def actor_query(
     with machine.actors.rows.snapshot(run_id) as snapshot:
 
         def read(start: bytes) -> StatePage:
+            # Later pages are read while the query runs. By then the replica may have replaced its
+            # state, or the actor's hash slot may have moved.
             if group.machine is not machine or machine.placement(slot) != placement:
                 raise Unavailable(f"the state of {actor_id} was moved during the query")
             return machine.actors.rows.page(run_id, start, snapshot)
@@ -297,7 +301,7 @@ async def read_rows(context: RequestContext, request: Request, body: ReadActorRo
     size = 0
     for at, (key, value) in enumerate(page.rows):
         size += len(key) + _plain_size(key, value)
-        if at and size > PAGE_BYTES_MAX:
+        if at and size > PAGE_BYTES_MAX:  # the first row is sent whatever its size
             return ActorRowsPage(page.rows[:at], key)
     return ActorRowsPage(page.rows, page.end)
 

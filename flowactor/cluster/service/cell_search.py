@@ -16,6 +16,16 @@ indexes of attributes. Queries for matches select the start time and the run id,
 
 To add a criterion, append a field to ``Criteria``, and add a source to ``_sources`` or a condition
 to ``_run_conditions``.
+
+A change must preserve these rules (see ``tests/cluster/service/test_cell_search.py``):
+
+- Both plans find the same runs. A new source must have the columns ``started_ns`` and ``run_id``,
+  and list each run at most once, because lookups do not remove duplicates.
+- The first source in ``_all`` is never an excluded one, because ``_merged`` subtracts from it.
+- Some source restricts the runs to the cell's exact status. ``needs_runs`` decides whether that
+  takes the table ``runs``.
+- Plans recognize ``_CLOSED``, ``_PREFIX`` and the indexes by comparing strings, so use these
+  constants unchanged.
 """
 
 import json
@@ -349,6 +359,8 @@ class CellSearch:
         ``last_prefix``. The matches of a short source are sorted. Without such a source, the index
         of ids is read in order, and each run is looked up in the other sources.
         """
+        # These values override ``_values`` for one query. In ``_PREFIX``, ``from_id`` is the lower
+        # bound of the ids, and ``prefix`` gives only the upper bound.
         place: dict[str, Any] = {"prefix": last_prefix}
         is_later = "TRUE"
         if after is not None:

@@ -142,7 +142,10 @@ class RequestContext:
         node: the id of this node.
         app: the workflows that are registered on this node.
         group: the group's replica on this node.
-        code: runs users' code apart from the engine.
+        run_actors, variables: the actors of the group's runs and variables on this node.
+        queries: reads lists, histories and events.
+        leases: its ``announced`` waits until the group has registered this process's workflows.
+        code: the *workflow side*, which runs users' code outside the engine's thread.
         serve: answers a request about any group.
         refusal_for: returns the answer to a request about a workflow id, if its group is stopped.
         wake_throttle: slows down requests that wake dormant runs, which are only on disk.
@@ -179,11 +182,14 @@ class RequestContext:
         elif isinstance(body, SignalRun) and body.id:
             await self.leases.announced()
             self.check_level(body)
+        # ``totals`` is empty if no run is dormant.
         if self.group.machine.dormant.totals and isinstance(body, _CAUSING_WORK):
             await self._wake_throttle.wait(self.group, body.workflow_id, body.run_id)
         body = at_level(self.spans.with_trace(body, request), self.group.machine.level)
         if self.app.searchable and self.group.machine.level >= SEARCHABLE_CONTEXTS:
             body = self._with_attributes(body)
+        # Sealing must come last, because the steps above read the plain values. ``plain_bytes`` is
+        # 0 for a change without users' values, which needs no key.
         if self.group.sealer.lacks_key and plain_bytes(body):
             raise Unavailable(f"the cluster encrypts, so node {self.node} {KEY_LACKING}")
         if self.group.sealer.is_on:
@@ -309,7 +315,7 @@ class RequestContext:
         """Return an answer with stored values in the form that its caller may see.
 
         Raises:
-            UnsealError: see ``Reveal.answer``.
+            UnsealError: this node cannot open a value, for example because it lacks the key.
         """
         size = plain_bytes(answer, only_sealed=True)
         if not size:

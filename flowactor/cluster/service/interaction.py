@@ -100,7 +100,9 @@ async def check_call(context: RequestContext, request: Request, body: CheckCall)
     if definition is None:
         return await context.relay(request, body.workflow_type, version)
     validation.check_startable(definition, None)
-    # Readers may send this too. A node marks their requests, but a peer may be too old to do so.
+    # Only an operator's values may run the code of classes that no type hint declares.
+    # Readers may send this too. A node marks their requests with ``hides_values``, but a peer may
+    # be too old to do so. So a relayed request (``hops``) never counts as an operator's.
     is_operator = not (request.hides_values or request.hops)
     given = body.payload or body.arguments
     return PayloadAnswer(await context.payload(given, definition.run, is_operator=is_operator))
@@ -235,6 +237,7 @@ def _find_update(
     run_id = run.run_id
     seen = set[RunId]()
     known = machine.updates.find(run_id, update_id)
+    # A loaded run that is not a fork has no origin to search.
     if run_id in machine.runs and not machine.lineage.is_open_fork(run_id):
         return known
     while known is None and run_id not in seen:  # imported runs may name any origin
@@ -244,6 +247,7 @@ def _find_update(
             break
         run_id = origin.run_id
         answer = machine.updates.answer_of(run_id, update_id)
+        # Only a successful answer of the origin counts for the fork.
         known = answer if answer is not None and answer.failure is None else None
     return known
 
@@ -384,6 +388,8 @@ async def settle_promise(
             raise
         where = "value of the promise"
         await _check_value(context, where, partial(decode_payload, hint=Any, where=where), value)
+    # If the promise is no longer open, ``value`` may be unchecked. That is safe, because the state
+    # machine stores a value only for an open promise.
     return await context.change(
         request, SettlePromise(run.workflow_id, run.run_id, body.key, value)
     )

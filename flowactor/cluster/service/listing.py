@@ -90,7 +90,9 @@ _FAILING: Final = (
 )
 """Only open runs have rows in ``steps``, and only actors with failed messages have a count."""
 _ERROR_OF_STEP: Final = string_at("flagged.failure", 3)
-"""An SQL expression that cuts the error type out of an encoded ``Failure``."""
+"""An SQL expression that cuts the error type out of an encoded ``Failure``. The type must
+remain that record's first field, which begins at the third byte.
+"""
 _PAUSED: Final = ("FROM holds AS flagged WHERE flagged.name = 'pause'",)
 _LISTED_SLOTS: Final = "SELECT first, last FROM slots WHERE state IN ('served', 'leaving')"
 _VERSIONS: Final = f"""
@@ -215,7 +217,9 @@ def _versions(types: Sequence[str], select: Select) -> Iterator[VersionCount]:
         if not isinstance(label, OfVersion) or label.workflow_type in BUILT_IN_TYPES:
             continue
         if not types or label.workflow_type in types:
-            yield VersionCount(label.workflow_type, label.version, NodeId(0), count, 0, oldest_ns)
+            yield VersionCount(
+                label.workflow_type, label.version, NodeId(0), count, parked=0, oldest_ns=oldest_ns
+            )
     for node, workflows in select(_CODE, {}):
         for name, version in records.decode_plain(workflows):
             if not types or name in types:
@@ -226,7 +230,8 @@ class _Cells:
     """The cells that may have matches, according to their types, statuses, versions and flags.
 
     A *flag*, such as failing or paused, is a property that is stored in other tables. It is given
-    as ``FROM ... WHERE`` clauses, and a run has the flag if any of them has a row for it.
+    as ``FROM ... WHERE`` clauses, and a run has the flag if any of them has a row for it. Each
+    clause must call its table ``flagged``, and end with a condition that ``AND`` can extend.
     """
 
     def __init__(self, criteria: Criteria, select: Select, housekeeping: Collection[str]) -> None:
@@ -287,6 +292,8 @@ class _Cells:
         """Yield a search for each cell, and the number of its matches if that is known."""
         criteria = part.criteria
         # Without any further criterion, the stored sizes give the number of matches.
+        # Add a field here only if ``_sizes`` or ``versions`` accounts for it, or totals will be
+        # wrong.
         is_plain = part == _Part(
             Criteria(
                 criteria.types, criteria.statuses, version=criteria.version, actors=criteria.actors
@@ -301,7 +308,7 @@ class _Cells:
                 and criteria.actors in (None, version == ACTOR_VERSION)
             ]
             among = None if self._among is None else self._among[cell]
-            if versions and among != []:
+            if versions and among != []:  # None means no restriction, and [] no match
                 conditions, size = self._conditions(cell, versions)
                 search = CellSearch(
                     self._select,

@@ -158,6 +158,7 @@ class RunQueries:
         done, total = self._run_actors.replay_progress(summary.run_id)
         view = evolve(view, replayed=done, replay_total=total)
         if live is not None and self._group.machine.level >= WORKERS:
+            # ``run_view`` lists the steps in the order of their keys, too.
             steps = zip(sorted(live.steps), view.steps, strict=True)
             view = evolve(view, steps=tuple(self._with_worker(live, *each) for each in steps))
         if live is not None and self._group.machine.level >= REPEATABLE_CANCELLATIONS:
@@ -299,6 +300,7 @@ class RunQueries:
         """
         deadline = trio.current_time() + asked.wait_ms / 1000
         while True:
+            # Read this before the flush, so that the last events of a closed run are in the file.
             is_open = self._group.machine.is_open(summary.run_id)
             await self._flushed()
             page = _Page(asked.limit, reveal)
@@ -445,6 +447,7 @@ class RunQueries:
             rows = self._rows(_FOLLOW_SQL, *place)
             for row in rows:
                 log_index, ordinal = place
+                # How many ordinals of this row the caller has already passed. It may be negative.
                 seen = ordinal + 1 - row.ordinal if row.log_index == log_index else 0
                 for event in self._events_from(row, seen, page.reveal):
                     if not page.add(event):

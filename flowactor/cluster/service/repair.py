@@ -71,6 +71,7 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
     _check_restarted_children(body)
     refusals = await context.code.call(refusals_in, body)
     await check_recorded(refusals, body.plan.origin, context.serve, request.timeout_ms)
+    # A plan may store values as differences from earlier ones. The replay needs them whole.
     values = plain_values(body.plan)
     whole = values.kept()
     kept = (Activated(one.now_ns, one.events, one.commands, one.last_turn) for one in whole)
@@ -78,6 +79,7 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
     key = (body.start.run_id, body.plan.origin.run_id, len(body.plan.kept))
     check = partial(_replay, definition, body, values, context.group.clock.now_ns())
     await context.code.replay(key, check, kept)
+    # A fork prefers no node as its owner, and its only start policy is its place in a queue.
     start = evolve(body.start, origin=NodeId(0), policy=StartPolicy(place=body.start.place))
     start = await with_digest(context.group, context.code, evolve(start, fingerprint=b"", key=""))
     if context.group.machine.level >= COPIED_DELTAS:
@@ -117,9 +119,18 @@ async def _claim_elsewhere(
     # If another run has taken the id of an interrupted retry, that retry's claim could never be
     # used, so it is released instead.
     claim = evolve(claim, releases=conflict is not None)
+    # The session is derived from the fork, so a repeated request gets the same reply.
     session = SessionId(f"{BULK_SESSION}claim {claim.releases} {fork.run_id}")
     opened_ns = context.group.clock.now_ns()
-    sent = Request(0, request.timeout_ms, session, 1, 0, claim, opened_ns=opened_ns)
+    sent = Request(
+        number=0,
+        timeout_ms=request.timeout_ms,
+        session=session,
+        sequence=1,
+        acknowledged=0,
+        body=claim,
+        opened_ns=opened_ns,
+    )
     answer = await context.serve(sent)
     return conflict or (answer if isinstance(answer, Rejected) else None)
 
@@ -153,6 +164,7 @@ def _check_progress(
     history alone could not tell, because a deploy may have fixed the code that raised the error.
     """
     failed = failed_calls(fork.plan.kept)
+    # ``is_strict`` asks for this check even if no call has failed.
     if not (failed or fork.is_strict):
         return
     if fork.plan.kept:  # a run's time must not go backwards
@@ -163,6 +175,8 @@ def _check_progress(
         return  # the retry will be parked, and show this as its reason
     has_failed = any(isinstance(command, FailRun) for command in first.commands)
     has_called = any(isinstance(command, ScheduleStep | Send) for command in first.commands)
+    # ``unread_from`` is set if the run ended with undelivered signals. The activation would then be
+    # repeated with them, so this failure is not final.
     if has_failed and not has_called and first.unread_from is None:
         advice = "No call has failed, so deploy a fix first, or repeat finished steps with before="
         raise InvalidInput(
@@ -178,6 +192,7 @@ async def import_run(context: RequestContext, request: Request, body: ImportRun)
     check_piece(body, context.group.machine.level)
     group = context.group
     code = context.code
+    # ``short`` has the compact forms of rows. Only the node may compute them, which it does below.
     body = evolve(body, short=())
     await code.call(partial(check_imported, body, group.sealer))
     if group.machine.level >= COPIED_DELTAS and (size := plain_bytes(body)) >= DELTA_BYTES_MIN:
@@ -192,7 +207,7 @@ async def start_bulk(context: RequestContext, request: Request, body: StartBulk)
     await context.leases.announced()
     context.check_level(body)
     body.check()
-    check_selection(SelectRuns(body.criteria, 0, 0))
+    check_selection(SelectRuns(body.criteria, limit=0, count_max=0))
     if context.group.machine.level < QUEUE_APART:  # an older node may become the run's owner
         body = evolve(body, criteria=body.criteria.by_attribute())
     arguments = context.app.get(BULK_TYPE, 1).run.encode((body.action, records.encode(body)), {})

@@ -7,6 +7,8 @@ the arguments against the type hints. ``RequestContext.change`` then encrypts th
 has keys, proposes the operation, and waits for its reply.
 
 A read waits for ``RequestContext.barrier``, and is then served from this node's own state.
+A check of the group's level follows ``leases.announced()``, which waits until a group that has just
+started has the level that all nodes support.
 
 The path of a step, 3 of 20. Next: ``cluster.group.proposals``.
 """

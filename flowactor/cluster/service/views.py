@@ -195,7 +195,7 @@ def family_view(machine: Machine, run: RunSummary) -> FamilyView:
     relations = outbox.relations
     related = relations.of(key)
     parent = "" if related.parent is None else records.decode(related.parent).workflow_id
-    if not related.sent:
+    if not related.sent:  # it has sent no message, so it has no children either
         return FamilyView(parent)
     pending = set(relations.children(key)[:CHILDREN_SHOWN_MAX])
     children = tuple(
@@ -260,6 +260,8 @@ def with_hold(machine: Machine, view: RunView) -> RunView:
     hold = machine.hold_of(view.run_id)
     if hold is None:
         return view
+    # A run is *in line* if nothing but its queue holds it. It is *aside* if it has given its queue
+    # slot back, and does not want another one yet.
     if hold.is_in_line and not view.reason:
         view = evolve(view, reason=f"waits in queue {hold.queue}")
     queue = "" if hold.is_aside else hold.queue
@@ -280,6 +282,7 @@ def with_waits(machine: Machine, run: RunState, view: RunView) -> RunView:
             in_line.append((describe_key(key), joined.actor, place.key))
     # A run that is parked until a deploy or an upgrade continues without an operator.
     resumes_itself = run.has_mismatch or level_awaited(run.reason)
+    # ``BY_OWNER``: its owner could not continue it. ``KILLS``: its code has killed processes.
     needs_resume = run.parking in (Parking.BY_OWNER, Parking.KILLS) and not resumes_itself
     recovering = {
         describe_key(key)
@@ -307,7 +310,7 @@ def with_successor(machine: Machine, view: RunView) -> RunView:
     A fork can continue the run in two ways. It may take over the workflow id, and be forked in
     turn, which gives a chain. Or it is known only from a note on this run (``noted``), as for a
     fork with another id. The view shows the chain, unless there is none or only the noted fork has
-    completed.
+    completed. ``listing.is_repaired`` has the same rule in SQL, and the two must agree.
     """
     lineage = machine.lineage
     workflow_id = view.workflow_id

@@ -136,6 +136,7 @@ def query_history(source: CodeSource, rows: Iterable[bytes], name: str, argument
         sendable = sendable_error(name, error)
     finally:
         run.close()
+    # Raised outside the ``except``, so that it has no reference to the original error.
     raise sendable
 
 
@@ -200,6 +201,7 @@ class HostedRun:
                 try:
                     return self._replay(request)
                 except Unavailable as gone:  # the history has changed, so the engine asks again
+                    # The code is not at fault, so this does not count toward parking the run.
                     return Blocked(self._diverge(gone).mismatch, counts=False)
             case FindSteps():
                 return self._find(request)
@@ -217,7 +219,7 @@ class HostedRun:
             interpreter.close()
 
     def _opened(self) -> Interpreter:
-        """Return the interpreter, and create it first if there is none."""
+        """Return the interpreter, and create it if needed. This is unrelated to opening values."""
         if self._interpreter is None:
             source = self._source
             self._interpreter = Interpreter(source.definition, source.info, source.call)
@@ -295,9 +297,13 @@ class HostedRun:
         return CaughtUp(activation.more) if activation.more != before else None
 
     def _activate(self, ticket: Ticket, request: Activate) -> Generator[None, None, Activated]:
-        """Run a new activation. The generator yields whenever the activation pauses."""
+        """Run a new activation. The generator yields whenever the activation pauses.
+
+        If the run ends with undelivered signals, ``unread_from`` reports the scheduler's turn in
+        which it did. A second attempt at the activation gets that turn as ``last_turn``.
+        """
         interpreter = self._opened()
-        interpreter.live = True
+        interpreter.live = True  # this is not a replay, so the code's log lines are written
         activation = yield from interpreter.activate_in_slices(
             request.now_ns, self._events(request), request.last_turn
         )
@@ -348,6 +354,7 @@ class HostedRun:
         """
         source = self._source
         for command in advance.commands:
+            # Only an untyped call has ``given``. ``completed`` handles all of them at once.
             if type(command) is Send and command.given:
                 commands = source.call(completed, advance.commands, source.receivers)
                 advance = evolve(advance, commands=commands)

@@ -114,11 +114,11 @@ class CodeThreads(trio.abc.Instrument):
 
     @property
     def blocked_threads(self) -> int:
-        """See ``UserCode``."""
+        """The number of displaced threads that have not ended yet."""
         return len(self._watch) - 1  # all but one were displaced
 
     def open(self, source: CodeSource, on_answer: OnAnswer) -> RunCode:
-        """See ``UserCode``."""
+        """Host the code of a run. ``on_answer`` is called in the engine."""
         return _ThreadRun(self, source, on_answer)
 
     def in_engine(self, function: Callable[[*Ts], T], /) -> Callable[[*Ts], T]:
@@ -232,6 +232,7 @@ class CodeThreads(trio.abc.Instrument):
     def _serve_until_displaced(self, worker: _Worker) -> None:
         worker.cpu_clock = thread_cpu_clock()
         is_needed = True
+        # Tell ``GIL_WATCH`` that this thread runs users' code whenever it has work.
         with Enrolled(lambda: worker.work):
             while is_needed:
                 try:
@@ -298,18 +299,18 @@ class _ThreadRun:
 
     @property
     def progress(self) -> int:
-        """See ``WatchedTask``."""
+        """A counter whose every change restarts the time limits of the watchdog."""
         return self._run.progress
 
     # -- called by the engine ---------------------------------------------------------------------
 
     def submit(self, ticket: Ticket, request: Request) -> None:
-        """See ``RunCode``."""
+        """Queue a request. The requests of one run are handled in order."""
         self._requests.append((ticket, request))
         self._side.submit(self)
 
     def close(self) -> None:
-        """See ``RunCode``."""
+        """Discard the interpreter after the requests that are already queued."""
         self.is_closed = True
         self._requests.append(None)
         self._side.submit(self)
@@ -322,7 +323,7 @@ class _ThreadRun:
         return isinstance(request, CallQuery)
 
     def give_up(self, item: tuple[Ticket, Request] | None, reason: str) -> None:
-        """See ``WatchedTask``. Also answers all queries that wait."""
+        """Fail a request that has run for too long, and all queries that wait behind it."""
         self._is_given_up = True
         if item is None:
             return
@@ -335,7 +336,9 @@ class _ThreadRun:
     def postpone(
         self, item: tuple[Ticket, Request] | None, reason: str
     ) -> Callable[[], None] | None:
-        """See ``WatchedTask``. Until the retry, the run looks as if its code were still at work."""
+        """Abandon a request to make room. Return a function that makes the actor retry it, or None
+        for a query or a close. Until the retry, the run looks as if its code were still at work.
+        """
         if item is None or self.answers_request(item):
             self.give_up(item, reason)
             return None
@@ -354,6 +357,7 @@ class _ThreadRun:
         self._on_answer(ticket, Blocked(reason, counts))
 
     def _deliver(self, ticket: Ticket, answer: Answer) -> None:
+        # This runs in the engine, like ``give_up``, so the two cannot race.
         if not self._is_given_up:
             self._on_answer(ticket, answer)
 
@@ -411,15 +415,15 @@ class _Call:
             yield row
 
     def answers_request(self, item: None) -> bool:  # noqa: ARG002
-        """See ``WatchedTask``."""
+        """Always true, so the time limit for requests applies."""
         return True
 
     def give_up(self, item: None, reason: str) -> None:  # noqa: ARG002
-        """See ``WatchedTask``."""
+        """Fail the call. A later result is ignored, because a promise is settled only once."""
         self.outcome.fail(QueryFailed(reason))
 
     def postpone(self, item: None, reason: str) -> None:
-        """See ``WatchedTask``."""
+        """Fail the call, because only the work of a run is retried."""
         self.give_up(item, reason)
 
     def work(self, worker: _Worker) -> None:

@@ -40,7 +40,8 @@ class Receivers:
     Args:
         app: the code of this node.
         machines: returns the execution groups of this node.
-        in_engine: see ``UserCode``.
+        in_engine: wraps a function so that the workflow thread runs it in the engine's thread.
+            Only that thread may read ``machines``.
 
     Attributes:
         searchable: the context keys that become attributes of the receivers.
@@ -113,10 +114,14 @@ def _filled(data: bytes, signature: Signature) -> bytes | None:
     in. Return None if that is unnecessary or fails.
     """
     with suppress(Exception):  # user code may raise anything, and the receiver reports it
+        # The decoded values are discarded. Decoding only records the missing fields in ``found``.
         with noting_differences() as found:
             signature.decode(data)
+            # A payload's *description* lists the fields of its classes, and ``tail`` is empty if
+            # these hints need none. A node may have described a partial dict as the complete class,
+            # which hides its missing fields. So decode it without the description, too.
             if description_of((*signature.hints.values(),)).tail:
-                with suppress(InvalidInput):  # a node may have described a dict as the whole class
+                with suppress(InvalidInput):
                     signature.decode(without_descriptions(data))
         return signature.with_defaults(data, found)
     return None

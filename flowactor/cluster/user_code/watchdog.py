@@ -384,7 +384,7 @@ def _interrupt(thread: Thread) -> None:
         # 3.11 even checks forever in functions that are profiled. So one is raised here.
         with suppress(_Raised):
             _raise_in(get_ident(), _Raised)
-            while True:
+            while True:  # ends as soon as Python delivers ``_Raised``
                 pass
 
 

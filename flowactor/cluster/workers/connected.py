@@ -107,7 +107,7 @@ from flowactor.transport.link import SendQueue, pump
 from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.names import has_label, is_label
 
-_LEVELS: Final = frozenset({"debug", "info", "warning", "error", "critical"})
+_LOG_LEVELS: Final = frozenset({"debug", "info", "warning", "error", "critical"})
 _TIME_US_MAX: Final = 2**53
 """In the year 2255. Dates can show it, and it fits into 64 bits as nanoseconds."""
 _HOLDER_SECONDS: Final = 1.25 * WORKER_BEAT_SECONDS
@@ -120,6 +120,7 @@ class _Link:
     """The connection of one worker. It is a ``WorkerLink``.
 
     Attributes:
+        remote: the worker's address. A variable called ``remote`` is a ``RemoteAttempt`` instead.
         attempts: the attempts that were granted to the worker, by their number on this connection.
         held: the idempotency keys in the worker's last beat.
         heard_at: when the worker was last heard, by Trio's clock. Its lease counts from then.
@@ -334,7 +335,7 @@ class WorkerPool:
 
     def is_remote(self, call: StepCall) -> bool:
         """True if a worker must execute the call."""
-        if not call.on:
+        if not call.on:  # the step has no label
             return False
         if self.prefers_workers and any(
             (call.on, call.name) in link.taker.join.steps for link in self._links
@@ -521,7 +522,7 @@ class WorkerPool:
         remote = link.attempts.get(message.number)
         if remote is None:
             return  # the worker sent this before it received our Stop
-        if remote.info is None:
+        if remote.info is None:  # it is set when ``Begin`` is sent
             raise MalformedDataError(f"{type(message).__name__} came before Begin")
         if isinstance(message, Ended):
             remote.on_ended(message, remote.info)
@@ -558,6 +559,7 @@ class WorkerPool:
         if link.outbox.statistics().messages > FRAME_MESSAGES_MAX:
             raise MalformedDataError("the worker does not read its messages")
         nodes = tuple(sorted(self._addresses().items()))
+        # ``add`` may hold the answer back until ``_receive`` flushes, at the end of the frame.
         link.outbox.add(records.encode(Nodes(beat.count, nodes)))
 
     def _stop_offering(self, link: _Link) -> None:
@@ -571,7 +573,7 @@ class WorkerPool:
         for line in lines[-LOG_LINES_MAX:]:
             if not 0 <= line.time_us <= _TIME_US_MAX:
                 raise MalformedDataError("the time of a log line is out of range")
-            level = line.level if line.level in _LEVELS else "info"
+            level = line.level if line.level in _LOG_LEVELS else "info"
             text = shortened(line.text, LOG_LINE_BYTES_MAX)
             place = partial(LogLine, line.time_us * 1000, self._logs.node)
             kept = place(level, info.name, info.attempt, text)

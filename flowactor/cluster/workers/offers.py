@@ -71,6 +71,7 @@ class Taker(Generic[A]):
 
     Attributes:
         load: the slots of the open offers and running attempts that this node has given it.
+            This module counts the offers, and ``RemoteAttempt`` counts the attempts.
         number: the highest number that an offer or attempt on its connection has had.
         level: the highest level that its version supports.
         identity: a digest of its account's name and its own, which is the same on every node.

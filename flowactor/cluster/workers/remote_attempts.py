@@ -159,6 +159,7 @@ class RemoteAttempt:
         self._checkpoint_bytes = 0  # the total size that the worker has asked to save
         self._is_preparing = False  # the worker is starting a process for the body
         # A payload, JSON text, a failure, or None if the worker reports a timeout.
+        # The first outcome wins, and later ones are ignored.
         self._answer: Final[Promise[bytes | str | Failure | None]] = Promise()
         # The scope that enforces the time limit, and its length. None and infinity without a limit.
         self._limit: trio.CancelScope | None = None
@@ -302,6 +303,8 @@ class RemoteAttempt:
         """Build ``Begin``. Older workers and JSON workers do not get its newer fields."""
         (scope, _, occurrence) = info.step
         (arguments, details) = values
+        # A trace context ends with its sampling flags. They are empty if undecided, and "01" means
+        # sampled.
         is_undecided = self.trace.endswith("-") and taker.join.values == JSON
         begin = Begin(
             number=self._number,

@@ -193,7 +193,8 @@ class Match:
     Attributes:
         renamed: the current name of each stored field that has another name now.
         gone: stored fields that the class lacks, unless they were declared as removed.
-        new: current fields that nothing was stored for.
+        new: current fields that nothing was stored for, unless the stored version declared them
+            as removed. Such a field is back after a rollback, so it cannot be a rename.
         removed: stored fields that were declared as removed.
     """
 

@@ -44,6 +44,15 @@ and space for each row of a large value, and could be removed only by parsing it
 descriptions in the cluster would make values smaller, but a value in an export, a blob or a client
 would not be readable by itself. Guessing a rename from the types of two fields would sometimes be
 wrong.
+
+A change must preserve these rules (see ``tests/codec/changes/test_class_changes.py``):
+
+- Descriptions are stored, so the names of kinds and the positions in each array are fixed.
+- Equal types must give equal bytes in every process, so sort sets before writing them.
+- ``is_unchanged`` compares these bytes. A change of a class that does not show in its description
+  is therefore not adapted.
+- Every ``int`` inside a type is taken for the index of a class (``_renumbered``, ``outline``).
+- Parsed descriptions are cached and shared. Modify only the fresh lists from ``_loaded``.
 """
 
 import collections
@@ -160,7 +169,8 @@ def description_of(
 
 @functools.lru_cache(_CACHE_MAX)
 def _cached(hint: Any, named: frozenset[Any], names_all: bool) -> Description:
-    """Build a description. For ``members`` and ``names_all``, see ``_Describer``."""
+    """Build a description. ``names_all`` includes the additions of level 8."""
+    # ``named`` mixes classes with members of large enums, which are pairs of class and name.
     members = {each for each in named if type(each) is tuple}
     describer = _Describer(members, names_all=names_all)
     root = describer.items(hint) if type(hint) is tuple else describer.type(hint)

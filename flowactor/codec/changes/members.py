@@ -7,6 +7,8 @@ member that has this name today.
 
 A description lists members by name, each with a *token* for its value: an ``int`` or a short string
 stands for itself, and any other value has a digest.
+
+Tokens are stored, so ``token_of`` and its two size constants must never change their results.
 """
 
 import ast

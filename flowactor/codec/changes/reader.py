@@ -33,6 +33,21 @@ names are in the value.
 
 If workflow code cannot read a described value, the codec marks the scheduler, and the interpreter
 discards the activation. So the run is parked even if its code catches the error.
+
+The thread-local ``CALL`` says why a value is read. ``source`` is set while a node checks a caller's
+input, and ``work`` limits the effort for it. ``is_result`` marks a function's result, whose maps
+are finished objects. ``differences`` collects what the ``note_*`` functions report.
+``level_in_effect(x)`` is the level of the executing run, or ``x`` outside workflow code.
+
+A change must preserve these rules (see ``tests/codec/changes/test_class_changes.py``):
+
+- A replay must read the same value as the first execution. A new way to read a value therefore
+  needs a level, as in ``_as_model``.
+- Report an ambiguous change with ``Reading.refuse``. A union would catch a plain ``TypeMismatch``
+  and try its next member.
+- Wrap nested values with ``_part`` or ``_field``, or their own changes go unnoticed.
+- Pass the fields of a class through ``_fields``. It reports missing fields, so that random defaults
+  get stored, and sets ``kept``, so that a later write does not erase unknown fields.
 """
 
 import collections
@@ -166,7 +181,7 @@ class _Default:
 
 
 def read_changed(stored: Stored, hint: Any, strict: bool) -> Any:
-    """Decode a value as the type ``hint``. For ``strict`` see ``Reader``.
+    """Decode a value as the type ``hint``. ``strict`` refuses fields that a class lacks.
 
     Raises:
         TypeMismatch: it does not fit, or could have more than one meaning.
@@ -192,7 +207,7 @@ def argument_types(types: StoredTypes) -> list[Any]:
 
 
 def stored_arguments(items: list[Any], types: StoredTypes) -> list[Any]:
-    """Prepare each argument for ``read_changed``."""
+    """Wrap each argument for ``read_changed``, except for the marks of omitted arguments."""
     return [
         item
         if is_annotated(item) and item.value[0] == LEFT_OUT_NAME
@@ -554,7 +569,9 @@ class _Part:
         return CBORTag(OBJECT_TAG, (name, body)) if type(body) is str else annotated(name, body)
 
     def _part(self, plain: Any, old: Any = None, keeps_type: bool | None = None) -> Any:
-        """Wrap a nested value in a ``Stored``, unless it is an atom that needs no adapting."""
+        """Wrap a nested value in a ``Stored``, unless it is an atom that needs no adapting. If
+        ``keeps_type`` is None, the nested value inherits it from this part.
+        """
         if plain is None or (old is None and type(plain) in BUILTIN):
             return plain
         keeps = self._stored.keeps_type if keeps_type is None else keeps_type
@@ -684,6 +701,7 @@ class _Part:
         cls = origin_of(hint)
         old = self.old
         match = match or self._match(given, hint)
+        # This precedes the filter below, so it also covers fields that only other objects have.
         lacks_fields = bool(match.gone) and not keeps_gone
         is_view = self._is_view(cls)
         # An optional key of a TypedDict may be absent. ``bool`` lets every new name through.

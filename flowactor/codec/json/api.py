@@ -151,7 +151,9 @@ def _simplified(plain: Any, models: Sequence[Any]) -> Any:
         if name == "int" or (first is NO_FIRST_FORM and name.startswith(_URLS)):
             return rest[0]  # a large integer where a float is declared, or the string of a URL
         match rest:
-            case [[Mapping(), [*_], _, _]] if first is NO_FIRST_FORM:  # the four parts of a model
+            # A model: its fields, the names that were set, extra fields and private attributes. If
+            # this failed to match, the stored fields would be shown, including secret ones.
+            case [[Mapping(), [*_], _, _]] if first is NO_FIRST_FORM:
                 return _model_as_json(plain, models)
     return CBORTag(plain.tag, _simplified(plain.value, models))
 
@@ -238,7 +240,7 @@ def from_api_json(value: Any, hint: Any, where: str, path: str = "$") -> Any:
 
 def decode_api_json(value: Any, hint: Any) -> Any:
     """Like ``from_api_json``, but raises ``TypeMismatch``, which names each invalid field."""
-    declare(hint)
+    declare(hint)  # allows a caller's value to contain the classes that the hint names
     return from_caller("json", _decode_all_keys, value, hint)
 
 
@@ -291,6 +293,7 @@ class _ApiReader(Reader):
         return decode if cls is int else read
 
     def foreign(self, cls: Any) -> Decode:
+        """For any other class. URLs and subclasses of builtins need no ``"$type"`` here."""
         if is_url(cls):
             return lambda value, _: cls(self.hook(str)(value, str))
         if base := base_of(cls):
@@ -298,6 +301,7 @@ class _ApiReader(Reader):
         return super().foreign(cls)
 
     def kind(self, cls: type) -> Decode:
+        """For a standard type such as ``Fraction``. A pattern may be a string without flags."""
         read = super().kind(cls)
         if cls is not re.Pattern:
             return read
@@ -351,6 +355,7 @@ class _ApiReader(Reader):
         complaints = []
         models = []
         for member in members:
+            # Each try counts toward the limit on the work that a caller's value may cause.
             CALL.work.spend(2 * FAILED_ATTEMPT)
             try:
                 made = self.hook(member)(value, member)
@@ -384,7 +389,7 @@ class _ApiReader(Reader):
         """For a Pydantic model. ``"$type"`` may select a subclass. The content of a root model is
         wrapped as the field ``root``, so that it is prepared like any other field.
         """
-        announce(cls)
+        announce(cls)  # registers it as a class whose objects are stored
 
         def decode(value: Any, _: Any) -> Any:
             is_root = cls.__pydantic_root_model__

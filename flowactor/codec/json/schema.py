@@ -303,6 +303,7 @@ class _Walk:
         properties = {field.name: self.schema(hints.get(field.name, Any)) for field in fields}
         for name, default in _constant_defaults(cls).items():
             properties[name] = properties[name] | _default(default, hints.get(name, Any))
+        # ``field.default`` is a function or None, so a default such as 0 counts too.
         required = [field.name for field in fields if field.is_parameter and not field.default]
         for name, field in getattr(cls, "__pydantic_fields__", {}).items():  # Pydantic dataclasses
             if name in properties:

@@ -81,7 +81,15 @@ def _annotated_to_json(name: str, first: Any, rest: Any) -> Any:
 
     ``first`` is the value in the original payload format, and ``rest`` holds what that format
     cannot express, such as a time zone's name or additional fields. The two are merged where JSON
-    allows.
+    allows. ``first`` is ``NO_FIRST_FORM`` if that format cannot express the value at all.
+
+    The shape of ``rest`` tells the kinds of values apart:
+
+    - a Pydantic model: ``[fields, names that were set, extra fields, private attributes]``;
+    - a dataclass or attrs object: ``[fields that first lacks, whether to run the constructor]``,
+      which further attributes may follow;
+    - a time: ``[name of the zone, fold]``;
+    - a dict: ``{"order": the position of each key among the sorted keys}``.
     """
     if name == UNDECLARED:  # a field of a model whose value does not match its hint
         return to_json_form(rest)
