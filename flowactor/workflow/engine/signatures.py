@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from itertools import zip_longest
 from typing import Any, Final, Optional
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, proxy
 
 from flowactor._support.lazy_annotations import read_signature
 from flowactor.codec.changes.differences import Differences, default_factory_of
@@ -324,5 +324,7 @@ def signature_of(function: Callable[..., Any], where: str, count: int) -> Signat
             signature.resolve()
         except (ConfigurationError, TypeError, ValueError):
             return None
+        # An entry that referred to its own key would keep every closure and its data forever.
+        signature.function = proxy(target)
         _SIGNATURES[target] = signature
     return signature if signature.required <= count <= len(signature.names) else None
