@@ -22,6 +22,12 @@ finished while the node was serving an earlier call.
 **Costs.** A script can make only one call at a time, unless it passes ``data=``. Renaming the
 script, or running it from another directory, starts over. Whether a process is a script is
 inferred; when in doubt, a call starts a new run.
+
+**What a change must preserve.** A crash may come between any two of these steps, so their order
+matters: list the id as awaited, record it in the journal, start the run, store its outcome in the
+journal, mark the run as delivered, and remove the id from the list. The format of ids and the names
+of the variables are stored, so changing them would repeat interrupted runs. See
+``tests/processes/test_script.py``.
 """
 
 import hashlib
@@ -256,7 +262,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     try:
         with _noting_interruption(journal):
             if id is None:
-                declared = getattr(workflow, "after_repair", None)  # see ``Step.run``
+                # A single step can declare whether to run again after a failed call is repaired.
+                declared = getattr(workflow, "after_repair", None)
                 ended = script_call.run_or_continue(start, definition.run, journal, declared)
             else:
                 ended = script_call.run_once(start, id)
@@ -314,21 +321,22 @@ class _ScriptCall:
         """Get the outcome from the journal, or else from an interrupted run or a new one."""
         if journal is None:
             with self._node() as client:
-                name = self._claim(client, start)
-                return _deliver(client, self._finish(client, start, name))
+                workflow_id = self._claim(client, start)
+                return _deliver(client, self._finish(client, start, workflow_id))
         keys = None if self.config.keys is None else Keys(read_ring(self.config.keys))
         sealer = Sealer(keys, compress=self.config.compress, token_hex=SystemEntropy().token_hex)
         reuses = self.if_running != "replace"
         begun = journal.begin(self.request, signature, sealer, reuses=reuses, declared=declared)
         finished = begun.finished
+        # A stored outcome needs a node only if the script was killed before its delivery.
         if finished is None or not journal.is_delivered(finished):
             with self._node() as client:
                 if finished is None:
                     own_id = begun.match.workflow_id
                     foreign_ids = begun.foreign_ids
-                    name = self._claim(client, start, journal.command, own_id, foreign_ids)
-                    journal.claimed(begun, name)
-                    finished = self._finish(client, start, name)
+                    workflow_id = self._claim(client, start, journal.command, own_id, foreign_ids)
+                    journal.claimed(begun, workflow_id)
+                    finished = self._finish(client, start, workflow_id)
                     # Store the outcome before the delivery, or a crash in between would repeat the
                     # run.
                     journal.finished(begun, finished)
@@ -347,49 +355,56 @@ class _ScriptCall:
         awaited = _awaited_ids(client)
         # The journal knows interrupted runs: ``own_id`` is this call's, and ``foreign_ids`` are
         # those that it must not continue. The loop rehashes the id until it avoids them.
-        name = own_id if own_id in awaited else _default_id(client, self.request, self.config.keys)
-        while name in foreign_ids and name != own_id:
-            name = f"{name.rpartition('-')[0]}-{_digest(name.encode())}"
-        if name not in awaited:
-            name = _claim_id(client, start, name, awaited, foreign_ids)
-        self._record_caller(client, name, command, awaited)
-        return name
+        workflow_id = (
+            own_id if own_id in awaited else _default_id(client, self.request, self.config.keys)
+        )
+        while workflow_id in foreign_ids and workflow_id != own_id:
+            workflow_id = f"{workflow_id.rpartition('-')[0]}-{_digest(workflow_id.encode())}"
+        if workflow_id not in awaited:
+            workflow_id = _claim_id(client, start, workflow_id, awaited, foreign_ids)
+        self._record_caller(client, workflow_id, command, awaited)
+        return workflow_id
 
     def _record_caller(
-        self, client: sync.Client, name: str, command: str, awaited: list[str]
+        self, client: sync.Client, workflow_id: str, command: str, awaited: list[str]
     ) -> None:
-        """Store the context and the command line with which the run ``name`` starts. If the run is
+        """Store the context and the command line with which a run starts. If the run is
         being continued instead, warn if they differ from the stored ones.
         """
         variable = client.variable(_CALLERS, dict[str, dict[str, str]])
         callers = {x: each for x, each in (variable.read().value or {}).items() if x in awaited}
         caller = {**context_of(self.request.arguments), _COMMAND: command}
-        if name not in callers or self.if_running == "replace":
-            variable.set(callers | {name: caller})
-        elif names := differing_names(callers[name], caller):
+        if workflow_id not in callers or self.if_running == "replace":
+            variable.set(callers | {workflow_id: caller})
+        elif names := differing_names(callers[workflow_id], caller):
             _LOGGER.warning(
                 "fa.run continues run %r, which was started with %s. If that selects other data,"
                 " such as another tenant's, the outcome is wrong: pass the value as an argument, or"
                 " put it into id=",
-                name,
+                workflow_id,
                 " and ".join(
                     f"another value of {x!r} in fa.context" if x else "another command line"
                     for x in names
                 ),
             )
 
-    def _finish(self, client: sync.Client, start: _Start, name: str) -> FinishedCall:
+    def _finish(self, client: sync.Client, start: _Start, workflow_id: str) -> FinishedCall:
         """Continue the last run with this id, or start a new one if its outcome was delivered.
 
         A run can end without its caller: just before a crash, or while the node serves another
         call. Starting it again would repeat its steps, so a variable records the last delivered
         run.
         """
-        handle = start(client, id=name, if_running=self.if_running, if_closed=self.if_running)
-        if handle.run_id == _delivered(client, name).read().value:
-            handle = start(client, id=name, if_closed="replace")
+        # With "attach", this returns the last run even if it has ended.
+        handle = start(
+            client, id=workflow_id, if_running=self.if_running, if_closed=self.if_running
+        )
+        if handle.run_id == _delivered(client, workflow_id).read().value:
+            handle = start(client, id=workflow_id, if_closed="replace")
         ended = _wait(client, handle, self.config.data)
-        return FinishedCall(self.request.name, without_context(self.request.arguments), name, ended)
+        return FinishedCall(
+            self.request.name, without_context(self.request.arguments), workflow_id, ended
+        )
 
     @contextmanager
     def _node(self) -> Iterator[sync.Client]:
@@ -430,14 +445,18 @@ def _default_id(client: sync.Client, request: Call, keys: Path | None) -> str:
 
 
 def _claim_id(
-    client: sync.Client, start: _Start, name: str, awaited: list[str], foreign_ids: frozenset[str]
+    client: sync.Client,
+    start: _Start,
+    workflow_id: str,
+    awaited: list[str],
+    foreign_ids: frozenset[str],
 ) -> str:
-    """The id of an interrupted call with the same input, or else ``name``, which is then awaited.
+    """The id of an interrupted call with this input, or else ``workflow_id``, now awaited.
 
     The same input can have other bytes, and so another hash. Only a start can tell: it attaches to
     a run with the same input, and raises ``AlreadyExists`` otherwise.
     """
-    prefix = name.rpartition("-")[0]
+    prefix = workflow_id.rpartition("-")[0]
     others = [x for x in awaited if x.rpartition("-")[0] == prefix and _is_awaited(client, x)]
     for other in others:
         if other not in foreign_ids:
@@ -450,17 +469,17 @@ def _claim_id(
                 "run %r was interrupted earlier and has different arguments or another context. It"
                 " continues in the background while %r runs",
                 other,
-                name,
+                workflow_id,
             )
-    client.variable(_AWAITED, list[str]).set([*awaited, name])
-    return name
+    client.variable(_AWAITED, list[str]).set([*awaited, workflow_id])
+    return workflow_id
 
 
 def _deliver(client: sync.Client, finished: FinishedCall) -> Ended:
     """Record that a call has its outcome, so that the next one starts a new run."""
-    name = finished.workflow_id
-    _delivered(client, name).set(finished.ended.run_id)
-    client.variable(_AWAITED, list[str]).set([x for x in _awaited_ids(client) if x != name])
+    workflow_id = finished.workflow_id
+    _delivered(client, workflow_id).set(finished.ended.run_id)
+    client.variable(_AWAITED, list[str]).set([x for x in _awaited_ids(client) if x != workflow_id])
     return finished.ended
 
 

@@ -116,11 +116,13 @@ class Raft:
         window. So pass events in batches.
         """
         state = self._state
+        # No write yet, and an empty list for each other kind of effect.
         state.effects = effects = Effects([], None, [], [], [], [], [], [])  # faster than factories
         self._status = None
         # An idle group is "quiet" and ignores ticks. If it ignores all events, nothing has changed.
         slept = state.quiet
         for event in events:
+            # This call also wakes the node if the event requires it.
             if not quiescence.ignores(state, event):
                 slept = False
                 self._handle(event)
@@ -224,7 +226,12 @@ class Raft:
             assert_never(message)
 
     def _finish(self) -> None:
-        """The part of a step that is done once for all its events."""
+        """The part of a step that is done once for all its events.
+
+        The order matters. Counting the vote can make this node the leader, and both that and
+        ``_settle`` can append entries, so they precede the write. The cache shrinks last, because
+        sending and emitting read from it. ``tests/raft/test_transcripts.py`` checks the effects.
+        """
         state = self._state
         if type(state.role) is Candidate:
             election.count_own_vote(state, state.role)
@@ -233,6 +240,7 @@ class Raft:
         log = state.log
         durable = state.durable
         state.effects.write = durable.flush(state.term, state.vote, state.commit, log, state.ticks)
+        # These messages, such as votes, wait until this node's term and vote are on disk.
         if state.held:
             self._release_held()
         role = state.role
@@ -256,6 +264,7 @@ class Raft:
         changes.settle(state, role)
         if role.transfer is not None or not state.membership.is_voter:
             handover.settle(state, role)
+        # Nonzero once the leader has asked its idle followers to go quiet.
         if role.quiet_round:
             quiescence.settle(state, role)
 
@@ -273,6 +282,8 @@ class Raft:
         """Emit entries that are committed and durable here (rule *restart_emits_nothing_twice*)."""
         state = self._state
         last = state.commit if state.commit < state.durable.index else state.durable.index
+        # ``emitted`` is the last index handed to the driver to apply. ``restoring`` is a received
+        # snapshot, which must be durable and handed over before any later entry.
         if state.restoring is not None:
             if last < state.restoring.index:
                 return
@@ -346,6 +357,6 @@ class Raft:
             progress.match_index,
             progress.next_index,
             progress.ticks_silent,
-            changes.has_caught_up(self._state, leader, peer),
-            progress.round_acked > 0,
+            caught_up=changes.has_caught_up(self._state, leader, peer),
+            heard=progress.round_acked > 0,
         )

@@ -90,7 +90,9 @@ def _campaign(state: RaftState, *, transfer: bool = False) -> None:
     state.role = Candidate()
     log = state.log
     for peer in state.membership.electors:
-        state.hold(peer, Vote(state.term, log.last_index, log.last_term, False, transfer))
+        state.hold(
+            peer, Vote(state.term, log.last_index, log.last_term, pre=False, transfer=transfer)
+        )
 
 
 def on_timeout_now(state: RaftState, sender: NodeId, message: TimeoutNow) -> None:

@@ -6,6 +6,14 @@ heartbeats, which it answers immediately.
 
 A follower whose log already contains the snapshot's last entry keeps its log. Otherwise it replaces
 its log and configuration in one write, and acknowledges nothing until that write is durable.
+
+The handlers only update the ``Follower`` role, and ``answer`` replies at the end of the step.
+``role.matched`` is how far the log in memory matches the leader's log. ``role.round`` is the latest
+heartbeat number, which replies repeat to prove that they are fresh. ``state.hold`` sends a message
+once the term is on disk. A *quiet* node is idle and expects no heartbeats.
+
+A change must never acknowledge an entry that is not durable, or truncate without a conflict: a
+delayed append may be shorter than the log. See ``tests/raft/test_replication.py``.
 """
 
 from flowactor.identity import NodeId
@@ -45,7 +53,10 @@ def on_install(state: RaftState, sender: NodeId, install: InstallSnapshot) -> No
     and no later entry is lost.
     """
     if install.term < state.term:
-        state.hold(sender, AppendReply(state.term, False, state.log.last_index, install.round))
+        state.hold(
+            sender,
+            AppendReply(state.term, success=False, index=state.log.last_index, round=install.round),
+        )
         return
     role = _follow_sender(state, sender, install)
     snapshot = install.snapshot
@@ -118,7 +129,14 @@ def _refusal(state: RaftState, append: Append) -> AppendReply:
     """A refusal whose hint skips all terms that the leader's log cannot contain (paper 5.3)."""
     log = state.log
     hint, term = log.last_not_above(append.previous_index, append.previous_term)
-    return AppendReply(state.term, False, hint, append.round, append.previous_index, term)
+    return AppendReply(
+        state.term,
+        success=False,
+        index=hint,
+        round=append.round,
+        rejected_index=append.previous_index,
+        hint_term=term,
+    )
 
 
 def answer(state: RaftState, role: Follower) -> None:
@@ -137,7 +155,8 @@ def answer(state: RaftState, role: Follower) -> None:
     # ``synced`` means that a write has completed, and ``acked`` is the index of the last answer.
     if role.answer_due or (role.synced and index > role.acked):
         state.send(
-            state.leader, AppendReply(state.term, True, index, role.round, quiet=state.quiet)
+            state.leader,
+            AppendReply(state.term, success=True, index=index, round=role.round, quiet=state.quiet),
         )
         role.acked = index
     role.answer_due = role.synced = False

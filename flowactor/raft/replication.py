@@ -26,6 +26,10 @@ progress when the follower rejects an entry that it had acknowledged.
   requests, so only answers count.
 - *Stepping down after ``election_ticks_min``.* It would not help, because the followers must time
   out before they can hold an election.
+
+**What a change must preserve.** Only durable entries count towards a commit, also on the leader,
+and only an entry of the leader's own term is committed by counting. A read waits for a round that
+began after it arrived. See ``tests/raft/test_replication.py`` and ``tests/raft/test_reads.py``.
 """
 
 from collections.abc import Iterable
@@ -60,9 +64,10 @@ def lead(state: RaftState) -> None:
         peer: FollowerProgress(log.last_index + 1, ticks_silent=silent.get(peer, 0))
         for peer in state.membership.peers
     }
-    tail = log.bytes_between(state.commit + 1, log.last_index)
+    uncommitted_bytes = log.bytes_between(state.commit + 1, log.last_index)
     first = log.last_index + 1
-    role = Leader(peers, first, tail, commit_samples=(first, first))
+    # With these samples, a learner needs at least the blank entry to count as caught up.
+    role = Leader(peers, first, uncommitted_bytes, commit_samples=(first, first))
     state.role = role
     state.set_leader(node)
     append(state, role, [Entry(state.term, first, EntryKind.BLANK, b"")])
@@ -197,6 +202,7 @@ def reset_progress(state: RaftState, role: Leader, peers: Iterable[NodeId]) -> N
     """
     role.round += 1
     for peer in peers:
+        # Begin by sending the last entry, as a probe for where the logs match.
         role.peers[peer] = FollowerProgress(state.log.last_index, first_round=role.round)
 
 
@@ -224,6 +230,7 @@ def inform_removed_node(state: RaftState, role: Leader, node: NodeId) -> None:
     answer would depose this leader.
     """
     if node not in role.peers:
+        # Being one round behind makes ``send_appends`` send it a heartbeat in this step.
         role.peers[node] = FollowerProgress(state.log.last_index + 1, round_sent=role.round - 1)
 
 
@@ -320,9 +327,9 @@ def send_appends(state: RaftState, role: Leader) -> None:
     built: dict[tuple[int, int], Batch] = {}  # by first index and size limit
     last = state.log.last_index
     for peer, progress in role.peers.items():
-        sent = False
-        # ``told``: the follower has already been sent a message of the current round.
-        told = progress.round_sent >= role.round
+        replaces_heartbeat = False
+        # The follower has already been sent a message of the current round.
+        knows_round = progress.round_sent >= role.round
         while progress.next_index <= last and (room := progress.room_bytes(state.config)) > 0:
             if progress.next_index < state.log.first_index:
                 _load(state, role, peer, progress)
@@ -337,11 +344,12 @@ def send_appends(state: RaftState, role: Leader) -> None:
                 break
             _send(state, role, peer, batch)
             # Entries replace the heartbeat only for a follower that has answered recently.
-            sent = progress.ticks_unanswered <= state.config.heartbeat_ticks
-        if not sent and (not told or progress.commit_wanted):
+            replaces_heartbeat = progress.ticks_unanswered <= state.config.heartbeat_ticks
+        if not replaces_heartbeat and (not knows_round or progress.commit_wanted):
             heartbeat = _heartbeat(state, role, progress)
+            # A follower commits no further than the entry that the heartbeat asks about.
             has_news = min(state.commit, heartbeat.previous_index) > progress.commit_sent
-            if not told or has_news:
+            if not knows_round or has_news:
                 _send(state, role, peer, (heartbeat, 0))
         progress.commit_wanted = progress.commit_wanted and progress.commit_sent < state.commit
 
@@ -365,6 +373,7 @@ def _heartbeat(state: RaftState, role: Leader, progress: FollowerProgress) -> Ap
     else:
         index = 0
         term = 0
+    # An idle leader asks its followers to go quiet, which means to expect no more heartbeats.
     quiet = role.quiet_round > 0
     return Append(state.term, index, term, state.commit, role.round, (), quiet)
 

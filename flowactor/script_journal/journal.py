@@ -15,6 +15,17 @@ After a failed call, the script may take another path, and it can be unclear whe
 finished work. Such a *doubt* stops the script with a *question*. The user answers with a *choice*,
 reuse or rerun, in ``FLOWACTOR_RETRY`` for the next execution. While a question is open, the journal
 must not be deleted.
+
+**What a change must preserve.**
+
+- An outcome is in the journal before the node records its delivery. Otherwise a crash in between
+  would repeat the run.
+- ``close`` keeps the outcomes after an interruption, and always keeps those of other jobs.
+- Entries with arguments or results pass through ``sealed``.
+- Outcomes are discarded by appending ``CallsReusable(..., are_reusable=False)``. The next execution
+  runs those calls again. Until then, even a failure is reused.
+
+See ``tests/processes/test_script_journal.py``.
 """
 
 import atexit
@@ -174,6 +185,7 @@ class ScriptJournal:
             if self._path.exists():
                 self._open(sealer)
             self._calls += 1
+            # The file and line of each frame, reversed so that the outermost comes first.
             stack = tuple((x.f_code.co_filename, line) for x, line in traceback.walk_stack(None))[
                 ::-1
             ]
@@ -182,6 +194,7 @@ class ScriptJournal:
                 call, signature, stack, declared, reuses=reuses, is_handling=is_handling
             )
             loop, entries = self._calling_loop(call, signature, stack)
+            # Only a retry after a failure records which earlier call it has matched.
             if match.earlier:
                 execution = self._earlier.execution
                 entries.append(CallMatched(execution, self._calls, match.earlier, match.is_chosen))
@@ -190,6 +203,7 @@ class ScriptJournal:
             begun = JournaledCall(
                 call, sealer, self._calls, loop, match, finished, foreign_ids, is_handling
             )
+            # Reaching the last call of an interrupted job makes this execution its successor.
             entries += (JobContinued(job, self._earlier.execution) for job in match.continued)
             if match.finished:
                 self._taken.append(match.finished.ended.run_id)
@@ -238,6 +252,7 @@ class ScriptJournal:
             declared=declared,
         )
         if match is None:
+            # This is not a checked retry, so equal calls are simply matched in order.
             return earlier.take(call, signature)
         if match.question:
             self._ask(match.question, self._calls, match.earlier or ())
@@ -246,7 +261,10 @@ class ScriptJournal:
         return match
 
     def _ask(self, question: str, number: int, offered: tuple[int, ...]) -> None:
-        """Record a question, which the next execution can answer."""
+        """Record a question for the next execution, which also tries the failed runs again.
+
+        ``offered`` is the (execution, number) of the call that ``reuse`` would pick, or empty.
+        """
         self._question = f"{question}\nTo start over instead, delete {self._path}"
         failed = CallsReusable(tuple(sorted(self._failed)), are_reusable=False)
         self._append(failed, CallDoubted(self._earlier.execution, number, offered))
@@ -290,8 +308,10 @@ class ScriptJournal:
         Raises:
             DeterminismViolation: the script has left out finished work, which needs a decision.
         """
+        # A forked child inherits the exit handler, but must leave its parent's journal alone.
         if self._file is None or os.getpid() != self._process or self._question:
             return
+        # Python stores an uncaught exception here before it calls the exit handlers.
         error = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)
         if self.is_in_call or isinstance(error, KeyboardInterrupt) or _signals().is_stopping():
             return
@@ -322,7 +342,7 @@ class ScriptJournal:
             return
         doubted = self._earlier.doubted
         if not (doubted and doubted.number == _END and self._choice.startswith("reuse")):
-            self._ask(question, _END, ())
+            self._ask(question, _END, offered=())
             raise DeterminismViolation(self._question)
         self._earlier.accept_end()
 
@@ -334,6 +354,7 @@ class ScriptJournal:
         """
         loop = self._loops.setdefault((call.name, *stack), Loop())
         entries = loop.begin(call, signature, self._failed)
+        # ``period`` is the distance to the previous equal call at this place, or 0 without one.
         if not loop.period:
             others = (each for each in self._loops.values() if each is not loop)
             entries += (entry for each in others for entry in each.restart())
@@ -446,6 +467,7 @@ class _ExitHandler:
 
 _JOURNALS: Final[dict[Path, ScriptJournal]] = {}
 _JOURNALS_MUTEX: Final = Lock()
+# Returns the process's one ``SignalWatch``, which knows whether a signal is stopping the script.
 _signals: Final = cache(SignalWatch)
 
 

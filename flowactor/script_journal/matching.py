@@ -17,6 +17,15 @@ Once a call of a job has failed, order is not enough, because the script may tak
 that call succeeds. The next execution is then a *retry*, and uses ``take_in_retry``, which lets
 ``ScriptRetry`` decide. The journal identifies a call by (execution, number in that execution),
 whereas ``ScriptRetry`` identifies it by its *position* in ``JournaledCalls._order``.
+
+**What a change must preserve.**
+
+- Every match goes through ``_taken``, so no stored outcome is handed out twice.
+- A call never gets an outcome that was stored with another command line.
+- ``_order`` never changes, because ``ScriptRetry`` refers to its positions. Positions differ
+  between executions, so only ``_EarlierCall.begun`` may be written to the journal.
+
+See ``tests/processes/test_script_jobs.py``.
 """
 
 from collections import Counter
@@ -80,7 +89,10 @@ class _EarlierCall:
         is_handling: the script made it while handling an error.
         begun: the execution that has run it, and its number there.
         made: the latest execution that has made or reused it, and its number there.
-        is_repeated, is_chosen, is_rerun: see ``CallProgress``.
+            Both pairs are (0, 0) in an older journal.
+        is_repeated: a retry ran it because an earlier attempt had failed.
+        is_chosen: the user has decided to reuse it.
+        is_rerun: a decision or declaration made it run, although it may repeat finished work.
     """
 
     execution: int
@@ -375,6 +387,8 @@ class JournaledCalls:
         """Mark the call that ``retry`` has just matched, and return what the new call gets."""
         journaled = self._order[earlier.number]
         match = self._taken([journaled], context)
+        # ``EQUAL`` takes over the earlier call's work, and ``CHOSEN`` does so by the user's
+        # decision.
         if likeness is Likeness.CHANGED:
             # The new call runs in place of the earlier call, without its outcome or its run.
             match = evolve(match, finished=None, workflow_id="", other_values=())
@@ -390,7 +404,7 @@ class JournaledCalls:
         )
 
     def question_about_end(self) -> str:
-        """See ``ScriptRetry.question_about_end``."""
+        """Return a question if this retry has left out finished work, or an empty string."""
         return self._retry.question_about_end() if self._retry else ""
 
     def accept_end(self) -> None:
@@ -433,7 +447,9 @@ class JournaledCalls:
         )
 
     def has_advanced(self) -> None:
-        """Note that a run of this execution has completed."""
+        """Note that a run of this execution has completed. Its new result may change the script's
+        path, so the retry is no longer *in step*: order alone no longer identifies its calls.
+        """
         if self._retry is not None:
             self._retry.is_in_step = False
 
@@ -479,6 +495,8 @@ class JournaledCalls:
             return False
         key = earlier.execution, earlier.name
         if key not in self._telling:
+            # A name tells calls apart if it varies while all inputs are the same. That does not
+            # depend on which of the calls ``earlier`` is, so the result can be cached.
             calls = [each for each in self._all if (each.execution, each.name) == key]
             is_alike = all(is_same_input(signature, x.arguments, earlier.arguments) for x in calls)
             varying = {x for each in calls for x in differing_names(each.context, earlier.context)}
@@ -523,6 +541,7 @@ class JournaledCalls:
                         # An older journal has no claims. Its calls count as execution 0.
                         calls.append(_EarlierCall(0, None, name, arguments, NO_CONTEXT))
                         self._add_execution(0)
+                    # Without a claim, the outcome belongs to the call that was just appended.
                     runs[ended.run_id] = claims.pop(workflow_id, calls[-1])
                     runs[ended.run_id].finished = entry
                     self.undelivered.add(ended.run_id)
@@ -564,6 +583,7 @@ class JournaledCalls:
         for each in matches:
             earlier = numbered[each.earlier]
             made = each.execution, each.number
+            # Only a call that runs has a ``CallBegun`` entry. A reused call has none.
             was_run_again = made in numbered
             if was_run_again:
                 replaced.add(earlier)

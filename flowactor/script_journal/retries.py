@@ -1,6 +1,6 @@
 """Decides which stored outcomes a script can reuse when it is run again after a failed call.
 
-It uses the same rule as the retry of a workflow, so read ``call_matching`` first. A *repair* is the
+It uses ``Matching``, which implements the same rule for the retry of a workflow. A *repair* is the
 work that follows from a failed call that now succeeds. A *doubt* means that the rule cannot tell
 whether a call is new work or repeats a finished call, which is the doubt's *rival*.
 
@@ -13,6 +13,24 @@ An *execution* is one start of the script. For example, the first execution pays
 Bob, pays Cid and raises the error. The second is *in step* with it while it makes the same calls
 with the same outcomes, so Ann's call gets its stored outcome without further checks. Once Bob's
 payment has succeeded, the script may take another path, and ``Matching`` judges each call.
+
+**The state that this file shares with** ``Matching``. A call is *finished* if it has an
+``outcome``. ``is_reused`` is also true for an interrupted run, which can be continued. ``kind`` is
+equal for all calls of one workflow. ``Matching.take`` maintains these fields, and ``_follow``
+corrects them for repairs that a previous retry has begun:
+
+- ``_place.failed`` is the call with which the current repair began, or None. In a script,
+  ``_place.is_repairing`` is true exactly when it is set, so change both together. During a repair,
+  a call that names the failed call's item may run as new work.
+- ``_place.made`` counts the calls since that call. ``Matching`` uses it to find the corresponding
+  call in another turn of a loop.
+- ``_matching.repeated`` lists the failed calls that were tried again. Their workflows count as used
+  when ``left_out`` looks for finished work that is missing.
+
+**What a change must preserve.** A wrong match silently skips or repeats work, so prefer a doubt.
+``match`` must call ``note_call`` and ``take`` once for each verdict, and neither for a doubt.
+``take`` removes the matched call, so no outcome is reused twice. See
+``tests/processes/test_script_journal.py``.
 """
 
 import ast
@@ -40,7 +58,9 @@ from flowactor.workflow.engine.retry_questions import explanation, shown_call, s
 
 VARIABLE: Final = "FLOWACTOR_RETRY"
 BY_ARGUMENTS: Final = "arguments"
+"""The choice that bypasses this module: equal calls are matched in order, without questions."""
 STRICT: Final = "strict"
+"""Also ask before reusing a closing call, such as a report that lacks the repaired work."""
 _CHOICES: Final = ("reuse", "rerun", "reuse-remaining", "rerun-remaining", BY_ARGUMENTS)
 _LOOPS: Final = (
     ast.For,
@@ -68,6 +88,11 @@ _Verdict = tuple[EarlierCall | None, Likeness]
 @frozen
 class CallProgress:
     """What previous retries did with an earlier call.
+
+    Suppose that a retry has reused Ann's payment, paid Bob at the second attempt and mailed him,
+    and was then killed. All three calls have ``is_latest``. Both of Bob's calls have ``is_new``,
+    but only his payment has ``is_repeated``. None has ``is_chosen`` or ``is_rerun``, which record
+    a decision to reuse or to rerun.
 
     Attributes:
         is_latest: the latest execution that made progress has made it.
@@ -102,6 +127,7 @@ class RetryAnswer:
         if reuses and doubt.rival and doubt.rival.number != self.offered:
             return None
         is_for_remaining = self.choice.endswith("-remaining")
+        # A script needs neither ``call`` nor ``run_id``: ``Matching`` does not read them.
         return CallDecided(call="", reuses=reuses, is_for_remaining=is_for_remaining, run_id="")
 
 
@@ -340,6 +366,7 @@ def _with_roles(
     """
     history = []
     for call in calls:
+        # A call with neither an outcome nor a run to continue must run again, as if it had failed.
         has_failed = not call.is_reused or progress[call.number].is_repeated
         # A script waits for each call, so an error arrives before the next call is made.
         failed_at = call.number + 1 if has_failed else None

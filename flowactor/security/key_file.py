@@ -136,6 +136,7 @@ class KeyFile(Keys):
 
     def _refresh(self) -> None:
         state = file_state(self.path)
+        # ``problem`` is the last refresh's error message, or empty. After an error, always retry.
         if state == self._state and not self.problem:
             return
         try:

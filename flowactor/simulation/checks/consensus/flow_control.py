@@ -124,6 +124,7 @@ class WindowChecker:
                 f"node {node} sends more to node {peer}, with {len(sent.appends)} appends"
                 " unacknowledged",
             )
+        # The limit on bytes also allows for one extra append.
         _, newest_bytes = sent.appends[-1] if sent.appends else (0, 0)
         if sent.bytes - newest_bytes >= windows.inflight_bytes_max:
             raise CheckFailed(

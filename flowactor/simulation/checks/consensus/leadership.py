@@ -68,6 +68,7 @@ class _NodeView:
 
     Attributes:
         members: the configurations in its log.
+        leader: the leader that it knows, or 0.
         silence: peer -> ticks since its last message.
         unanswered: peer -> ticks since it last answered an append or heartbeat of this term.
         leader_silence: ticks since the last append of its term.
@@ -137,9 +138,9 @@ class _NodeView:
         known = self.members.current
         self.members.written(write)
         if self.members.current is not known:
-            self.look(node)
+            self.update_peers(node)
 
-    def look(self, node: int) -> None:
+    def update_peers(self, node: int) -> None:
         """Update the peers after a change of members. New ones start without silence."""
         self.reshaped = True
         peers = [member for member in self.members.current.members if member != node]
@@ -158,6 +159,7 @@ class _NodeView:
     @property
     def in_lease(self) -> bool:
         """True if it leads, or has heard its leader within the shortest election timeout."""
+        # A later term in this step ends the lease, although ``term`` is not updated yet.
         if any(term > self.term for term in self.told):
             return False
         alive = bool(self.leader) and self.leader_silence < ELECTION_TICKS_MIN
@@ -186,13 +188,13 @@ class LeadershipChecker:
         view = _NodeView(
             members, state.term, clock, saved=saved, restored_term=state.term, begun_ns=now_ns
         )
-        view.look(node)
+        view.update_peers(node)
         self._sights[node] = view
 
     def stepped(self, node: int, core: Raft, events: Sequence[RaftEvent], effects: Effects) -> None:
         """Check one step of a core before its effects are carried out."""
         view = self._sights[node]
-        slept = view.quiet
+        was_quiet = view.quiet
         ticked = self._take(node, view, events)
         if view.owed > view.term and not effects.status_changed:
             raise CheckFailed("I40", f"node {node} ignores term {view.owed}, of which it was told")
@@ -204,7 +206,7 @@ class LeadershipChecker:
             led_on = led and is_same_term
         for event in events:
             if type(event) is WakeGroup:
-                self._check_reported_silence(node, view, event, slept=slept)
+                self._check_reported_silence(node, view, event, slept=was_quiet)
         if led_on and view.role is not LEADER:
             self._check_step_down(node, view, effects)
         if (ticked or not led_on) and view.role is LEADER:
@@ -227,6 +229,7 @@ class LeadershipChecker:
             elif message.pre and (not led or view.role is LEADER):
                 self._check_granted(node, view, peer)  # a leader may step down in this step first
         if effects.write is not None:
+            # Only now: the messages above must be judged without this step's own write.
             self._writes(view, effects.write)
         if view.votes and not view.has_led:
             self._check_elected(node, view)
@@ -305,8 +308,8 @@ class LeadershipChecker:
         view.leader_silence += 1
         view.led_ticks += 1
         if view.role is Role.LEADER:
-            force = view.members.since(view.commit)
-            is_gone = not any(members.votes(node) for members in force)
+            possible_configurations = view.members.since(view.commit)
+            is_gone = not any(members.votes(node) for members in possible_configurations)
             view.gone_ticks = view.gone_ticks + 1 if is_gone else 0
         for peer in view.silence:
             view.silence[peer] += 1
@@ -470,6 +473,7 @@ class LeadershipChecker:
         if not is_followed or view.overdue_ticks > ELECTION_TICKS_MIN:
             return
         if view.members.current.votes(NodeId(node)):
+            # After a change of members, the core may have counted another quorum than this one.
             if not view.reshaped:
                 text = f"node {node} steps down, although it has a quorum and a working disk"
                 raise CheckFailed("I40", text)

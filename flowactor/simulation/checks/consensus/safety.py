@@ -136,9 +136,9 @@ class ConsensusChecker:
             assert restored.previous_index == 0, "a new replica has a complete log"
             self.disks[node] = self.disks.get(node, SyncedLog()).anew(restored)
         else:
-            self._find(node, restored)
+            self._match_restarted_disk(node, restored)
         if restored.configuration_index == 0:
-            self._found(node, restored.configuration)
+            self._check_founders(node, restored.configuration)
         disk = self.disks[node]
         commit = core.commit_index
         if commit > len(self.committed):
@@ -163,7 +163,7 @@ class ConsensusChecker:
             self.disks[node].check_kept(evolve(restored.hard_state, commit=INDEX_MAX))
         return deleted
 
-    def _found(self, node: int, configuration: Configuration) -> None:
+    def _check_founders(self, node: int, configuration: Configuration) -> None:
         """I13: check the configuration at index 0. It is empty for a node that is not a founder."""
         self._bases[node] = configuration
         if not configuration.voters:
@@ -173,7 +173,7 @@ class ConsensusChecker:
             raise CheckFailed("I13", f"node {node} founds the group with different members")
         self._members.found(configuration)
 
-    def _find(self, node: int, restored: Restored) -> None:
+    def _match_restarted_disk(self, node: int, restored: Restored) -> None:
         """I10: replay the writes that were in progress until the record matches the restarted
         disk.
         """
@@ -237,7 +237,11 @@ class ConsensusChecker:
     # -- steps ------------------------------------------------------------------------------------
 
     def stepped(self, node: int, core: Raft, events: Sequence[RaftEvent], effects: Effects) -> None:
-        """Check one step of a core before its effects are carried out."""
+        """Check one step of a core before its effects are carried out.
+
+        The checks also update the view, so their order matters: the log first, then the term and
+        role, then the commit index. Applied entries, messages and reads are judged by the result.
+        """
         view = self._views[node]
         appends: list[_FromLeader] = []
         for event in events:
@@ -245,11 +249,13 @@ class ConsensusChecker:
                 sender = event.sender
                 message = event.message
                 if isinstance(message, AppendReply):
+                    # Keep the latest heartbeat round that each peer has answered, for ``_served``.
                     if message.term == view.term and message.round >= view.rounds.get(sender, 0):
                         view.rounds[sender] = message.round
                 elif isinstance(message, (Append, InstallSnapshot)):
                     appends.append(message)
                 elif isinstance(message, Vote) and not message.pre and not appends:
+                    # After an append, ``view.log`` may be stale, so such a request is not judged.
                     self._asked(node, view, sender, message)
             elif type(event) is WritePersisted:
                 self._persisted(node, view, event.number)
@@ -424,6 +430,8 @@ class ConsensusChecker:
             if first != node:
                 raise CheckFailed("I1", f"nodes {first} and {node} both lead in term {status.term}")
             if view.role is not Role.LEADER or status.term != view.term:
+                # ``commits`` has the commit index at each recent tick. It starts at the log's end,
+                # so that a new voter needs the first entry of this term.
                 view.commits.clear()
                 view.commits.append(len(view.log))
                 self._marks["leader changed"] += len(self.leaders) > 1
@@ -465,6 +473,7 @@ class ConsensusChecker:
         """Compare the node's log with the committed entries up to ``last``, for the invariant
         ``name``.
         """
+        # Entries up to ``view.verified`` were compared before. A truncation lowers that index.
         for index in range(view.verified, last):
             entry = view.log[index]
             committed = self.committed[index]
@@ -593,13 +602,20 @@ class ConsensusChecker:
             case _:
                 pass
 
-    def _served(self, node: int, view: _View, index: int, committed: int, begun: int) -> None:
+    def _served(
+        self, node: int, view: _View, index: int, commit_when_asked: int, round_when_asked: int
+    ) -> None:
         """I14: a read is served at the commit index of its request or later, after a quorum has
         answered heartbeats sent since then.
         """
-        if index < committed:
-            raise CheckFailed("I14", f"node {node} serves a read at {index}, not at {committed}")
-        answered = {node, *(peer for peer, latest in view.rounds.items() if latest > begun)}
+        if index < commit_when_asked:
+            raise CheckFailed(
+                "I14", f"node {node} serves a read at {index}, not at {commit_when_asked}"
+            )
+        answered = {
+            node,
+            *(peer for peer, latest in view.rounds.items() if latest > round_when_asked),
+        }
         if not is_quorum(answered, view.counted):
             found = ", ".join(map(str, sorted(answered)))
             raise CheckFailed("I14", f"node {node} serves a read confirmed only by {found}")

@@ -143,6 +143,7 @@ def _record_answer(book: ActorBook, answer: AnswerUpdate, now_ns: int) -> None:
             raise book.failure("I72", f"handles update {answer.id} twice")
         book.reused.add(answer.id)
     book.answered_ns[answer.id] = now_ns
+    # The ``EndMessage`` that follows appends the state with this index.
     book.answers[answer.id] = (len(book.states), answer)
 
 
@@ -159,6 +160,7 @@ def _repeat(book: ActorBook, fact: Advanced) -> None:
     definition = book.definition
     bounds = (each for each in advance.commands if isinstance(each, BeginMessage | EndMessage))
     interpreter = ActorInterpreter(definition, book.info, state_rows(book.rows), strict=True)
+    # Reuse the identity that the commands have recorded. ``max`` skips the empty ones.
     interpreter.identity = max((each.identity for each in bounds), default=b"")
     problem: object = None
     try:
@@ -216,6 +218,7 @@ def check_state(book: ActorBook, machine: Machine, keys: ClusterKeys) -> None:
     rows = dict(keys.opened_rows(stored))
     for key, _ in sorted(rows.items() ^ book.rows.items()):
         raise book.failure("I71", f"has another {subject_of(key)} than its messages left")
+    # An idle actor has only stored rows, and no run in memory.
     if run is not None:
         if lost := run.inbox_last - book.consumed - len(run.inbox):
             raise book.failure("I71", f"has lost {lost} items of its inbox")

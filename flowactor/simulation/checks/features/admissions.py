@@ -41,7 +41,11 @@ from flowactor.simulation.failure import CheckFailed
 from flowactor.workflow import Queue, Rate
 
 _Ticket = tuple[str, int]
-"""A run id and how often that run has joined, or the id of a step and its attempt."""
+"""A run id and how often that run has joined, or the id of a step and its attempt.
+
+A step's id is its run id, a space and its name. ``_Shard.starting`` and ``_began`` use the count 0
+for every run, because an activation does not say which admission it follows.
+"""
 _HEAD_START: Final = 2**62
 """Subtracted from the order of a run that steps aside, to put it before all ordinary arrivals."""
 
@@ -53,7 +57,7 @@ class _Entry:
     ``number`` is its position in the order of arrival, and ``order`` is its position in line.
     They are equal until the run *steps aside*, which means that it gives up its slot
     temporarily. ``order`` then becomes negative, so that the run returns to the front of its
-    priority.
+    priority. An entry with ``has_left`` stays listed until the actor has surely read that report.
     """
 
     workflow_id: str
@@ -148,7 +152,7 @@ class AdmissionsChecker:
         for shard in self._shards.values():
             if (key := shard.starting.pop(ticket, None)) is not None and shard.queue is not None:
                 _check_rate(shard, None, shard.queue.rate, shard.queue.shards)
-                _check_rate(shard, key, shard.limit(key, "rate_per_key"), 1)
+                _check_rate(shard, key, shard.limit(key, "rate_per_key"), shards=1)
 
     def _decided(self, shard: _Shard, fact: Advanced) -> None:
         """Process one activation of a queue's actor: read its events, then check its
@@ -156,12 +160,12 @@ class AdmissionsChecker:
 
         Rate windows start afresh if the settings have changed or the actor's clock went back.
         """
-        is_changed = False
+        has_new_settings = False
         for event in fact.events:
             if isinstance(event, SignalReceived) and event.name == "hear":
                 self._hear(shard, event, fact.advance.now_ns)
             elif isinstance(event, SignalReceived | UpdateReceived):
-                is_changed |= event.name in ("declare", "redeclare", "change", "change_key")
+                has_new_settings |= event.name in ("declare", "redeclare", "change", "change_key")
                 if event.name == "resume_key":
                     shard.holds = []
                     shard.held_ns = {}
@@ -173,18 +177,20 @@ class AdmissionsChecker:
             for key, (names, per_key, rate) in state.own_limits.items()
         }
         has_new_key_limit = before and shard.queue and before.per_key != shard.queue.per_key
+        # ``state.tokens`` counts the admissions that still use up the rate of a key.
         if shard.own_limits or shard.holds or state.tokens or has_new_key_limit:
             shard.is_reviewed = True
         for send in fact.advance.commands:
             if isinstance(send, Send) and isinstance(send.message, Admit):
+                # ``step`` is empty if a whole run is admitted.
                 step = send.message.step
                 ticket = (f"{send.run_id} {step}".rstrip(), send.message.ticket)
                 key = _admit(shard, ticket)
                 shard.starting[ticket if step else (send.run_id, 0)] = key
                 self._attempts.add(ticket)
-                if not is_changed:
+                if not has_new_settings:
                     _check_key(shard, key, fact.advance.now_ns)
-        if (before and is_changed) or fact.advance.now_ns < shard.now_ns:
+        if (before and has_new_settings) or fact.advance.now_ns < shard.now_ns:
             shard.starting.clear()
             shard.begun_ns.clear()
         shard.now_ns = fact.advance.now_ns
@@ -200,17 +206,18 @@ class AdmissionsChecker:
     def _hear(self, shard: _Shard, event: SignalReceived, now_ns: int) -> None:
         """Apply the reports in one ``hear`` signal to the checker's lists.
 
-        In a ``throttled`` report, the ``ticket`` field holds the delay in nanoseconds.
+        In a ``throttled`` report, the ``ticket`` field holds the delay in nanoseconds, and
+        ``details`` begins with the key. For ``joined``, it has the key and the priority.
         """
-        for what, workflow_id, run_id, ticket, *told in payload_to_json(event.arguments)[0]:
+        for what, workflow_id, run_id, ticket, *details in payload_to_json(event.arguments)[0]:
             if what == "joined":
-                self._joined(shard, workflow_id, run_id, ticket, told)
+                self._joined(shard, workflow_id, run_id, ticket, details)
             elif what == "began":
                 self._began((run_id, 0))  # a run that is admitted again has no activation
             elif what == "aside":
                 _step_aside(shard, run_id)
             elif what == "throttled":
-                shard.holds.append((told[0], now_ns + ticket))
+                shard.holds.append((details[0], now_ns + ticket))
             elif what in ("left", "withdrew"):
                 # A node that has lost the run may still begin its attempt, at any time.
                 shard.starting = {at: key for at, key in shard.starting.items() if at[0] != run_id}

@@ -9,6 +9,8 @@
 A *lane* is the ordered channel from one run to one target. An *answer* says whether the target
 accepted a message, and a *reply* carries a result. For example, when a run starts a child, the
 answer says whether the child started, and the reply is the child's outcome.
+
+``send.wanted`` says which answers reach the sender's code: none, only a refusal, or any.
 """
 
 from collections import defaultdict, deque
@@ -109,6 +111,8 @@ class MessagesChecker:
         for event in (event for kept in fork.plan.kept for event in kept.events):
             if isinstance(event, MessageAnswered | ReplyReceived):
                 self._consumed(run_id, event)
+        # ``plan.events`` also has the fork's inbox. An answer there makes the count -1 until the
+        # fork consumes it.
         for event in fork.plan.events:
             if isinstance(event, MessageAnswered) and event.key in again:
                 self._asked[run_id, event.key].answers -= 1

@@ -11,6 +11,11 @@ cannot continue until a problem is fixed. These must not hold a slot:
 - a parked job, or a parked run that has not begun;
 
 - a task whose retry is not due yet.
+
+A run's *hold* lists why it may not execute. ``hold.queue`` is set until its queue admits it, and
+``is_in_line`` means that nothing else holds it. ``is_aside`` means that it has returned its slot
+and wants no new one yet. A step is queued if its command has a ``place``. Each rule applies only
+from the *level* (the version of the replicated rules) that introduced it.
 """
 
 from collections import Counter
@@ -72,6 +77,7 @@ def check_queues(machines: Iterable[Machine]) -> None:
                 actual[queued.place.queue, "running"] += 1
             for key, step in run.steps.items():
                 if step.command.place and (found := machine.queued_steps.of(run, key)):
+                    # The status is "waiting" or "running", or empty between attempts.
                     actual[step.command.place.queue, found.status] += bool(found.status)
         for name, shard in machine.declarations.served_queues():
             for state, size in queue_sizes(machine.actors.rows, shard):

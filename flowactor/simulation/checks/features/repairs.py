@@ -39,9 +39,9 @@ class RepairsChecker:
     def look(self, notice: notices.Notice) -> None:
         """Check the next notice."""
         match notice:
-            case notices.HoldChanged(run_id, True):
+            case notices.HoldChanged(run_id, is_held) if is_held:
                 self._held.add(run_id)
-            case notices.HoldChanged(run_id, False):
+            case notices.HoldChanged(run_id):
                 self._held.discard(run_id)
             case notices.Advanced(run_id):
                 if run_id in self._held:
@@ -72,6 +72,7 @@ class RepairsChecker:
             if isinstance(event, StepCompleted | StepEnded):
                 self._kept.add((fork.run_id, describe_key(event.step)))
             if isinstance(event, StepCompleted):
+                # A result that the checker has not seen in the origin passes.
                 origin = self._results.get((fork.plan.origin.run_id, event.step), event.result)
                 if origin != event.result:
                     said = f"has another result of {describe_key(event.step)} than its origin"
@@ -81,6 +82,7 @@ class RepairsChecker:
     def step_started(self, machines: Iterable[Machine], run_id: RunId, step: str) -> None:
         """Check that a step may begin. ``machines`` are its node's replicas, which may lag."""
         holds = [machine.hold_of(run_id) for machine in machines if run_id in machine.runs]
+        # While a run moves between groups, two replicas may have it. Either may allow the step.
         if holds and all(holds):
             raise CheckFailed("I90", f"step {step} of run {run_id} began while it was held")
         if (run_id, step) in self._kept:

@@ -3,6 +3,9 @@
 The indexes must agree with each run's attributes and retention, and a deleted run must leave no
 rows behind. A run must be indexed under the queue in its history, and its saved first input must be
 the input that it was started with.
+
+``machine.find("", run_id)`` looks a run up by its run id alone. The last column of a row is its
+encoded record.
 """
 
 from collections.abc import Collection
@@ -23,6 +26,7 @@ from flowactor.simulation.failure import CheckFailed
 
 def check_retention(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
     """Check the rows of one replica, and raise ``CheckFailed`` if they are inconsistent."""
+    # Pass pending changes to the store, so that the scans see them.
     group.hand_over_rows()
     _check_indexes(group)
     _check_first_inputs(group)
@@ -67,6 +71,7 @@ def _check_deleted(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
         return
     for table in TABLES:
         names = [name for name, _ in table.key + table.columns]
+        # Messages in the outbox may outlive their sender.
         if "run_id" in names and table.name != "outbox":
             found = fully_deleted.intersection(
                 row[names.index("run_id")] for row in rows.scan(table.name)
