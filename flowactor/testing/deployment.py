@@ -304,6 +304,7 @@ async def _schedules(client: Client, types: tuple[str, ...]) -> list[ScheduleVie
 
 def _staying(app: App, views: Iterable[ScheduleView]) -> Iterator[ScheduleView]:
     """The schedules that the app would neither replace nor remove."""
+    # Any deploy changes or removes a schedule that ``follows_deploys``, whatever its release.
     revised = {schedule.name for schedule in app.schedules if schedule.follows_deploys}
     views = (x for x in views if not (x.schedule.follows_deploys or x.name in revised))
     # The app replaces a stored schedule only with a higher release. -1 means "not declared".
@@ -345,7 +346,7 @@ def _unreadable_schedules(app: App, views: Iterable[ScheduleView], notes: _Notes
 
 def _try_input(definition: WorkflowDefinition, arguments: bytes) -> None:
     """Raises ``UnreadableValue`` if a new run with this input would be parked at once."""
-    info = RunInfo("check", RunId("0"), definition.name, definition.version, 0)
+    info = RunInfo("check", RunId("0"), definition.name, definition.version, started_ns=0)
     with closing(Interpreter(definition, info, without_trio)) as interpreter:
         interpreter.activate(0, [RunStarted(arguments, level=LEVEL)])
 
@@ -366,15 +367,18 @@ def check_actor(
     handlers = {**definition.updates, **definition.signals}
     reminders = [records.decode(row) for key, row in rows if key.startswith(REMINDER)]
     calls = [(each.name, each.arguments) for each in reminders]
+    # The first word of an event's detail is the name of its handler.
     calls += [(each.detail.partition(" ")[0], each.payload) for each in waiting]
     try:
         with noting_differences() as differences:
-            read_all(definition, info, StateRows(lambda _: whole, whole))
+            read_all(definition, info, StateRows(read=lambda _: whole, first=whole))
             for name, arguments in calls:
                 if handler := handlers.get(name):
                     handler.signature.decode(arguments)
     except InvalidInput as error:
         return Replayed("", Verdict.MISMATCH, info, problem=str(error))
+    # ``kept`` has the stored fields that the new classes lack. Storing a copy of such an object is
+    # refused, and a frozen object can only be changed by copying. Other classes get a warning.
     problem = next(iter(differences.kept.losses(frozen=True).values()), "")
     return Replayed("", Verdict.MISMATCH if problem else Verdict.OK, info, problem=problem)
 

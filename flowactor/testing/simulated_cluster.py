@@ -1,4 +1,10 @@
-"""``SimulatedCluster``: a simulated cluster that a test controls."""
+"""``SimulatedCluster``: a simulated cluster that a test controls.
+
+Times come from the ``Calendar``: the simulator's event queue plus the idle time that ``sleep`` has
+jumped over (``left_out_ns``). Time does not jump while an action of ``Calendar.at`` is pending, or
+soon after ``Calendar.disturbed``. So every fault must go through ``_begin`` and ``_end``, which
+give the cluster time to react to it.
+"""
 
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import ExitStack
@@ -124,6 +130,7 @@ class SimulatedCluster:
         """The node that knows it is the leader; 0 if there is none."""
         groups = {number: node.group for number, node in self._cluster.serving().items()}
         leading = [number for number, group in groups.items() if group.is_leader]
+        # A deposed leader may not know about its successor yet, so the highest term wins.
         return max(leading, key=lambda number: groups[number].status.term, default=0)
 
     def owner(self, run: WorkflowHandle[Any] | ActorHandle[Any] | str) -> int:
@@ -202,11 +209,11 @@ class SimulatedCluster:
         await self._until(lambda: self.leader > 0, "there is no leader")
         return self.leader
 
-    async def _until(self, come: Callable[[], bool], otherwise: str) -> None:
-        """Poll until ``come()`` is true, or fail in the end with the message ``otherwise``."""
+    async def _until(self, is_met: Callable[[], bool], otherwise: str) -> None:
+        """Poll until ``is_met()`` is true, or fail in the end with the message ``otherwise``."""
         await trio.lowlevel.checkpoint()
         end = trio.current_time() + PATIENCE_SECONDS
-        while not come():
+        while not is_met():
             if trio.current_time() >= end:
                 raise CheckFailed("patience", f"{otherwise} after {PATIENCE_SECONDS:g} s")
             await trio.sleep(POLL_SECONDS)
@@ -304,6 +311,7 @@ class SimulatedCluster:
                 if node == (fault.node if isinstance(fault, Pause) else fault.worker):
                     self._end(fault)
 
+        # ``pause`` only schedules its fault, so this is queued too, or it could overtake the pause.
         self._calendar.at(self._calendar.now_ns, go_on)
 
     def _serves(self, node: int) -> bool:

@@ -5,6 +5,9 @@ A *control* is an operator's request, such as ``PauseRun``. Each one in ``CONTRO
 action automatically, and ``_TITLES``, ``_FITS``, ``_REACHES`` and ``_HARSH`` override its defaults.
 A *doubtful call* is a call of a retry that may repeat finished work. It parks the run until an
 operator makes a *decision*: ``ReuseCall`` or ``RerunCall``.
+
+An action's checkbox must be named "option", because ``pages.apply`` passes that field on when the
+action is applied to a whole list. Its meaning depends on the action.
 """
 
 import re
@@ -158,11 +161,11 @@ FORK: Final = Action(
     "Continue from the step that failed, in a new run (a fork) that keeps the results before it. If"
     " a saga has compensated, the new run starts before the first compensated step. A parent"
     " that has already received the failure does not get the new result.",
-    _fork,
-    "forked",
-    "already forked or replaced",
-    lambda run: not run.status.is_open and not run.repair.replaced_by,
-    (
+    do=_fork,
+    done="forked",
+    otherwise="already forked or replaced",
+    fits=lambda run: not run.status.is_open and not run.repair.replaced_by,
+    fields=(
         ActionField(
             "before", "Before step", "optional, to start earlier and reuse nothing after it"
         ),
@@ -185,9 +188,13 @@ _TITLES: Final[Mapping[type, str]] = {
     RedeliverMessages: "Redeliver failed messages",
     DiscardMessages: "Discard failed messages",
 }
+# Overrides ``Action.fits``. The ``reason`` of a run that waits for a decision is the question, from
+# which ``doubtful_call`` extracts the call's key. ``is_about_end`` means that it asks instead
+# whether the retry may complete without some finished calls.
 _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
     CancelRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
     TerminateRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
+    # An actor's ``reason`` also marks it as idle or deleted, and then no message is stuck.
     SkipMessage: lambda run: run.version == ACTOR_VERSION and run.reason not in ("", IDLE, DELETED),
     RedeliverMessages: lambda run: run.failed_messages > 0,
     DiscardMessages: lambda run: run.failed_messages > 0,
@@ -206,6 +213,7 @@ _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
         run.status is RunStatus.RUNNING and any(step.due_ns for step in run.steps)
     ),
 }
+# Overrides ``Action.statuses``.
 _REACHES: Final[Mapping[type, tuple[RunStatus, ...]]] = {
     SkipMessage: (RunStatus.PARKED,),
     ReuseCall: (RunStatus.PARKED,),
@@ -272,6 +280,7 @@ def for_run(action: Action, run: RunView) -> Action:
         return action
     call, *others = action.fields
     key = doubtful_call(run.reason)
+    # Without a number, the key could be taken for the name of the step, and match any of its calls.
     call = attrs.evolve(call, value=key if "#" in key else f"{key}#0", hint="")
     if is_about_end(run.reason):
         text = "Let the retry complete, although it has left out the finished calls named above."

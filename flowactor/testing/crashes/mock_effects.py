@@ -15,6 +15,20 @@ the function decides how its calls are judged:
 A call that raises has had no effect. Code that has an observed effect of its own, such as a helper
 class of the tests that commits to a database, is not a stand-in. That is known only afterwards, so
 the effect is recorded when the call returns.
+
+Each call also becomes a ``StandInCall``, whose ``source`` decides whether a retry gets the crashed
+attempt's answer. A "fixed" stand-in has only prepared answers, which are replayed. A "live" one
+runs code, and is called again unless the call ``is_recognized`` as a repetition. A "service" is
+always called. ``ENCLOSING`` has the calls that are in progress around the current code, and
+``covered()`` hides a block from all observers.
+
+A change must preserve these rules (see ``tests/ext/crashes/test_names.py`` and
+``test_crash_test.py``):
+
+- Only a name that certainly changes nothing may count as "reads", because reads are never checked.
+  In case of doubt use "unknown", which gives an ``Uncertain`` effect and so only a note.
+- An effect's description must stay ``NAME()``. Users store it in their known findings.
+- A call is recorded even if its answer is replayed, or a duplicate would go unnoticed.
 """
 
 import builtins
@@ -313,7 +327,9 @@ def _recorded(call: StandInCall, effect: Effect | None, *, is_direct: bool) -> I
         yield
     except Exception as raised:  # noqa: BLE001  # it is raised below
         error = raised
+    # ``effect`` is None for a read or a spy, neither of which is a crash point.
     if effect is not None and call.has_effects:
+        # Effects were observed inside the call, so those are judged instead of its name.
         attempt.recorder.real_code.add(effect.what)
     elif effect is not None:
         # A call that has raised is still a crash point, but it does not count as a message.

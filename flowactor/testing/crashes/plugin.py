@@ -13,6 +13,14 @@ A *trial* is one execution of a test, with new function-scoped fixtures. For eac
 A trial's ``struck`` has the points at which it really crashed. A *symptom* is one difference from
 the first trial, and a *finding* is a reported problem. The *path* of an attempt is the sequence of
 its effects. Throughout this file, ``seconds`` is how long the first trial took.
+
+A change must preserve these rules (see ``tests/ext/crashes/test_crash_test.py``):
+
+- Call ``judge.symptoms`` exactly once for each trial with a fault, even if nothing was struck. It
+  remembers the size of tables that keep growing. That is why it comes first in conditions.
+- ``result.findings`` and ``result.reports`` are parallel lists.
+- Clear ``result.is_complete`` if points are left to other tests or sessions. Otherwise
+  ``--crash-record`` deletes their known findings.
 """
 
 import os
@@ -371,6 +379,8 @@ class CrashTest:
         result.count("skipped in loops", len(self._eligible(first)) - len(points))
         if self._config.option.crash_record:
             return points
+        # A path is covered once enough other tests have crashed it, unless one of them has marked
+        # it with ``suspect``.
         covered = {each for each in points if self._paths.is_covered(paths[each.place])}
         result.count("covered by other tests", len(covered))
         result.is_complete &= not covered

@@ -99,6 +99,8 @@ def _stop(frame: FrameType, event: str, function: Any) -> None:
     caller = frame.f_back if event == "call" else frame
     if not attempt.is_dead or caller is None or not is_users_file(caller.f_code.co_filename):
         return
+    # ``ENCLOSING`` has the calls of mocks and fakes (stand-ins) that are in progress. An atomic one
+    # represents a single request to a service.
     if any(each.is_atomic for each in ENCLOSING.get()):
         return  # a service finishes the request that it has received
     with covered():
@@ -158,7 +160,7 @@ def stopped_when_dead(attempt: ObservedAttempt, *, may_die_elsewhere: bool) -> I
         if may_die_elsewhere:
             hook()
         else:
-            attempt.on_death.append(hook)
+            attempt.on_death.append(hook)  # called by the thread that reaches the crash point
         yield
 
 
@@ -174,7 +176,7 @@ def tasks_stopped_when_dead(attempt: ObservedAttempt) -> Iterator[None]:
         return
     loop = task.get_loop()
     before = asyncio.all_tasks()
-    cancelled = list[bool]()
+    cancelled = list[bool]()  # not empty once ``cancel`` has cancelled the task
 
     def cancel() -> None:
         if not attempt.has_ended:

@@ -20,6 +20,14 @@ An *effect* is a write to a store, or a message such as an email, a request or a
 *stand-in* (a mock or a fake). In a *direct call*, the test calls a step or task without a node. A
 ``place`` is an ``AttemptKey``. Effects, lines and outcomes arrive here as strings, and
 ``EffectSite``, ``innermost_line`` and ``CallOutcome`` interpret them for ``verdicts``.
+
+A change must preserve these rules (see ``tests/ext/crashes/test_crash_test.py``):
+
+- A ``FaultPoint`` must be equal in every trial, or its target is never struck. So it cannot contain
+  a run id, a time, or a counter that concurrent attempts share.
+- ``_reach_point`` counts and records a point, so it must come last in a condition.
+- ``real_code``, ``real_savepoints`` and ``_threaded`` are shared with the clean trial, not copied,
+  because later trials depend on what earlier ones have found out.
 """
 
 import inspect
@@ -187,8 +195,10 @@ class Trial:
         has_timed_out: the watchdog has given up, so no attempt may begin.
         error, statement: why the test has failed, if it has, and the source of that statement.
         left_lock: the kind of lock that dead attempts still held at the end, or "" for none.
-        real_code, real_savepoints, answers_reads: see ``Recorder``. All trials of a test share the
-            two sets.
+        real_code: the names of supposed stand-ins that have turned out to have effects inside.
+        real_savepoints: the calls in which releasing an SQL savepoint does not count as a commit.
+        answers_reads: a retry's reads get their earlier answers, even from a *live* stand-in, which
+            runs code instead of giving prepared answers.
     """
 
     def __init__(
@@ -225,7 +235,7 @@ class Trial:
         self._clean: Final = clean
         self._harmless: Final = ("DELETE /*", *harmless)  # HTTP defines DELETE as idempotent
         # For each call, the attempts that a fault is aimed at, including both sides of an overlap.
-        self._struck_attempts: Final[dict[AttemptKey, list[ObservedAttempt]]] = {}
+        self._targeted_attempts: Final[dict[AttemptKey, list[ObservedAttempt]]] = {}
         # The attempts that have effects in other threads than their own, and so may die there.
         self._threaded: Final[set[AttemptKey]] = clean._threaded if clean else set()  # noqa: SLF001
         self._stores: Final[dict[Hashable, Store]] = {}
@@ -280,6 +290,8 @@ class Trial:
             function = step.declared.function
             call = evolve(call, around=(lambda _: self.living(attempt, function), *call.around))
         with trio.CancelScope() as scope:
+            # A plain step is not async and runs in a thread, which continues after the
+            # cancellation.
             if call.is_plain and not step.is_at_most_once:
                 token = trio.lowlevel.current_trio_token()
                 self._abandon[place] = partial(token.run_sync_soon, scope.cancel)
@@ -361,13 +373,16 @@ class Trial:
         attempt = ObservedAttempt(self, place.step, place)
         attempt.line = _definition(function) or place.step
         self._attempts.append(attempt)
+        # The step's package counts as the user's code, even if it is installed like a library.
         add_to_app(attempt.line.rpartition(":")[0])
+        # This makes observers prepare for a retry. It is unrelated to the marker's ``may_repeat``
+        # option, which is called ``harmless`` here.
         attempt.may_repeat = any(
             x.place == place or (x.kind == "overlap" and _call_at(x.place) == _call_at(place))
             for x in self._targets
         )
         if attempt.may_repeat:
-            self._struck_attempts.setdefault(_call_at(place), []).append(attempt)
+            self._targeted_attempts.setdefault(_call_at(place), []).append(attempt)
         return attempt
 
     @contextmanager
@@ -453,7 +468,7 @@ class Trial:
         """The earlier attempts whose work this attempt repeats. If a retry enqueues a task again,
         that task repeats the one that the crashed attempt enqueued.
         """
-        struck = self._struck_attempts.get(_call_at(attempt.place), ())
+        struck = self._targeted_attempts.get(_call_at(attempt.place), ())
         replaced = [other for other in struck if other is not attempt]
         if attempt.parent is not None and (parents := self._replaced_by(attempt.parent)):
             replaced += [

@@ -83,7 +83,7 @@ class Watchdog:
         """A dead attempt may wait for a thread that has died with it, and a retry for a lock."""
         for attempt in list(self._trial.alive):
             if attempt.is_dead:
-                self._trial.abandon(attempt)
+                self._trial.abandon(attempt)  # the node stops waiting for its thread
                 self._interrupt()
             else:
                 self._trial.release_locks(only_expiring=True)
@@ -105,6 +105,7 @@ class Watchdog:
         waiting = f"was still waiting after {self._limit:.0f} s"
         # The first explanation wins: a waiting attempt, then an open run, then the test itself.
         trial.stuck = trial.stuck or (who and f"{who} {waiting}{where}")
+        # Do not leave this loop early: the generator terminates each run after yielding its type.
         for name in open_runs_terminated(list(trial.clients)):
             trial.stuck = trial.stuck or f"a run of `{name}` {waiting}"
         trial.stuck = trial.stuck or f"the test {waiting}{where}"
@@ -122,6 +123,8 @@ class Watchdog:
         """Raise ``Crash`` in the test or its fixtures, but not while pytest is between them."""
         __tracebackhide__ = True
         attempt = current_attempt()
+        # A step that the test awaits directly (``is_awaited``) runs in the test's own event loop,
+        # and is not interrupted before the time limit.
         is_dead = attempt is not None and attempt.is_dead and not attempt.is_awaited
         must_stop = is_dead or self._times_given_up > 0
         if must_stop and any(frame.f_code.co_name in _PHASES for frame in callers()):

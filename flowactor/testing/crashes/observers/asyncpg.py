@@ -2,7 +2,7 @@
 
 SQLAlchemy uses the prepared statements. Each statement is handed to ``sql.statements``, which has
 the logic that all drivers share. That logic is synchronous, so it cannot await the rollback with
-which it simulates a crash. It appends the rollback to a list (``undone``) instead, and the async
+which it simulates a crash. It appends the rollback to ``pending_sql`` instead, and the async
 wrapper sends it at the next opportunity (``catch_up``).
 """
 
@@ -62,11 +62,17 @@ def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]
                 return await original(*args, **kwargs)
             db, text = describe(*args, **kwargs)
             db = getattr(db, "_con", db)  # a pool hands out proxies
-            undone: list[str] = attempt.kept(("undone", id(db)), list)
-            catch_up = partial(_execute_all, db, undone)
-            # If the body never gets to roll back, the connection dies with it, unless a test
-            # may still need it.
-            cleanup: Any = catch_up if attempt.is_awaited else lambda: undone and db.terminate()
+            pending_sql: list[str] = attempt.kept(("pending_sql", id(db)), list)
+            catch_up = partial(_execute_all, db, pending_sql)
+            # A crashed body may end with a rollback still pending. If the test awaits the step
+            # directly (``is_awaited``), it may share this connection, so the rollback is sent from
+            # ``before_retry``, whose functions are awaited. Otherwise there is only
+            # ``after_death``, which is synchronous: it drops the connection, and the server rolls
+            # back. That list runs from its end, so the cleanup must be registered before
+            # ``sql.statements`` adds the function that queues the rollback.
+            cleanup: Any = (
+                catch_up if attempt.is_awaited else lambda: pending_sql and db.terminate()
+            )
             cleanups: Any = attempt.before_retry if attempt.is_awaited else attempt.after_death
             # ``kept`` calls its function once for each key, so the cleanup is registered only once.
             attempt.kept(("end", id(db)), lambda: cleanups.append(cleanup))
@@ -75,7 +81,7 @@ def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]
                 raw=db,
                 in_transaction=in_transaction,
                 autocommits=bool,  # true for every statement that is not empty
-                undo=undone.append,
+                undo=pending_sql.append,
                 store=partial(_store, db),
             )
             try:
@@ -104,5 +110,6 @@ def install() -> None:
         replace(f"{statement}.{name}", prepared, is_optional=name == "fetchmany")
     replace(f"{connection}.copy_to_table", copying)
     replace(f"{connection}.copy_records_to_table", copying)
+    # This traffic changes no data, so it is hidden from the observer of sockets.
     cover("asyncpg.connect_utils:_connect")
     cover(*(f"{connection}.{name}" for name in ("_prepare", "reset", "close", "set_type_codec")))

@@ -8,6 +8,10 @@
 
 ``install`` puts the context managers below around Django's methods. Each gets the current attempt
 and then the method's arguments, and the method runs at its ``yield``.
+
+``attempt.may_repeat`` means that a fault is aimed at the attempt, so only then is cleanup needed.
+``attempt.die()`` marks it as crashed without raising, and ``attempt.check()`` then raises
+``Crash``. The functions in ``after_death`` run, last one first, when a crashed body has ended.
 """
 
 import inspect
@@ -35,12 +39,13 @@ def _sending(attempt: ObservedAttempt, _backend: Any, *args: Any, **kwargs: Any)
     """
     attempt.check()
     # This call object only serves to detect the effects that happen inside the backend.
-    call = StandInCall(attempt, None, "service")
+    call = StandInCall(attempt, identity=None, source="service")
     with call.opened():
         yield
     if call.has_effects:
         return
     for effect in _emails(*args, *kwargs.values()):
+        # ``record`` returns True if this effect is the chosen crash point.
         if attempt.recorder.record(attempt, effect, attempt.here()):
             attempt.die()
 
@@ -54,6 +59,8 @@ def _keeping(attempt: ObservedAttempt, _backend: Any, *args: Any, **kwargs: Any)
         attempt.before_write(EMAIL)
         calls = []
         for effect in _emails(*args, *kwargs.values()):
+            # This only pairs the email with the crashed attempt's email, ignoring ids and times.
+            # The source "service" means that no answer is replayed.
             calls.append(StandInCall(attempt, steady(repr(effect.content)), "service"))
             stack.enter_context(attempt.happening(effect))
         outbox = getattr(import_module("django.core.mail"), "outbox", [])
@@ -112,6 +119,7 @@ def _entering(attempt: ObservedAttempt, block: Any) -> Iterator[None]:
         yield
     finally:
         block.savepoint = original_savepoint
+    # Django's connections belong to one thread, and ``after_death`` runs in the body's thread.
     if attempt.may_repeat and attempt.thread == threading.get_ident():
         attempt.after_death.append(leave)
 

@@ -10,6 +10,11 @@ could see its calls but not answer them. Fakes are looked for at two times:
 - When a test uses ``mock.patch`` or ``monkeypatch.setattr``, the new value is wrapped.
 - When a step begins, the classes of the test suite are wrapped. The step's arguments, its resources
   and the globals of its module are searched for functions of the tests.
+
+``begin`` returns None if the call is not observed, and otherwise ``(call, recording)``.
+``call.make(recording, function)`` records the effect, and calls ``function`` unless the earlier
+answer is replayed (``call.is_answered``). ``call.earlier`` is the same call in the crashed attempt,
+or None. A fake must never be wrapped twice, so wrappers have the mark ``flowactor_stand_in``.
 """
 
 import functools
@@ -220,6 +225,7 @@ def find_fake_classes() -> bool:
         _SEEN_MODULES.update(sys.modules)
     # Subclasses are listed in the order of their creation, so the new ones are at the end.
     classes += takewhile(lambda x: id(x) not in _SEEN_CLASSES, reversed(object.__subclasses__()))
+    # Use a list, because ``any`` would stop a generator before all classes are wrapped.
     were_wrapped = [_wrap_class(cls) for cls in classes]
     return any(were_wrapped)
 

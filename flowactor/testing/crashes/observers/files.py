@@ -7,6 +7,16 @@ device, so that their buffers are lost as in a real crash.
 
 For comparing executions of a test (*trials*), a file is treated like a database *table* with one
 row for each line. ``report-17.csv`` becomes the table ``the file report-*.csv``.
+
+``attempt.happens(effect)`` reports a crash point. It raises ``Crash`` only if the attempt was
+already dead, so the operation at the crash point still takes place. The attempt calls the functions
+in ``on_death`` at the crash, and those in ``after_death`` when the crashed body has ended.
+
+A change must preserve these rules (the cases are in ``tests/ext/crashes/apps/files.py``):
+
+- Every description of an effect must match ``_EFFECT``, so add a new verb there too.
+- ``trial`` has its own copies of ``_PREFIX`` and of the verbs "opening" and "writing".
+- Verbs and table names appear in the users' known findings, which stop matching if they change.
 """
 
 import os
@@ -270,6 +280,7 @@ def _opening(original: Callable[..., Any]) -> Callable[..., Any]:
     def observed(*args: Any, **kwargs: Any) -> Any:
         file = original(*args, **kwargs)
         attempt = current_attempt()
+        # ``_effect`` only tests whether the file is observed. The audit hook has reported it.
         if attempt is not None and file.writable() and _effect("opening", file.name):
             attempt.on_death.append(partial(_silence, ref(file)))
             if attempt.is_dead:

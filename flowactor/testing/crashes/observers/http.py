@@ -3,6 +3,11 @@
 Each request that writes is a message. PUT and DELETE are idempotent by definition, so their path
 is their key. A server is trusted to honor an idempotency key. Some POST requests only read: GraphQL
 queries, requests for a client's OAuth token, and, judging by their path, searches.
+
+The type of an effect's ``key`` matters. ``http_clients`` takes a string for an idempotency key, and
+then replays the earlier response instead of calling a fake server again. The key of PUT and DELETE
+must therefore stay a tuple. It has the real path, whereas the description masks ids, because it
+must be the same in every execution of the test.
 """
 
 import json
@@ -75,6 +80,7 @@ def own_key(text: str) -> str | None:
     if (step := current_step()) is None:
         return None
     for form in (text, unquote_plus(text)):
+        # The two differ only in a fork, where ``original_key`` is the key of the resumed call.
         for key in (step.idempotency_key, step.original_key):
             if found := re.search(rf"{re.escape(key)}[\w:/#.-]*", form):
                 return found[0]

@@ -6,6 +6,11 @@ Two kinds of libraries are patched:
   even if a mock answers it. ``http.request`` decides whether it is an effect or only a read.
 - Mocking libraries, such as responses and respx. Their patches report whether a response is *fixed*
   (prepared in advance) or computed by a callback of the test.
+
+That decides what a retry gets when it repeats a request of the crashed attempt. A fixed response is
+replayed. A callback's response is replayed if the call ``is_recognized`` as a repetition. Each
+``StandInCall`` starts with the source "service", a real server that gets every request, until a
+mocking library's patch corrects that with ``answered_by``.
 """
 
 import copy
@@ -68,6 +73,7 @@ def _begin(attempt: ObservedAttempt, request: Request) -> tuple[StandInCall, Any
     """
     method, url, _, body = request
     effect = http.request(*request)
+    # Only an idempotency key is a string. The key of PUT and DELETE is a tuple with their path.
     has_key = effect is not None and isinstance(effect.key, str)
     text = repr(body) if isinstance(body, str | bytes) else ""
     # ``steady`` masks generated ids and times, which differ between attempts.
@@ -75,7 +81,8 @@ def _begin(attempt: ObservedAttempt, request: Request) -> tuple[StandInCall, Any
     identity = method, steady(str(url)), key_or_body
     call = StandInCall(attempt, identity, "service", is_read=effect is None, keep=_duplicate)
     if effect is None:
-        return call, covered()
+        return call, covered()  # hides the read from the observer of sockets
+    # This raises ``Crash`` in a dead attempt, and may pause so that a second attempt overtakes it.
     attempt.before_write(effect.what)
     call.is_recognized = has_key or attempt.recorder.is_harmless(effect.what)
     return call, attempt.happening(effect)

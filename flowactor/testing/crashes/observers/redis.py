@@ -58,6 +58,8 @@ def _connect(pool: Any) -> Any:
 @contextmanager
 def _locking(attempt: ObservedAttempt, client: Any, *args: Any, **_: Any) -> Iterator[None]:
     """A key that is set only if it does not exist counts as a lock."""
+    # ``may_repeat`` means that a fault is aimed at this attempt. ``covered`` keeps the extra query
+    # from being observed. The functions in ``locks`` are called only if the attempt has died.
     if attempt.may_repeat and _sets_if_missing(args):
         with covered(), suppress(Exception), _connect(client.connection_pool) as separate_client:
             key = args[1]
@@ -75,7 +77,7 @@ def _sets_if_missing(command: Sequence[Any]) -> bool:
 def _release(pool: Any, key: Any, only_expiring: bool) -> bool:
     """Delete a lock. With ``only_expiring``, keep a lock without a timeout and return False."""
     with _connect(pool) as client:
-        if only_expiring and client.pttl(key) == -1:
+        if only_expiring and client.pttl(key) == -1:  # it exists, and has no timeout
             return False
         client.delete(key)
     return True
@@ -137,6 +139,8 @@ def _pipeline(pipeline: Any, *_: Any, **__: Any) -> Effect | None:
 def install() -> None:
     """Register the patches."""
     for module in ("redis.client", "redis.asyncio.client"):
+        # ``observe`` reports an effect, and hides the call from inner patches. So ``_locking`` must
+        # be added after it, as the outer patch. ``cover`` only hides traffic that changes no data.
         observe(f"{module}:Redis.execute_command", _command)
         surround(f"{module}:Redis.execute_command", _locking)
         observe(f"{module}:Pipeline.immediate_execute_command", _command)

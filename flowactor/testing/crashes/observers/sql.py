@@ -21,6 +21,13 @@ sets one of its own to roll back to.
 An open transaction may also be a real one, which the test has merely begun by reading a row. That
 shows only when the step commits after releasing a savepoint. The call is then added to
 ``Recorder.real_savepoints``, and the test is observed again without counting them as commits.
+
+A change must preserve these rules (the cases are in ``tests/ext/crashes/apps/databases.py``):
+
+- A dead attempt never commits, so ``attempt.check()`` comes before each write and each commit.
+- After a crash, an inherited transaction is only rolled back to a savepoint. A full rollback would
+  also remove the test's own rows.
+- ``findings`` parses the description "the commit to A, B", which users store in known findings.
 """
 
 import re
@@ -254,7 +261,8 @@ def _committing(attempt: ObservedAttempt, work: _Transaction) -> Iterator[None]:
     work.tables.clear()
     work.inner.clear()
     work.has_own_savepoint = False
-    # The connection of a test stays open, so one snapshot at the end of the call is enough.
+    # If the test has called the step without a node (``is_direct``), its connection stays open. So
+    # one snapshot at the end of the call is enough.
     is_deferred = (
         attempt.is_direct and work.is_inherited and attempt.thread == threading.get_ident()
     )
@@ -271,7 +279,7 @@ def _committing(attempt: ObservedAttempt, work: _Transaction) -> Iterator[None]:
 
 def _read_at_end(attempt: ObservedAttempt, work: _Transaction) -> Store:
     """Return a store whose snapshot is taken when the attempt ends, instead of at each commit."""
-    store = work.connection.store(True)
+    store = work.connection.store(True)  # only this connection sees the writes
     if isinstance(snapshot := store.read, DatabaseSnapshot):
         attempt.at_end.append(lambda: None if attempt.is_dead else snapshot.take())
         # This list is run from its end, so the snapshot is taken after the rollback.
@@ -303,7 +311,7 @@ def _write(attempt: ObservedAttempt, work: _Transaction, sql: str) -> bool:
         # Skip ``before_write``, which may pause this attempt so that a second one overtakes it. The
         # second attempt would wait for this one's locks, or share its connection.
         attempt.check()
-        attempt.here()
+        attempt.here()  # notes the line, and that the enclosing fakes have real effects
     else:
         attempt.before_write(f"the write to {table}" if table else "a write")
     is_first_write = not work.tables
@@ -325,7 +333,7 @@ def _set_own_savepoint(attempt: ObservedAttempt, work: _Transaction) -> None:
     """If the attempt may crash, make it possible to roll back its writes without the test's."""
     if attempt.may_repeat:
         with covered():
-            work.connection.undo(_OWN_SAVEPOINT)
+            work.connection.undo(_OWN_SAVEPOINT)  # despite its name, this sets the savepoint
         work.has_own_savepoint = True
 
 

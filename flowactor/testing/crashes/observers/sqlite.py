@@ -47,7 +47,7 @@ def _tables(db: sqlite3.Connection) -> dict[str, Any]:
     are masked, because a harmless retry may give the same row another id.
     """
     listed = _query(db, "SELECT name, rootpage FROM sqlite_master WHERE type = 'table'")
-    virtual = [name for name, page in listed if not page]
+    virtual = [name for name, page in listed if not page]  # virtual tables have no root page
     shadows = {f"{name}_{suffix}" for name in virtual for suffix in _SHADOWS}
     names = [x for x, _ in listed if not x.startswith(sql.OWN_TABLES) and x not in shadows]
     visible = "SELECT name, type, pk FROM pragma_table_xinfo(?) WHERE hidden <> 1"
@@ -61,6 +61,7 @@ def _tables(db: sqlite3.Connection) -> dict[str, Any]:
                 serials[table] = key_name
     tables: dict[str, Any] = {}
     if any(name == "sqlite_sequence" for name, _ in listed):
+        # A ``range`` in place of rows tells the trial which numbers a sequence has handed out.
         used = _query(db, "SELECT name, seq FROM sqlite_sequence")
         tables |= {f"{name} (sequence)": range(1, last + 1) for name, last in used}
     for table, table_columns in columns.items():
@@ -89,7 +90,8 @@ def _read_files(paths: Mapping[str, str]) -> dict[str, Any]:
 
 def _store(db: sqlite3.Connection, is_private: bool) -> Store:
     """Describe how to read this database: from its files if possible, and otherwise through this
-    connection.
+    connection. If ``is_private``, the writes are in the test's open transaction, which no other
+    connection can see.
     """
     paths = {name: path for _, name, path in _query(db, "PRAGMA database_list") if path}
     if "main" in paths and not is_private:
@@ -119,11 +121,11 @@ def _observed(db: sqlite3.Connection, text: object) -> AbstractContextManager[No
     if (attempt := current_attempt()) is None or not isinstance(text, str):
         return nullcontext()
     connection = sql.DriverConnection(
-        db,
-        lambda: db.in_transaction,
-        functools.partial(_autocommits, db),
-        functools.partial(_undo, db),
-        functools.partial(_store, db),
+        raw=db,
+        in_transaction=lambda: db.in_transaction,
+        autocommits=functools.partial(_autocommits, db),
+        undo=functools.partial(_undo, db),
+        store=functools.partial(_store, db),
         is_always_open=getattr(db, "autocommit", None) is False,
         has_functions=False,
     )
@@ -140,6 +142,7 @@ class _Cursor(sqlite3.Cursor):
             return super().executemany(text, *args)
 
     def executescript(self, text: str, /) -> Any:
+        # The added "commit" is not executed. It makes ``sql`` count the writes as committed.
         with _observed(self.connection, f"{text}\n;commit"):
             return super().executescript(text)
 
