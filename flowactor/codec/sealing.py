@@ -31,6 +31,16 @@ its base.
 deleted from the value. So a value that outlives its base is instead sealed *in parts*. The box
 holds a digest of the value, and is followed by one envelope for each consecutive slice. The next
 version reuses the envelopes of the slices that it still contains.
+
+**A change must preserve** these rules (``tests/codec/test_sealing.py``):
+
+- A salt never encrypts two different contents, because the nonce is constant. ``_new_cipher`` hands
+  out each salt with one atomic ``pop``. ``without_delta`` derives its salt from the stored bytes,
+  so if its output ever changes, that derivation must change too.
+- Every blob id of a value appears unbroken in its stored bytes. Otherwise the blob would look
+  unused, and could be deleted.
+- ``_header`` and ``_ENVELOPE`` describe the same bytes, and stored envelopes stay readable.
+- An opened value is reused only with the same key ring, so removing a key takes effect.
 """
 
 import hmac
@@ -318,6 +328,7 @@ class Sealer:
         previous_number, _ = _version_at(similar)
         number = previous_number + 1
         # The base is not always the previous version. Skipping versions keeps the chains short.
+        # None means that this version should be stored whole.
         wanted = base_number(number)
         if wanted is None or not similar or key_id_of(similar) != key_id or is_sealed(data):
             return None
@@ -334,7 +345,7 @@ class Sealer:
         except UnsealError:
             return None
         body = make_delta(data, earlier)
-        delta = self._envelope(ring, key_id, data, _DELTA + number.to_bytes(2), body, earlier)
+        delta = self._envelope(ring, key_id, data, _DELTA + number.to_bytes(2), body, base=earlier)
         # The chain may be at most twice as large as the value, and the delta must save a quarter.
         if len(delta) > min(room, len(data) * 3 // 4):
             return None
@@ -377,7 +388,7 @@ class Sealer:
                 form = _PLAIN if body is part else _ZLIB
                 pieces.append(self._envelope(ring, key_id, part, form, body))
         joined = b"".join(similar[x.start : x.stop] if isinstance(x, range) else x for x in pieces)
-        return [self._envelope(ring, key_id, data, _PARTS, _digest(data), joined), *pieces]
+        return [self._envelope(ring, key_id, data, _PARTS, _digest(data), base=joined), *pieces]
 
     def _envelope(
         self,

@@ -24,6 +24,24 @@ process need not decode them.
 Equal values of one type have equal bytes on every node, whatever its hash seed (rule
 *canonical_bytes*), because standby nodes compare the bytes that they compute with the recorded
 ones.
+
+A variable named ``plain`` holds a wire form. A *context* is an outer envelope with the caller's
+``fa.context`` values. ``level_in_effect(x)`` is the level of the run whose workflow code is
+executing, or ``x`` outside workflow code. These fields of ``CALL`` also decide branches here:
+
+- ``is_request``: a client is encoding a value that a node will check.
+- ``source`` and ``work``: a caller's value is being decoded, and the effort is limited.
+- ``kept``: stored fields that the current classes lack must be written back with their objects.
+- ``differences``: a collector wants to know how stored values differ from their classes, which only
+  real decoding can tell.
+
+**A change must preserve** these rules:
+
+- Each level keeps its bytes and its error messages, because histories contain both.
+- Generated code and cached copies give the same result as the reference
+  (``tests/codec/shortcuts``).
+- A caller's bytes pass ``check_collections`` before they are parsed
+  (``tests/codec/payloads/test_costly_input.py``).
 """
 
 import json
@@ -189,7 +207,9 @@ def _with_tail(data: bytes, tail: bytes) -> bytes:
 
 
 def _check_comes_back(value: Any, hint: Any, where: str, risk: str) -> None:
-    """Refuse a value unless reading and writing it again gives the same bytes."""
+    """Refuse a value unless reading and writing it again gives the same bytes. This is needed only
+    if its description lists a ``risk``: a reason why its types may not come back equal.
+    """
     outer = CALL.named, CALL.is_request, CALL.kept
     CALL.is_request = False
     CALL.kept = None
@@ -305,11 +325,16 @@ def replacement_of(
     finally:
         new = kept.new
         kept.new = before
+    # ``new`` names the classes of written objects that were created rather than read, and
+    # ``by_class`` the classes that lack stored fields. An object in both may be a copy that has
+    # lost those fields.
     may_be_copy = not new.isdisjoint(kept.by_class) or level_in_effect(LEVEL) < KEPT_FIELDS
     if stored and may_be_copy and stored != data:
+        # These objects are only compared, so their fields must not be tracked.
         with kept.ignoring():
             value = decode_payload(stored, hint, where, keeps_type=True)
         is_same = comparable(encode_exact(value, hint, where)) == comparable(encode())
+        # ``concerns`` is true if the payload may contain a class that lacks stored fields.
         if is_same and kept.concerns(stored):
             return stored
     kept.new |= new
@@ -375,6 +400,7 @@ def decode_fields(data: bytes, where: str) -> dict[str, Any]:
         fields: dict[str, Any] = read_changed(stored, dict[str, Any], strict=False)
         return fields
     # Some field is unreadable, so read the fields one by one.
+    # Item 1 of an annotation is the map itself, without the order of its keys.
     plain = plain.value[1] if is_annotated(plain) else plain
     if not isinstance(plain, Mapping):
         raise InvalidInput(f"{where}: expected a map, got {shown(plain)}")
@@ -388,7 +414,9 @@ def decode_fields(data: bytes, where: str) -> dict[str, Any]:
 
 def _readable(plain: Any, types: StoredTypes | None) -> Any:
     try:
-        return read_changed(Stored(plain, None, Reading(types), False), Any, strict=False)
+        return read_changed(
+            Stored(plain, None, Reading(types), keeps_type=False), Any, strict=False
+        )
     except TypeMismatch as error:
         return f"<{error.text}>"
 
@@ -528,6 +556,7 @@ def _decode_arguments(
     if not tail:
         return _by_position(data, b"", hints, required, where, strict)
     try:
+        # ``tail_with(b"")`` describes the current parameter names, and no types.
         if parameters is not None and tail == parameters.tail_with(b""):  # the usual case
             tail = b""
             stored = None
@@ -629,7 +658,7 @@ def _copies_in(
         for each, value in recent_values.take(data)
         if bool(each.start) == in_array  # an argument follows the array's head, so it is not at 0
         and each.argument < len(hints)
-        and each.encoded.write is writer_of(hints[each.argument] or Any, True)
+        and each.encoded.write is writer_of(hints[each.argument] or Any, compact=True)
     ]
 
 
@@ -914,6 +943,7 @@ def _write_quickly(
 
 
 def _lowest(level: int) -> int:
+    """The lowest level that may affect the bytes. Cached bytes are reused only at that level."""
     return min(level, CALL.level, level_in_effect(level))
 
 
@@ -959,14 +989,15 @@ def _decode_value(
     description. The first ``try`` uses generated code, and the second the reference decoder.
     """
     if source:
+        # The app has named these classes, so the guard may let their constructors run.
         declare(hint)
     try:
         if type(plain) is Stored:
             pass  # its types have changed, which the generated readers cannot handle
         elif not source:
-            return reader_of(hint, False, short, undescribed)(plain)
+            return reader_of(hint, strict=False, short=short, undescribed=undescribed)(plain)
         elif source == "cbor":
-            return from_caller(source, reader_of(hint, strict, False), plain)
+            return from_caller(source, reader_of(hint, strict, short=False), plain)
     except Exception:  # noqa: BLE001, S110  # the reference finds the message and the path
         pass
     try:

@@ -33,6 +33,7 @@ _NOT_SCHEMAS: Final = frozenset(
 
 def validate(cls: Any, value: Any, work: InputWork | None) -> Any:
     """Like ``cls.model_validate``. ``work`` is None for a recorded value, which has no limits."""
+    # Tell the collector of class changes that another read may get different defaults.
     if CALL.differences is not None and _traits_of(cls).has_factories:
         CALL.differences.may_have_filled = True
     if work is None:
@@ -109,6 +110,7 @@ def _validator_of(schema: Any, *, counts: bool) -> Any:
     make = sys.modules["pydantic_core"].SchemaValidator
     bounded = _bounded(schema, counts=counts)
     try:
+        # Otherwise Pydantic would reuse each model's own validator and ignore the copy.
         return make(bounded, _use_prebuilt=False)
     except TypeError:  # older versions lack this parameter
         return make(bounded)
@@ -132,6 +134,7 @@ def _bounded(schema: Any, *, counts: bool = True) -> Any:
     if kind in _COLLECTIONS:
         node["fail_fast"] = True
     if kind == "model":
+        # A custom ``__init__`` would validate with the original, unbounded schema.
         node["custom_init"] = False
     return _counted(node, kind) if counts else node
 

@@ -16,6 +16,19 @@ The same hooks read stored values and untrusted input. For the latter, the ``che
 ``payloads.guard`` keep undeclared classes from running code, and ``CALL.work`` limits the effort.
 Both do nothing for stored values. Tests of the level preserve what older runs saw, because their
 replays must get the same values.
+
+``CALL.source`` is non-empty for untrusted input. ``announce(cls)`` lets the workflow engine make a
+class's methods iterate over sets deterministically, so it must precede the first object.
+``self.converter`` is the cattrs object, whereas a ``Converter`` comes from the user's
+``fa.register_converter``.
+
+**A change must preserve** these rules:
+
+- Every form that a release has written stays readable, and gives the same value.
+- Each ``check_*`` call comes before the code that it guards
+  (``tests/codec/payloads/test_undeclared_classes.py``).
+- ``shortcuts.readers`` decodes ordinary values without these hooks, and must give the same results
+  (``tests/codec/shortcuts/test_generated_code.py``).
 """
 
 import binascii
@@ -458,10 +471,10 @@ class Reader:
         others = {field.name for field in layout_of(cls).fields if not field.is_parameter}
         is_plain = layout_of(cls).is_plain
         hints = {} if is_plain else field_hints(hint) | unannotated_fields(cls)
-        marks = cattrs_overrides(cls)
+        user_overrides = cattrs_overrides(cls)
         lazy: Any = {}
         for field_name, field_hint in self.lazy_hints(hint).items():
-            mark = marks.get(field_name, override())
+            mark = user_overrides.get(field_name, override())
             hook = mark.struct_hook or self.lazily(field_hint)  # the user's own hook comes first
             lazy[field_name] = attrs.evolve(mark, struct_hook=hook)
         read = make_dict_structure_fn(
@@ -491,8 +504,9 @@ class Reader:
                 check_constructor(cls, value.keys() - others)
             # A result without an annotation was written while its class was plain. The constructor
             # may convert fields now, so ``rebuild`` puts the stored values back afterwards.
-            if not is_plain and CALL.is_result and not marks:
+            if not is_plain and CALL.is_result and not user_overrides:
                 return rebuild(cls, self.fields(value, hints), initialize=True)
+            # A stored map has such a field if it was still a parameter when the map was written.
             assigns_others = others and (self.json or (not self.strict and _is_unconverted()))
             if not assigns_others:
                 made = read(value, hint)
@@ -574,6 +588,8 @@ class Reader:
         announce(cls)
 
         def decode(value: Any, _: Any) -> Any:
+            # The annotation's name (item 0) may belong to the enum or to a member's value. An enum
+            # without members is a base class, so its values name a subclass.
             if is_annotated(value) and (is_named(value.value[0], cls) or not cls.__members__):
                 return self.exact(value, cls)
             raw = self.any(untagged(value, type_name(cls)))
@@ -868,6 +884,9 @@ class Reader:
             made = self.hook(target)(first, target)
             made = self.with_own_types(made, first, target) if had_no_hint else made
         else:
+            # ``encoder._with_class`` writes ``rest``. "order" undoes the sorting of keys, "items"
+            # is the content of a deque without a hint, "state" is the ``__dict__``, and
+            # "attributes" has the slots.
             if "order" in rest:
                 first = reordered(first, rest["order"])
             if "items" in rest and base is collections.deque:

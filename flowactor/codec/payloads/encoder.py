@@ -18,6 +18,15 @@ because their histories contain both. That is the purpose of level tests such as
 
 An encoder looks up the encoders of its parts (``hooks``) at its first call, so that types may be
 recursive. Several threads may do that at once, so the list is filled in a single assignment.
+
+**Side effects.** ``CALL`` is the thread's state for the current payload. ``findable``, ``_noted``
+and ``note_member`` add classes and enum members to ``CALL.named``, from which the payload's
+description is built. Without that entry, a later change to the class could go unnoticed.
+``CALL.is_request`` means that a client is encoding. ``CALL.kept`` holds the stored fields that the
+current classes lack, which are written back with their objects so that a rollback loses no data.
+
+``tests/codec/payloads/test_equal_or_refused.py`` checks that values come back equal, and
+``tests/codec/shortcuts/test_generated_code.py`` compares this module with the generated writers.
 """
 
 import collections
@@ -187,7 +196,7 @@ def _is_described() -> bool:
     return level_in_effect(CALL.level) >= DESCRIBED_VALUES
 
 
-def _changed(value: Any, plain: Any) -> TypeMismatch:
+def _would_change_error(value: Any, plain: Any) -> TypeMismatch:
     base = type_name(type(plain))
     return TypeMismatch(
         f"{shown(value)} of type {type_name(type(value))} cannot be stored, because it would come"
@@ -204,7 +213,7 @@ def _check_equal(value: Any, plain: Any) -> None:
     with suppress(Exception):  # users' code; a value that cannot be compared is not equal
         if value == plain:
             return
-    raise _changed(value, plain)
+    raise _would_change_error(value, plain)
 
 
 def _atom(value: Any, base: type) -> Any:
@@ -313,6 +322,7 @@ def _noted(cls: type) -> str:
     if cls not in CALL.named:
         CALL.named |= {cls}
     if CALL.is_request:
+        # The guard of a node in this process then trusts the class.
         note_sent(cls)
     return type_name(cls)
 
@@ -646,6 +656,7 @@ def _fields_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
     write = made_of(text_hints(hint))
     hints = field_hints(hint)
     # cattrs encodes a type variable by the class of the value, without naming that class.
+    # So such fields get our own hooks.
     open_hints = {name: found for name, found in hints.items() if _has_variable(found)}
     # It does the same for a field without any type.
     untyped = {name: Any for name, found in unannotated_fields(cls).items() if found is Any}

@@ -81,6 +81,7 @@ class Layout:
 @functools.cache
 def layout_of(cls: type) -> Layout:
     """The layout of an attrs class or a dataclass."""
+    # Let the workflow engine make the class's methods iterate over sets in a fixed order.
     announce(cls)
     fields = _attrs_fields(cls) if attrs.has(cls) else _dataclass_fields(cls)
     hooks = ("__attrs_pre_init__", "__attrs_post_init__", "__post_init__")
@@ -143,6 +144,7 @@ def cattrs_overrides(cls: Any) -> dict[str, Any]:
     return {
         name: mark
         for name, hint in hints.items()
+        # Reversed, so that the first of several overrides wins.
         for mark in reversed(getattr(hint, "__metadata__", ()))
         if type(mark).__module__.startswith("cattrs")
     }

@@ -245,7 +245,9 @@ _recurring_places: Final = lru_cache(512)(_places)
 
 
 def reordered(plain: Mapping[Any, Any], places: Sequence[int]) -> dict[Any, Any]:
-    """Undo the sorting of the keys: the inverse of ``in_order``."""
+    """Undo the sorting of the keys: the inverse of ``in_order``. ``plain`` must still have the
+    canonical order in which it was stored.
+    """
     items = list(plain.items())
     return dict([items[place] for place in places])
 

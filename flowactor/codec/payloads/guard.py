@@ -33,6 +33,9 @@ not fields.
 An operator can bypass the rule through an imported history or a cluster variable, which count as
 recorded values. Released versions stored objects that only their constructor can rebuild, and a
 forged value is indistinguishable from these.
+
+**When you change the decoders,** put a check before every new call into a class. A missing check
+raises no error, so add a case to ``tests/codec/payloads/test_undeclared_classes.py``.
 """
 
 import collections
@@ -103,6 +106,7 @@ def from_caller(source: str, decode: Callable[[*Ts], T], /, *args: *Ts) -> T:
     before = call.source, call.refusal, call.elements
     call.source = source
     call.refusal = ""
+    # ``check_expansion`` adds up the lengths of this value's ranges and networks here.
     call.elements = 0
     try:
         value = with_work_limit(decode, *args)
@@ -152,6 +156,8 @@ def _permit(cls: type, code: str | None) -> None:
     """
     if code is None or _IS_OPERATOR.get():
         return
+    # ``was_sent``: a client in this process has encoded the class, so the program uses it as a
+    # value.
     if is_declared(cls) or (CALL.source == "cbor" and was_sent(cls)):
         return
     refuse(
@@ -210,6 +216,7 @@ def check_hashing(value: T, *also: str) -> T:
     """
     if type(value) is not str and (work := CALL.work):
         _check_key_code(value, *also)
+        # With ``also``, this is a second check of a value that has been counted already.
         if not also:
             with suppress(TypeError):  # whoever hashes it reports that
                 work.count_key(value)

@@ -86,6 +86,7 @@ def _head_pattern(majors: tuple[int, ...]) -> bytes:
 def _plain_pattern() -> re.Pattern[bytes]:
     """Matches items up to a long string, a large map, or a tag that does not name a class."""
     short = _heads((0, 1, 4, 5, 7), *range(24))
+    # The 64 must not exceed ``EQUAL_HASHES_MAX``, because the keys of these maps are not checked.
     class_tag_or_small_map = rb"\xd8\x1b|\xb8[\x00-\x40]"  # tag 27, or up to 64 entries
     others = _head_pattern((0, 1, 4, 7)), class_tag_or_small_map, _string_pattern()
     return re.compile(b"%b*+(?:(?:%b)%b*+)*+" % (short, b"|".join(others), short), re.DOTALL)
@@ -217,6 +218,7 @@ class _Open:
         if is_tag:
             self.left = 1
         elif is_map:
+            # An indefinite map starts at -2, so an even count still means that a key is next.
             self.left = 2 * number  # keys and values
         else:
             self.left = number

@@ -82,6 +82,8 @@ _WIDE_RANGE: Final = re.compile(r"-(?:[^\x00-\u0fff]|\\[uUN])")
 def _pattern(plain: Any) -> re.Pattern[Any]:
     source = plain[0]
     flags = 0 if len(plain) == 1 else plain[1]
+    # ``source`` and ``work`` of ``CALL`` are set for a caller's input. Recorded values have no
+    # limits.
     if CALL.source and (len(source) > PATTERN_CHARACTERS_MAX or flags & re.DEBUG):
         raise TypeMismatch(
             f"a pattern may have at most {PATTERN_CHARACTERS_MAX} characters, and not re.DEBUG"
@@ -206,13 +208,14 @@ def with_zone(value: Any, rest: Any) -> Any:
 # -- subclasses of builtins ---------------------------------------------------------------------
 
 _ATOMS: Final = (str, int, float, bytes)
-_ORDERED: Final = (collections.OrderedDict, collections.defaultdict, collections.Counter, dict)
+_DICTS: Final = (collections.OrderedDict, collections.defaultdict, collections.Counter, dict)
 _COLLECTIONS: Final = (tuple, list, set, frozenset, collections.deque)
 
 
 def base_of(cls: type) -> Any:
     """The builtin type that ``cls`` extends, or is. None if there is none."""
-    for base in (*_ATOMS, *_ORDERED, *_COLLECTIONS):
+    # The first match wins, so ``dict`` must come after its subclasses.
+    for base in (*_ATOMS, *_DICTS, *_COLLECTIONS):
         if issubclass(cls, base):
             return base
     return None
@@ -264,7 +267,7 @@ def rebuild_subclass(cls: Any, value: Any, rest: Mapping[str, Any]) -> Any:
     base = base_of(cls)
     if base in (*_ATOMS, tuple, frozenset):
         made = base.__new__(cls, value)
-    elif base in _ORDERED:
+    elif base in _DICTS:
         made = base.__new__(cls)
         if factory := rest.get("factory"):
             collections.defaultdict.__init__(made, _FACTORIES[factory])

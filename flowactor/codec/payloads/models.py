@@ -7,6 +7,11 @@ password, for example, would hash it again at every replay.
 
 JSON or a dict from a caller has never been validated, so ``model_from_input`` passes it to
 Pydantic.
+
+The order of the parts is a stored format, and the decoder recognizes a model by their number.
+``shortcuts.writers``, ``readers`` and ``copies`` handle the same parts without this module, so
+change them together (``tests/codec/shortcuts``). ``CALL.work`` and the ``check_*`` functions limit
+a caller's input, and do nothing for recorded values.
 """
 
 import copy
@@ -207,6 +212,7 @@ def with_enum_values(value: Any, plain: Any) -> Any:
     name, the field held a plain value, and decoding has turned that value into a member.
     """
     kind = type(value)
+    # If classes have changed, the wire form is wrapped together with its earlier type.
     if type(plain) is Stored:
         plain = plain.plain
     if isinstance(value, enum.Enum):
@@ -234,7 +240,7 @@ def with_decoded_fields(
     """
     declared = declared_fields(cls)
     if isinstance(plain, CBORTag) and not cls.__pydantic_root_model__:
-        plain = plain.value[1]
+        plain = plain.value[1]  # drop the type name
     if cls.__pydantic_root_model__ and is_chosen(hint := declared["root"].annotation):
         match plain:
             case CBORTag(value=[_, {"root": root}]) | {"root": root}:  # as it is shown
@@ -266,6 +272,7 @@ def model_from_input(cls: Any, value: Any) -> Any:
         declared_fields(cls)  # resolves its forward references, or raises
     if cls.__pydantic_root_model__ and isinstance(value, dict) and set(value) == {"root"}:
         value = value["root"]  # as it is shown
+    # Apply declared renames. Pydantic would ignore a field that is sent under its old name.
     value = with_current_names(value, cls)
     check_model_input(cls, value)
     try:

@@ -18,6 +18,11 @@ Enum                                    its value
 If the hint does not determine the type - under ``Any``, in a union of several types, for a subclass
 of the class in the hint - the types below ``dict`` in the table are wrapped in CBOR tag 27 ("object
 with a type name"): ``27([name, wire form])``.
+
+The results of ``type_name``, ``tag_of`` and ``describe`` are stored in payloads, so they must not
+change. ``STORED_NAMES`` and ``CURRENT_NAMES`` translate the names of flowactor's own classes that
+have moved. ``CALL.source`` is ``"cbor"`` or ``"json"`` while a caller's untrusted value is being
+decoded, and otherwise empty.
 """
 
 import collections
@@ -490,6 +495,7 @@ def find_imported(name: str) -> object | None:
                 break
             found = _defined_in(found, part) if is_from_caller else getattr(found, part, None)
             if found is _COMPUTED:
+                # This refuses the whole value, even if another member of a union accepts it.
                 CALL.refusal = CALL.refusal or f"the type {name!r} is not known in this process"
                 return None
         if found is not None:

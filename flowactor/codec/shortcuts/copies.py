@@ -14,6 +14,11 @@ came from the decoder, or if the generated writers have accepted it.
 A snapshot can also *watch* a value, which means detecting later modifications. It is always the
 run's own object that is watched. If a run passes an argument to a step, that is the original. If a
 run receives a result, it is the copy, and the snapshot is taken ``for_reader``.
+
+**A change must preserve** two rules (``tests/codec/shortcuts/test_recent_values.py``). A copy
+shares no mutable part with the original or with another reader's copy. And each copier adds every
+mutable part to ``_Parts``: a missed modification would make a run send outdated bytes, whereas a
+false alarm only costs time.
 """
 
 import enum
@@ -151,6 +156,7 @@ class _Copied:
         self._value: Final = _copy(value, parts)
         self._parts: Final = parts
         if type(value) is list:
+            # ``recent_values`` compares the items of the outermost list itself.
             parts.collections.pop()  # the list itself, which may grow
 
     def value(self) -> Any:
@@ -161,6 +167,7 @@ class _Copied:
         return self._value
 
     def watch(self, _items: list[Any], /) -> Test | None:
+        # Copying has already collected the parts of these items.
         return self._parts.watch()
 
 

@@ -13,6 +13,12 @@ hint.
 
 Arrays and maps inside a tag are decoded as ``tuple`` and ``FrozenMap``, and elsewhere as ``list``
 and ``dict``. Nobody else has a reference to the latter, so a reader may return them as they are.
+
+**A change must preserve** the reference's results
+(``tests/codec/shortcuts/test_generated_code.py``). Falling back or raising is safe, but accepting
+more is not. Readers also get untrusted input, so ``check_constructor`` must precede a class's own
+code. ``announce`` must precede a class's first object, because it lets the workflow engine make the
+class's methods iterate over sets in a fixed order.
 """
 
 import typing
@@ -93,6 +99,7 @@ def _model_name(plain: Any) -> Any:
     """The class name of a model in either form. None for most other values."""
     if type(plain) in _MAPS:
         label = plain.get(MODEL_KEY)
+        # The label is the name, or an array of the name and the fields that were not set.
         return label[0] if type(label) in ARRAYS else label
     if is_annotated(plain):
         name, first, rest = plain.value
@@ -370,6 +377,8 @@ class _Readers:
         is_ambiguous = any(look_alikes(members)) or len(set(names)) < len(names)
         if is_ambiguous or {None, HintShape.ANY} & set(shapes):
             return [*lines, _OTHER]
+        # In the generated code, ``tag`` is the content of the CBOR tag: ``(name, wire form)``. In
+        # the loop below, it is the name that a member is stored with.
         lines.append(f"model = {source.name(_model_name)}(plain)")
         lines.append(
             f"tag = plain.value if type(plain) is CBORTag and plain.tag == {OBJECT_TAG} else ()"

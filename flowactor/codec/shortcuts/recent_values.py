@@ -26,6 +26,14 @@ its bytes are reused. If it is a list that has only grown, only the new items ar
 
 A value is not cached if the writer sets ``CALL.is_unusual``, which means that a copy might differ
 from the decoded value.
+
+**A change must preserve** these rules (``tests/codec/shortcuts/test_recent_values.py``):
+
+- Bytes are reused only for the same writer and level, and for identical, unmodified objects.
+- Reusing bytes adds their classes to ``CALL.named``, as the writer would have. The payload's
+  description is built from that set.
+- An entry is popped from ``_WRITTEN`` before its list of copies changes, so that two threads never
+  get the same copy.
 """
 
 from collections.abc import Sequence
@@ -145,7 +153,7 @@ def write_value(
     ``argument`` is the value's position among the arguments. If ``out`` is not empty, the value is
     inside the array of arguments, so its nesting depth is 1.
     """
-    run = ACTIVE.scheduler
+    run = ACTIVE.scheduler  # None outside workflow code
     start = len(out)
     named_earlier = CALL.named
     if run is None:
@@ -271,7 +279,7 @@ def written(payload: bytes, copies: Sequence[Copy] | _Checked, where: str) -> No
     """Note a large payload that was just encoded, and keep the copies of its values."""
     entry = _WRITTEN.pop(hash(payload), None)
     if entry is None or entry.payload != payload:
-        entry = _Written(0, where, payload if copies else b"", [])
+        entry = _Written(size=0, where=where, payload=payload if copies else b"", copies=[])
     if copies:
         # A fan-out passes one value to many steps. They share a snapshot, which counts only once.
         is_shared = entry.copies[-1:] == [copies]
@@ -334,6 +342,8 @@ def checked_tree(payload: bytes) -> list[Any] | None:
     """
     match _WRITTEN.get(hash(payload)):
         # The newest copy must be a ``_Checked`` whose ``is_wire`` is true.
-        case _Written(payload=kept, copies=[*_, _Checked(_, snapshot, True)]) if kept == payload:
+        case _Written(payload=kept, copies=[*_, _Checked(snapshot=snapshot, is_wire=True)]) if (
+            kept == payload
+        ):
             return snapshot.value() if snapshot.is_reusable else None
     return None

@@ -18,6 +18,15 @@ dataclass with the field ``sku: str``::
     x = value.sku
     if type(x) is str: b = x.encode(); n = len(b); out += STRINGS[n] if n < 256 else ...; out += b
     else: write_str(x, out, depth)
+
+**A change must preserve** these rules (``tests/codec/shortcuts/test_generated_code.py``):
+
+- The exact form has the same bytes as the reference's. Falling back or raising is safe.
+- ``depth`` never underestimates the CBOR nesting, or a stored value could be unreadable.
+- ``findable`` and ``note_member`` are called for every value, because they add to the description
+  of the current payload.
+- If a copy of a value could differ from the decoded value, ``CALL.is_unusual`` is set, as ``other``
+  always does. Otherwise ``recent_values`` could give a run something else than its replay gets.
 """
 
 import math
@@ -461,6 +470,7 @@ class _Writers:
             "if has_more:",
             "    for x in (extra, private): BY_CLASS[type(x)](x, out, depth)",
         ]
+        # The four levels are the tag, its array, the array of parts, and the map of fields.
         return [_fall_back_if("type(value) is not cls"), *_or_reference(4, body)]
 
     def _model_frame(

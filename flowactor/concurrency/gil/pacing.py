@@ -189,6 +189,7 @@ class _Pacer:
         self._forget_start(body)
         self._pauses.remove(body)
         if self._thread.is_running():
+            # ``measure`` returns the body's CPU time since the previous call.
             self._own_seconds += body.measure()
         self._hand_out()
 
@@ -274,6 +275,8 @@ class _Pacer:
             with suppress(Empty):
                 self._alarm.get(timeout=_REST_SECONDS)
             self._caught_up_at = monotonic()
+        # Bodies *hurry*, taking very short turns, while a paused one may hold a lock that another
+        # thread needs. Turns change only at a look.
         pause = _LOOK_SECONDS / 3 if self._pauses.is_hurrying else _LOOK_SECONDS
         if began - self._passed_on_at < _FLOWING_SECONDS and not self._pauses.paused:
             pause = _FLOWING_SECONDS
@@ -322,6 +325,7 @@ class _Pacer:
         wait for the GIL ``is_bearable``, and lower it otherwise.
         """
         for body in list(self._pauses.awake):
+            # It was neither blocked nor polling at this look, and is within ``PERMIT_SECONDS``.
             if body.is_computing and body.needs_permit:
                 self._holders[body] = None
             else:

@@ -102,6 +102,7 @@ class Pauses:
         sleep. Any other body may just have got a lock, so paused bodies are no reason to stop it.
         """
         is_crowded = self._wakeups >= _WAKEUPS_MAX or (was_idle and bool(self.paused))
+        # ``is_interrupted`` means that the gate was placed to stop a running body.
         must_pause = body.is_interrupted or is_crowded
         if must_pause and not may_pause(frame):
             return  # the gate stays, and fires again at a safer place
@@ -113,13 +114,16 @@ class Pauses:
         if self._wakeups == 2 * _WAKEUPS_MAX and len(self.asleep) > PERMITS_MAX:
             # A stampede begins (see ``balance``), so lengthen Python's GIL switch interval.
             SWITCH_INTERVAL.request(self, len(self.asleep) * _SWITCH_SECONDS_PER_SLEEPER)
+        # A body that has entered a new ``with`` or ``try`` block is spared once, since it may hold
+        # a lock briefly. Otherwise ``is_spared`` sets ``body.places``, which ``_favor`` reads.
         if must_pause and not body.is_spared(open_blocks(frame)):
             body.is_favored = False
             body.set_waiting(True)
             self.paused.append(body)
             self._on_pause(body)
-            body.resumed.get()
+            body.resumed.get()  # this is the pause
             body.set_waiting(False)
+        # Clear ``is_interrupted``, and restart ``slice_seconds``, the CPU time of this turn.
         body.begin_slice()
         self.awake[body] = None
 
@@ -158,6 +162,8 @@ class Pauses:
             self._resume(max(self._batch, PERMITS_MIN - len(computing)))
         else:
             self._take_turns(computing)
+        # A blocked body has used no CPU time since the last look. A body that only polls is neither
+        # blocked nor computing.
         blocked = [body for body in awake if body.is_blocked]
         if len(blocked) > _WAKEUPS_MAX:
             self._add_gates(blocked, is_interrupted=False)

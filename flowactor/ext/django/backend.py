@@ -89,6 +89,7 @@ class Backend(BaseTaskBackend):
         result_id = outbox.new_key(call)
         not_before = 0.0 if job.run_after is None else job.run_after.timestamp()
         not_before = min(not_before, job.enqueued_at.timestamp() + _DELAY_SECONDS_MAX)
+        # The result id is also the row's primary key, by which ``_in_outbox`` finds it.
         row = attrs.evolve(outbox.Start.of(call, result_id), key=result_id, not_before=not_before)
         try:
             start_row(row)

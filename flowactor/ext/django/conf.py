@@ -50,6 +50,7 @@ _KINDS: Final[dict[str, tuple[Any, str]]] = {
     "keep": (int | float | timedelta, "seconds or a timedelta"),
     "timeout": (int | float | timedelta, "seconds or a timedelta"),
     "concurrency": (int | Mapping, "a whole number, or a dict with a number for each queue"),
+    # Options of tasks, such as ``retry`` and ``expires``, that can be set for whole queues.
     **{
         name: (kind | Mapping, f"{description}, or a dict with a value for each queue")
         for name, (kind, description) in SHARED_KINDS.items()

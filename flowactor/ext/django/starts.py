@@ -169,6 +169,7 @@ def _send_directly(
         if not config.databases:
             raise
         _LAST_OUTAGE[config.connect] = system.now()
+        # ``attempted`` makes the relay check for a run from this attempt before it repeats it.
         return evolve(row, attempted=began) if error.outcome_unknown else row
     if obstacle and not config.databases:
         raise obstacle
@@ -177,6 +178,7 @@ def _send_directly(
 
 def _keeps_order(client: fa.sync.Client, call: fa.Call) -> bool:
     """True if the order of the call's line matters. See ``outbox.ordering``."""
+    # ``place`` is the call's queue and queue key. Only a call with a queue has a line.
     assert call.place is not None
     return bool(call.place.key) or client.queues.describe(call.place.queue).queue.concurrency == 1
 

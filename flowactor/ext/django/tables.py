@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 
+# The delivery state of a new row. ``attempted``, ``due`` and ``refused`` are times, with 0 for
+# none. ``patience`` is the number of extra seconds for which a refused message is retried.
 _NEW: Final = {"attempted": 0.0, "due": 0.0, "error": ""}
 _DEFAULTS: Final = {"starts": _NEW, "messages": {**_NEW, "refused": 0.0, "patience": 0.0}}
 """Django does not tell the database about the defaults of columns."""
@@ -57,7 +59,7 @@ class Tables:
 
     @property
     def steps(self) -> "QuerySet[Any]":
-        """The rows of ``once``. Query them inside ``at_home``."""
+        """The rows of ``once``. Query them inside ``schemas.at_home``, which adds their schema."""
         rows: QuerySet[Any] = apps.get_model("flowactor", "Step").objects.using(self.alias)
         return rows
 

@@ -107,15 +107,18 @@ class Saver(BaseCheckpointSaver[str]):
         dump = self.serde.dumps_typed
         values, versions = checkpoint["channel_values"], checkpoint["channel_versions"]
         stored = Stored(
-            checkpoint["id"],
-            get_checkpoint_id(config),
-            dump({**checkpoint, "channel_values": {}}),
-            dump(get_checkpoint_metadata(config, metadata)),
-            {channel: str(version) for channel, version in (versions | new_versions).items()},
+            id=checkpoint["id"],
+            parent=get_checkpoint_id(config),
+            checkpoint=dump({**checkpoint, "channel_values": {}}),
+            metadata=dump(get_checkpoint_metadata(config, metadata)),
+            versions={
+                channel: str(version) for channel, version in (versions | new_versions).items()
+            },
         )
         new = {channel: dump(values[channel]) for channel in new_versions if channel in values}
         short = {name: self._short(thread, namespace, name, blob) for name, blob in new.items()}
         await self._write(thread, GraphThread.put, (namespace, stored), short, new)
+        # A value may serve as a base only now that the actor has stored it.
         for channel, blob in new.items():
             key = (namespace, channel, stored.versions[channel], "", 0)
             if self._remember(thread, key, blob) and not self._sends_deltas:

@@ -24,6 +24,13 @@ remembered the ids of deleted runs for longer would need a time limit as well.
 
 To learn a run's retention period, the relay creates a delayed run of the same call,
 ``outbox-probe-KEY``, and deletes it before it begins.
+
+**A change must preserve** these rules (``tests/ext/outbox/test_model.py``):
+
+- A row is deleted only after the cluster has accepted it.
+- Every repetition uses the row's key. The cluster recognizes a message by it, and ``row.run_id``,
+  the id of the run that a start would create, is derived from it.
+- ``attempted`` is cleared only if no relay can have delivered the row.
 """
 
 import math
@@ -145,6 +152,7 @@ def is_repeatable_for(batch: DeliveryBatch, seconds: float) -> bool:
         call = turn.pending.call
         if not isinstance(turn.row, Start) or turn.row.policies or call is None:
             return False
+        # ``filing.keep`` is the call's own retention. Without it, only the nodes know the period.
         if not (call.filing and call.filing.keep) or _shortest_seconds(call.filing.keep) < seconds:
             return False
     return True
@@ -253,6 +261,8 @@ class _Sending:
             leaves_line = obstacle.leaves_line
             return TurnOutcome(turn, is_sent=False, is_refused=is_refused, leaves_line=leaves_line)
         is_late = anyio.current_time() > self._until and not self._advanced.isdisjoint(turn.chains)
+        # The plan leaves ``turn.row`` empty for a row that must wait for a later batch, and sets
+        # ``turn.error`` for a row that fails without being sent.
         if turn.row is None or is_late or line_chain in self._obstacles:
             return TurnOutcome(turn, is_sent=False)
         error = turn.error or await self._send_in_line(turn, turn.row, answer)
@@ -400,6 +410,7 @@ def _update_remaining(
 def _is_recent(tables: Tables, start: Start, now: float) -> bool:
     """True if the start is new, or a cancellation of its id may just have arrived."""
     since = now - CLEANUP_SECONDS
+    # The journal lists the delivered rows.
     where: list[Condition] = [("at", "gt", since), ("id", "exact", start.id)]
     return start.created > since or (tables.has("journal") and tables.count("journal", *where) > 0)
 
@@ -458,6 +469,7 @@ def _next_attempt(row: Row, error: fa.FlowactorError, now: float) -> float:
     if isinstance(row, Message) and _may_last(error):
         # A cancellation must not wait for a run: that would be a later one with the same id.
         # After a restore, though, its run is known to come.
+        # Such a row has ``patience``: extra seconds for which it is retried.
         is_missed = row.is_cancellation and not row.patience
         is_final = isinstance(error, fa.AlreadyClosed | _DoubtError)
         if is_missed or is_final or seconds > PATIENCE_SECONDS + row.patience:
@@ -508,6 +520,7 @@ async def _send_message(client: fa.Client, row: Message) -> None:
                 f"the run {row.id!r} may have begun after an earlier delivery. {_ADVICE}"
             )
         with suppress(fa.AlreadyClosed):  # there is nothing left to cancel
+            # Without ``insist``, a cancellation that once found no run keeps getting ``NotFound``.
             await deliver(client, message, row.key, insist=bool(row.patience or row.refused))
     elif message.kind == "signal" and 0 < row.attempted < system.now() - _SIGNAL_ID_SECONDS:
         raise _DoubtError(
