@@ -42,7 +42,7 @@ class ExternalExecutor:
         back: delivers outcomes to the node's event loop.
     """
 
-    cancels = True
+    cancels = True  # tells the node that a body can be asked to end
 
     def __init__(
         self, label: str, create: Callable[[], Executor], default_loop: LoopKind, back: Crossing
@@ -65,7 +65,7 @@ class ExternalExecutor:
         """
 
     def begin(self, job: Job) -> None:
-        """See ``BodyRunner``."""
+        """Queue the job for the executor's thread, and start that thread on first use."""
         if self._thread is None:
             name = f"flowactor executor {self._label}"
             thread = threading.Thread(
@@ -131,7 +131,7 @@ class ExternalExecutor:
         if not job.take(self):
             self._jobs.discard(job)
             return
-        job.running = self
+        job.running = self  # lets ``_abandon_all`` recognize a job that was taken here
         if not isinstance(ready, Executor):
             self._settle(job, ready)
             return
@@ -181,6 +181,7 @@ class ExternalExecutor:
         if future is None:
             return  # it was abandoned
         if future.cancelled():
+            # The outcome None means that the body ended because the node had cancelled it.
             was_asked = job.is_given_up
             self._settle(job, None if was_asked else self._lost(f"cancelled step {job.info.name}"))
         elif (error := future.exception()) is None:
@@ -232,7 +233,8 @@ class _Task:
             function, hooks = self.code or job.load()
         except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
             return encode_failure(error, level=job.info.level)
-        reporter = _NoReports(job.info.step[1], self.label, job.last_details or b"")
+        step_name = job.info.step[1]
+        reporter = _NoReports(step_name, self.label, job.last_details or b"")
         info = evolve(job.info, reporter=reporter)
         return Context().run(call_body, function, hooks, job, info, self.loop)
 

@@ -8,6 +8,9 @@ The node has its own loop (``_here``), beside the program's (``_host``). ``a.cal
 called in loop ``a``, and runs the function in loop ``b``. So a job goes from ``begin`` to
 ``_begin`` in the program's loop, and its outcome returns through ``_end`` to ``_settle``.
 ``BlockWatch`` detects bodies that block a loop.
+
+``job.running`` is the body's cancel scope or asyncio task. It must be set after ``job.take``
+without an ``await`` in between, because ``_cancel`` may run as soon as the job is taken.
 """
 
 import asyncio
@@ -40,7 +43,7 @@ class HostLoop(ABC):
     The first methods are called in the event loop of the node, the others in the program's loop.
     """
 
-    cancels = True
+    cancels = True  # tells the node that a body can be asked to end
 
     def __init__(self, host: EventLoop, watch: BlockWatch) -> None:
         self._host: Final = host
@@ -81,6 +84,7 @@ class HostLoop(ABC):
             self._settle(job, _cut_off(job))
 
     def _settle(self, job: Job, outcome: Outcome | None) -> None:
+        # Both the body and ``watch_end`` may report an outcome, and only the first counts.
         if job in self._jobs:
             self._jobs.remove(job)
             job.settle(outcome)
@@ -138,6 +142,7 @@ class _TrioHost(HostLoop):
         if not job.take(self):
             return
         try:
+            # The last argument lists the errors that are raised instead of becoming the outcome.
             outcome = await perform(job.call, job.info, scope_of(job), (KeyboardInterrupt,))
         except BaseException as stop:  # noqa: BLE001  # raised where the node waits for the body
             self._interrupt(job, stop)
@@ -235,6 +240,7 @@ class _AsyncioHost(HostLoop):
             by_node = job in self._cancelled
             by_program = job in self._cancelled_from_outside and task.cancelling() and not by_node
             if isinstance(error, asyncio.CancelledError) and task.cancelling():
+                # Tell the node at which lines the body was interrupted.
                 job.info.stopped_at[:] = stopped_at(error)
                 if by_node:
                     return None

@@ -8,6 +8,10 @@ Threads communicate through a ``Crossing``, a queue of calls: ``inbox`` leads to
 ``back`` to the node's loop. ``back`` is flushed after each *pass*, in which the loop runs all its
 ready tasks. Before a loop takes jobs, it enters the app's *lifespan*, a context manager that yields
 shared *resources* such as clients. ``BlockWatch`` detects bodies that block a loop.
+
+``job.running`` is the body's cancel scope or asyncio task. It must be set after ``job.take``
+without an ``await`` in between, because ``cancel`` may run as soon as the job is taken.
+``Resources.share`` sets a context variable, so each body's task calls it.
 """
 
 import asyncio
@@ -206,7 +210,7 @@ class TrioThread(LoopThread):
         if job.take(self):
             self._jobs.add(job)
             self._resources.share()
-            self._end(job, await perform(job.call, job.info, scope_of(job), ()))
+            self._end(job, await perform(job.call, job.info, scope_of(job), stops=()))
 
 
 # -- asyncio ---------------------------------------------------------------------------------------
@@ -381,11 +385,14 @@ class AsyncioThread(LoopThread):
                 return await job.call.invoke()
         except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
             if isinstance(error, asyncio.CancelledError) and job.running.cancelling():
+                # Tell the node at which lines the body was interrupted.
                 job.info.stopped_at[:] = stopped_at(error)
                 if job in self._cancelled:
                     return None
                 text = f"other code cancelled the task of step {job.info.name}"
                 return encode_failure(Unavailable(text))
+            # The empty tuple means that no error stops this loop: even ``SystemExit`` is an
+            # outcome.
             return failure_of(error, job.info, ())
 
 

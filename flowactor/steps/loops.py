@@ -9,6 +9,11 @@ objects bind to the right loop.
 are offered one job each. After another 100 ms sixteen are, and so on, because those jobs may block
 too. The first loop that turns out to be free takes the rest. Bodies that have already started
 cannot move, so a step that has once blocked for half a second gets a separate loop for each body.
+
+A ``Job`` is one attempt of a step, and its *body* is the step's function. The classes here run in
+the node's event loop. ``loop.inbox.put(function, *args)`` queues a call in a loop's thread, and
+``back`` leads the other way. Queued calls need a flush, which ``PassEnd`` does for its
+``crossings`` whenever the node's loop has run its ready tasks.
 """
 
 from collections.abc import Callable
@@ -33,12 +38,12 @@ class OwnLoops:
     first loop that turns out to be free gets all others. Bodies that have begun stay where they
     are. Steps that were found blocking get a loop for each body from then on.
 
-    To learn when a loop is free, this class queues ``loop.answer`` behind the loop's jobs. When the
-    loop gets that far, ``answered`` is called here. Offering a job to several loops is safe,
+    To learn when a loop is free, this class queues ``loop.answer`` behind the loop's jobs. When
+    those have ended, ``answered`` is called here. Offering a job to several loops is safe,
     because ``Job.take`` succeeds only once.
     """
 
-    cancels = True
+    cancels = True  # tells the node that a body can be asked to end
 
     def __init__(
         self,
@@ -105,7 +110,7 @@ class OwnLoops:
     def close(self) -> None:
         """Tell all loops to end. Wait only for one that closes resources."""
         for loop in self._loops:
-            loop.inbox.put(loop.end, True)
+            loop.inbox.put(loop.end, True)  # cancels its bodies
             loop.inbox.flush()
         if self._first is not None:
             self._first.wait_end(EXIT_SECONDS)
@@ -155,10 +160,11 @@ class OwnLoops:
             self._loop = loop
             for job in self._waiting():
                 loop.inbox.put(loop.begin, job)
+        # The first loop must stay, because plain functions use its resources.
         elif loop is self._first or len(self._spares) < SPARE_LOOPS_MAX:
             self._spares.append(loop)
         else:
-            loop.inbox.put(loop.end, False)
+            loop.inbox.put(loop.end, False)  # cancels nothing
 
     def ended(self, loop: LoopThread) -> None:
         """The thread of a loop has ended."""

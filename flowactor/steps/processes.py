@@ -96,7 +96,9 @@ class WorkerProcesses:
     async def run(
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:
-        """See ``StepExecutor``. The time limit begins when a process has imported the function."""
+        """Run one attempt, and return its outcome, or None after a timeout. The time limit begins
+        when a process has imported the function. ``ended`` is called in any case.
+        """
         try:
             async with self._limiter:
                 try:
@@ -107,7 +109,7 @@ class WorkerProcesses:
                 if self._recycling.is_due(worker.attempts, worker.size_bytes):
                     worker.retire()
                 else:
-                    self._idle.append(worker)
+                    self._idle.append(worker)  # ``_take`` drops it if it was killed
                 return outcome
         finally:
             ended()
@@ -147,6 +149,7 @@ class _Worker:
             self._own(ours, self._reports, theirs, reports)
             self._ours = ours.pop_all()
             self._theirs = theirs.pop_all()
+        # The guard reads these from its command line by position.
         self._descriptors: Final = lifeline.fileno(), jobs.fileno(), reports.fileno()
         # Cancelling this scope ends ``live``, and so the worker. Its deadline is the idle timeout,
         # or the grace period after a kill.
@@ -163,7 +166,7 @@ class _Worker:
         # The remaining fields belong to the current attempt.
         self._reporter: Reporter | None = None  # if None, heartbeats and stream values are dropped
         self._ready = trio.Event()  # the worker has imported the step, or never will
-        self._answer: Promise[Outcome | None] = Promise()
+        self._answer: Promise[Outcome | None] = Promise()  # only the first ``set`` counts
 
     @staticmethod
     def _own(ours: ExitStack, our_end: _End, theirs: ExitStack, their_end: _End) -> None:

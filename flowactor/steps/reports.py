@@ -12,6 +12,15 @@ values and details. The list of checkpoints belongs to the node's event loop.
 
 A body is *held back* while flowactor makes it wait for CPU time or for a database connection. That
 time does not count towards its heartbeat timeout.
+
+A change must preserve these rules (see ``tests/features/calls/test_streams.py``):
+
+- Only one report with checkpoints is in progress at a time. ``confirm`` wakes the calls of the last
+  ``take_checkpoints``, and assumes that they are still first in the list.
+- The body buffers data before it calls ``_signal``, and ``take`` clears ``_is_signalled`` before it
+  empties the buffer. In any other order, data could remain without a notification.
+- ``values_sent`` and ``_values`` change together under the lock. Their difference tells which
+  checkpoints may be recorded.
 """
 
 import math
@@ -136,6 +145,7 @@ class AttemptReports:
 
     def set_waiting(self, is_waiting: bool) -> None:
         """Stop the clock of the heartbeat timeout while the body is held back, or restart it."""
+        # Calls must alternate between True and False, or the age of the heartbeat is lost.
         if is_waiting:
             self._silent_seconds, self.alive_at = self._now() - self.alive_at, math.inf
         else:
@@ -185,7 +195,7 @@ class AttemptReports:
         return tuple(reversed(kept))
 
     def send(self, stream: str, value: bytes) -> None:
-        """See ``Reporter``."""
+        """Buffer a value for a stream. This never waits, and raises ``Overloaded`` instead."""
         if not self.is_recorded:
             raise Refused("streams need level 4: upgrade all nodes of the cluster first")
         if not self._counts():
@@ -203,6 +213,7 @@ class AttemptReports:
         """See ``CheckpointStore``. The node does other work between two pages, and concurrent
         calls share the pages.
         """
+        # ``_loading`` is (checkpoints, next cursor), and the cursor is 0 after the last page.
         while self._loading is None or self._loading[1]:
             await self._ask(self._load_page)
         return dict(self._loading[0])

@@ -29,6 +29,13 @@ rejoins the group, it neither reuses a file name nor votes twice in a term.
 - *SQLite's page checksums.* They are a VFS written in C, which would not run on the simulated disk.
 - *A second connection for checkpoints.* It would compete for the same device, and the log would
   need shared memory.
+
+A change must preserve these rules (``tests/storage/test_suites.py`` runs the conformance suite):
+
+- Once the log is open, every write runs inside ``_guarded``, so none follows a failed sync.
+- ``_tails`` changes only after the commit. That makes it safe to repeat a call after
+  ``StorageFull``, and to call ``size`` from another thread.
+- Doomed rows are still in the table, so reads of entries must begin above ``start.index``.
 """
 
 from collections.abc import Iterator, Sequence
@@ -115,12 +122,12 @@ class LogStore:
     """
 
     def __init__(
-        self, disk: Disk, connection: apsw.Connection, found: dict[GroupId, int], where: str
+        self, disk: Disk, connection: apsw.Connection, initial_bytes: dict[GroupId, int], where: str
     ) -> None:
         self._disk: Final = disk
         self._connection: Final = connection
         self._where: Final = where
-        self._initial_bytes: Final = found
+        self._initial_bytes: Final = initial_bytes
         """The groups in the log, with the size of their data when they were opened or founded."""
         # The hard state, start and end of each durable log. ``_tail`` loads them on first use, and
         # a write replaces them only after it has committed.
@@ -201,6 +208,7 @@ class LogStore:
         encoded = records.encode(configuration)
         tail = self._tail(group)
         if group in self._initial_bytes:
+            # Index 0 marks the founding configuration, which has no entry in the log.
             if (tail.start.configuration_index, tail.start.configuration) == (0, encoded):
                 return
             raise StorageRefused(
@@ -334,7 +342,7 @@ class LogStore:
         """The size of a group's log. It is empty unless the group was recovered, founded or written
         to. Any thread may call this.
         """
-        tail = self._tails.get(group) or Tail(HardState(), LogStart(), 0, 0)
+        tail = self._tails.get(group) or Tail(HardState(), LogStart(), last_index=0, data_bytes=0)
         return LogSize(tail.start.index + 1, tail.last_index, tail.data_bytes)
 
     def persist(self, writes: Sequence[tuple[GroupId, LogWrite]]) -> None:
@@ -352,6 +360,8 @@ class LogStore:
             AssertionError: a write does not continue the group's log, or it reverts a vote, a term
                 or a committed entry.
         """
+        # The plan merges the writes into ``rows`` to insert, ``cuts`` (the index from which to
+        # truncate a log) and ``starts`` (for snapshots). Its ``tails`` are copies.
         plan = WritePlan(self._tail)
         for group, write in writes:
             plan.add(group, write)
@@ -466,6 +476,7 @@ class LogStore:
                 execute_with_rows(self._connection, insert(len(rows)), rows)
             return
         with transaction(self._connection):
+            # Truncate first, because the new rows may have the indexes of the deleted ones.
             for group, index in plan.cuts.items():
                 truncated_range = (group, index, _LAST_OF_ALL)
                 plan.tails[group].data_bytes -= self._size_of(*truncated_range)
@@ -534,7 +545,7 @@ class LogStore:
 
         hard_state = HardState()
         start = LogStart()
-        deleted = (0, 0)
+        deleted = (0, 0)  # the (term, index) at which a dropped log ended; zeros if there was none
         for row in ask("SELECT * FROM dropped WHERE grp = ?"):
             dropped = Dropped.from_row(row, self._where)
             start = LogStart(generation=dropped.generation)

@@ -12,6 +12,13 @@ must be flushed before an SQL query.
 A row moves from ``_waiting`` to ``_flushing`` to the file, and reads look in that order. The worker
 thread reads ``_flushing``, so the event loop must not change it during a flush. The log indexes of
 the stages are ``_written_index >= _flushing_index >= _applied_index >= _durable_index``.
+
+A change must preserve these rules (see ``tests/storage/test_state_store.py``):
+
+- A flush clears ``_flushing`` only after its commit, or reads would briefly see old rows.
+- ``_flushing`` is empty when a flush begins, because ``_take_waiting`` swaps the two overlays.
+- ``_durable_index`` rises only after a complete checkpoint, to the index from before it began. A
+  higher value would let the log delete entries that are needed after a power cut.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -542,16 +549,18 @@ class StateStore:
         with translated(self._where, self._writer):
             frames, copied = self._writer.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
             if frames == copied:
-                self._writer.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE, True)
+                self._writer.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE, True)  # resets the count
         return frames == copied
 
     def _prepare(self, exclusive: bool) -> bool:
         """Configure the connection. Returns whether all flushed rows are synced."""
         connection = self._writer
+        # Pages of a failed sync must not be copied to the main file when the connection closes.
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         connection.set_busy_timeout(BUSY_MILLISECONDS)
         pragmas = ["page_size = 4096", "journal_mode = WAL", "synchronous = NORMAL"]
         pragmas += ["wal_autocheckpoint = 0", "cell_size_check = ON", "temp_store = MEMORY"]
+        # The numbers select the database file rather than its WAL, the offset, and the length.
         has_first_byte, _ = connection.read("main", 0, 0, 1)
         if not has_first_byte:
             # The file is new. This option must be set before ``journal_mode`` writes to it.

@@ -8,6 +8,14 @@ A ``Table`` declaration can ask for three aids to queries, besides ordinary inde
   BY``.
 
 - ``derived``: tables that store the result of a query, like a materialized view.
+
+Triggers maintain the last two. A change must preserve these rules, or queries silently give wrong
+results (see ``tests/cluster/service/test_listing.py``):
+
+- Write rows only with ``put`` and ``delete``. There are no triggers for ``UPDATE``.
+- All three aids are recognized by name and never rebuilt, so a new definition needs a new name.
+- ``derived.when`` must begin with a column of the source, because ``NEW.`` or ``OLD.`` is put
+  before it. Once it is true for a row, it must stay true until the row is deleted.
 """
 
 from collections.abc import Callable
@@ -147,6 +155,7 @@ def _create_table(connection: apsw.Connection, table: Table, name: str) -> None:
     columns = [f"{_name(column)} {kind}" for column, kind in table.key + table.columns]
     key = ", ".join(_name(column) for column, _ in table.key)
     # Without STRICT, SQLite could convert a value on one node and not on another.
+    # ``large`` names a column with big values, if any. Such rows suit a table with a rowid better.
     options = "STRICT" if table.large else "WITHOUT ROWID, STRICT"
     connection.execute(
         f"CREATE TABLE IF NOT EXISTS {_name(name)}"

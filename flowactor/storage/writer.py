@@ -33,7 +33,9 @@ _Loaded = tuple[int, tuple[Entry, ...]]
 
 
 class LoopTurn(AbstractContextManager[None], Protocol):
-    """A stretch of work of the event loop; see ``concurrency.turn``."""
+    """A ``with`` block in which the event loop handles one input. Work that is passed to ``then``
+    runs when the outermost block exits, so that all writes of the block share one sync.
+    """
 
     def then(self, work: Callable[[], None]) -> None:
         """Call ``work`` at its end."""
@@ -215,7 +217,7 @@ class LogWriter:
         self._converting.begin()
 
     def size(self, group: GroupId) -> LogSize:
-        """The size of a group's log, including writes that are not acknowledged yet."""
+        """The size of a group's log, including durable writes that are not acknowledged yet."""
         return self._store.size(group)
 
     def statistics(self) -> LogStatistics:
@@ -255,7 +257,7 @@ class LogWriter:
         self._job_queued = False
         batch = []
         writes = []
-        outcome = _Persisted([], [], False)
+        outcome = _Persisted(acknowledgements=[], installed=[], checkpoint_due=False)
         for _ in range(len(self._waiting)):
             waiting = self._waiting.popleft()
             group, write, done = waiting
@@ -303,6 +305,7 @@ class LogWriter:
                     done()
         # After the acknowledgements, so that they do not wait for a checkpoint or a compaction.
         self._checkpoint_if(outcome.checkpoint_due)
+        # Installing a snapshot only marks the replaced entries, so delete their rows now.
         for group, index in outcome.installed:
             self.compact(group, index)
 

@@ -86,7 +86,7 @@ class ObjectStore:
         options: obstore's configuration. It overrides the environment variables.
     """
 
-    blocks: Final = True
+    blocks: Final = True  # its methods block, so they must not run in an event loop
 
     def __init__(self, scheme: str, bucket: str, prefix: str, options: Mapping[str, str]) -> None:
         self.where: Final = f"{scheme}://{bucket}/{prefix}".rstrip("/")
@@ -214,6 +214,8 @@ class ObjectStore:
         """See ``Store``."""
         prefix = checked_key(folder) if folder else None
         found = self._call("list", folder, lambda store: _whole_listing(store, prefix))
+        # A gateway's page also looks like an empty listing. ``check_answers`` reads a key that does
+        # not exist, and raises ``Unavailable`` unless the store says that it is missing.
         if not found:
             with suppress(ConfigurationError):  # a policy may hide which objects are missing
                 check_answers(self)
@@ -317,6 +319,7 @@ class ObjectStore:
         configuration.
         """
         reason = self._reason(str(error))
+        # ``action`` is more than wording here: only "read" may report a missing object.
         if isinstance(error, FileNotFoundError) and action == "read" and _NO_OBJECT.search(reason):
             return missing(self, key)
         what = f"cannot {action} {f'{self.where}/{key}'.rstrip('/')} ({reason})"

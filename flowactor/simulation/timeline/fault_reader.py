@@ -32,7 +32,9 @@ FAMILIES: Final = {
         "disk",
     ),
 }
-"""Kind of fault -> family."""
+"""Kind of fault -> family. This is not only for drawing: ``SimulatedCluster.heal`` ends exactly the
+faults of the family "network".
+"""
 
 
 class WorldReader:
@@ -66,7 +68,7 @@ class WorldReader:
         elif kind == Kind.PHASE:
             self._phases.append((at_ns, str(first)))
         elif kind == Kind.FAILED:
-            self.failure = Failure(str(first), str(second), at_ns / 1e9)
+            self.failure = Failure(checker=str(first), message=str(second), at_seconds=at_ns / 1e9)
 
     def _take_fault(self, at_ns: int, *, word: str, source: str, begins: bool) -> None:
         """Open a band for a fault of the kind ``word``, or end the oldest with this source."""
@@ -131,4 +133,4 @@ class WorldReader:
         if isinstance(fault, WorkerFault):
             nodes = (self.workers[fault.worker],) if fault.worker in self.workers else ()
         family = FAMILIES.get(word, "process")
-        return Band(begin_ns, until_ns, word, family, source or word, tuple(sorted(nodes)), 0)
+        return Band(begin_ns, until_ns, word, family, source or word, tuple(sorted(nodes)), row=0)

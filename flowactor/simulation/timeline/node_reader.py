@@ -3,6 +3,9 @@
 The input is a simulation's trace, and the output is one horizontal *lane* of the timeline. A
 ``Point`` is a single event. A ``Span`` is a period, which is added when it ends. Steps that overlap
 are placed in separate rows.
+
+A span's *form* is the variant of its kind, such as "leader" for a role. ``wording`` reads its
+``details`` by position, so their order must not change. Missing details are padded with "".
 """
 
 from typing import Final
@@ -102,7 +105,7 @@ class NodeReader:
         begin_ns, why = self._down
         self._down = None
         if begin_ns < at_ns:
-            self._span(begin_ns, at_ns, "absence", "down", (why,), 0)
+            self._span(begin_ns, at_ns, "absence", "down", (why,), row=0)
 
     def _take_role(self, at_ns: int, details: tuple[Value, ...]) -> None:
         role, term, leader = (*details, "", "", "")[:3]
@@ -119,7 +122,7 @@ class NodeReader:
         if self._role:
             begin_ns, role, term, leader = self._role
             self._role = None
-            self._span(begin_ns, at_ns, "role", role, (term, leader), 0)
+            self._span(begin_ns, at_ns, "role", role, (term, leader), row=0)
 
     def _take_step(self, at_ns: int, details: tuple[Value, ...]) -> None:
         run_id, step, attempt, what = (*details, "", "", "", "")[:4]

@@ -11,6 +11,10 @@ of the time axis.
 ``Ink`` collects SVG elements: ``bar`` takes x, y, width, height and corner radius, ``write`` takes
 x, y and text, and ``path`` takes SVG path data. The first argument of each is a CSS class.
 ``Scale`` maps nanoseconds to x. Positions and sizes are in pixels.
+
+A lane's key is (kind, number). Its ``LanePlace`` has its vertical position, and ``heads`` is true
+for the first lane of a kind. ``Scale.within`` is like ``Scale.x``, but stays near the window.
+``cut(text, width, font_size)`` shortens a label. Later elements are drawn over earlier ones.
 """
 
 from collections import Counter
@@ -65,6 +69,7 @@ def render_svg(timeline: Timeline) -> str:
         axis,
     )
     lanes, runs_left_out = _lanes(timeline, scale)
+    # The lanes of nodes with faults need extra space for the names of those faults.
     struck = {node for band in timeline.bands for node in band.nodes}
     ink = Ink()
     top = _caption(ink, timeline)

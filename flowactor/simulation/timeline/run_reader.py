@@ -3,6 +3,9 @@
 Each run and each client gets a horizontal *lane*, in order of appearance. A lane contains
 *points* for instant events, such as the start of a run, and *spans* for periods, such as the
 time during which one node owned the run, or the time from a request to its answer.
+
+An element's *form* is the variant of its kind, such as "unanswered". ``wording`` reads its
+``details`` by position, so their order must not change.
 """
 
 from typing import Final, NamedTuple
@@ -48,12 +51,16 @@ class RunReader:
         first, second, third, fourth = (*details, "", "", "", "")[:4]
         match kind:
             case Kind.OPENED:
-                self._open(at_ns, str(first), str(second), third, fourth)
+                self._open(
+                    at_ns, workflow_id=str(first), name=str(second), owner=third, index=fourth
+                )
             case Kind.OWNER:
-                self._take_owner(at_ns, first, second, third)
+                self._take_owner(at_ns, owner=first, epoch=second, index=third)
+            # The details are (position, number of commands, log index).
             case Kind.ADVANCED if first != self._position:
                 self._position = first
                 self._point(at_ns, kind, "", details)
+            # The details are (status, log index).
             case Kind.CLOSED if not self._closed:
                 self._closed = True
                 self._point(at_ns, kind, str(first), details)

@@ -8,6 +8,11 @@ of the time axis.
 ``Ink`` collects SVG elements: ``bar`` takes x, y, width, height and corner radius, ``write`` takes
 x, y and text, and ``path`` takes SVG path data. The first argument of each is a CSS class.
 ``Scale`` maps nanoseconds to x. Positions and sizes are in pixels.
+
+From top to bottom, a ``LanePlace`` has a *gutter* for the names of faults, the main *bar*, a
+*strip* for points, and *rows* for overlapping spans. ``Scale.within`` is like ``Scale.x``, but
+stays near the window. ``Scale.rooms`` and ``room_after`` give the space for text between breaks. A
+span's *form* is the variant of its kind, such as "cut short", whose first word is its CSS class.
 """
 
 from collections import Counter, defaultdict
@@ -137,6 +142,7 @@ class Strokes:
                 crosses.append(f"M{number(x1 - 3)} {number(y1 - 3)}l6 6m0 -6l-6 6")
             elif arrow.fate != "in flight":
                 heads[vote].append(_head(x0, y0, x1, y1))
+            # The fate "again" is a duplicate, and "in flight" had not arrived when the run ended.
             looks = {"lost": " lost", "again": " again", "in flight": " way"}
             line = f"M{number(x0)} {number(y0)}L{number(x1)} {number(y1)}"
             paths[looks.get(arrow.fate, vote or many)].append(line)

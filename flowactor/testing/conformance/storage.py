@@ -4,6 +4,17 @@ The effects of a crash are not tested here, because that requires a device that 
 
 A suite is a class because a class is inherited as a whole, whereas a missing import of a test
 function would go unnoticed.
+
+The tests of logs use the groups ``ONE`` and ``TWO``, and builders whose terms default to 1:
+
+- ``entry(index, term)`` and ``entries(first, last, term)`` create entries, and ``change(index,
+  *voters)`` creates one that changes the members.
+- ``state(term, vote=1, commit=0)`` is Raft's hard state.
+- ``write(*entries, cut=index)`` truncates the log from that index on, and then appends.
+- ``append(last)`` is a group's first write, with a hard state and the entries 1 to ``last``.
+
+``recover`` takes a group, its applied index and the bytes of the cache. In its result, ``deleted``
+is the (term, index) at which a dropped log ended.
 """
 
 from abc import ABC, abstractmethod

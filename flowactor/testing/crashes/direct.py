@@ -5,6 +5,14 @@ outcome of the second attempt, and its transaction, patches and event loop stay 
 
 A task that another task enqueues runs inside it in eager mode, but on a worker of its own in
 production. So it has its own attempts, and enqueuing it is a crash point of the other task.
+
+A change must preserve these rules (see ``tests/ext/crashes/test_crash_test.py``):
+
+- ``trial.CallOutcome`` parses the outcomes "returns VALUE" and "raises TYPE: MESSAGE".
+- Arguments are copied only if a crash is aimed at the attempt (``may_repeat``). The last attempt
+  must get the originals, because the test may check what it has done to them.
+- The ``Advice`` does more than word the report. Its identity tells steps from tasks, which are
+  judged differently.
 """
 
 import functools
@@ -152,6 +160,7 @@ class _DirectCall:
         """End the call, and store its outcome for comparison with other executions of the test."""
         self.has_ended = True
         self._contexts.close()
+        # Attempt 0 stands for the whole call. ``steady`` masks generated ids and times.
         self._trial.outcomes[attempt.place._replace(attempt=0)] = steady(outcome)
 
 
@@ -215,6 +224,7 @@ def _observe_steps() -> None:
         caller = str(sys._getframe(1).f_globals.get("__name__"))  # noqa: SLF001
         is_internal = caller.startswith("flowactor.") and caller != Step.__module__
         # False for a step of a library, and for a function that the test has patched in.
+        # ``_declared`` begins with the function that the step was defined with.
         is_users = function is step._declared[0] and not _is_built_in(function)  # noqa: SLF001
         if is_internal or not is_users:
             return function
@@ -240,6 +250,8 @@ def _make_repeatable(function: Any, name: str, advice: Advice | Callable[[], Adv
     is_generator = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
     is_excluded = is_generator or _is_built_in(function) or _is_repeatable(function)
     if type(function) is FunctionType and not is_excluded:
+        # ``redirect`` replaces the function's code, so the wrapper must call a copy of the
+        # original.
         redirect(function, repeatable(copy_of(function), name, advice))
         vars(function)["flowactor_repeatable"] = function
 

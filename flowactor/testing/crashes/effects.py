@@ -129,13 +129,15 @@ class ObservedAttempt:
         step: the name of the step.
         place: identifies the attempt in every trial of a test.
         line: the user's line of the latest write.
-        may_repeat: a fault is going to strike it, or an attempt that it overlaps.
+        may_repeat: a fault is going to strike it, or an attempt that it overlaps. This is
+            unrelated to the marker's ``may_repeat`` option.
         is_direct, is_awaited: a test has called it without a node, and awaits that call.
         parent: the attempt that has enqueued it, if it is a task that runs eagerly.
         calls: its ``answers.StandInCall`` objects.
         has_ended: its body has returned. Threads that it has left behind are no longer observed.
         on_death, after_death, at_end: observers add functions to call when it dies, when the body
-            of a dead attempt returns, and when any body returns.
+            of a dead attempt returns, and when any body returns. Each list runs from its end, and
+            ``at_end`` runs before ``after_death``. The SQL observers depend on this order.
         locks: functions that release the locks which outlive a process. With a true argument, they
             release only a lock that expires. They return whether it is gone.
         before_body, before_retry: async functions, for an attempt that ``is_awaited``. It may
@@ -188,7 +190,9 @@ class ObservedAttempt:
         return self.line or f"in step {self.step}"
 
     def check(self) -> None:
-        """Raise ``Crash`` if the attempt is dead."""
+        """Raise ``Crash`` if the attempt is dead. This first records any pending effect of
+        ``lasts_until_next``, which may kill it.
+        """
         self._finish_earlier()
         if self.is_dead:
             raise Crash
@@ -228,7 +232,9 @@ class ObservedAttempt:
             self.die()
 
     def die(self) -> None:
-        """From now on, the attempt has no effects."""
+        """Mark the attempt as dead, without raising. Another call runs only the functions that have
+        been added to ``on_death`` since.
+        """
         self.is_dead = True
         _call_all(self.on_death)
 
