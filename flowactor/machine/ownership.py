@@ -26,6 +26,15 @@ would be simpler, but would make a single run on an idle cluster pay for another
 A script that calls ``resume`` after a fix may find the run already recovered, so the first
 ``resume`` after a recovery succeeds anyway. Runs that were parked below level 6 are recognized only
 by the text of their reason.
+
+``run.parking`` tells the cases apart. ``NO_NODE`` waits for a candidate, and ``MISMATCH`` for
+matching code. ``BY_OWNER`` and ``KILLS`` wait for an operator, and with ``KILLS`` the code does not
+even run for queries. A *hold* is independent of parking: the run is paused, delayed or queued.
+
+**What a change must preserve.** All replicas must get the same result, also from old logs. So new
+behavior needs a new *level*, the version of the replicated rules. A different owner always gets a
+new epoch. Set owners through ``nodes.set_owner``, which counts each node's runs. See
+``tests/machine/test_ownership.py``.
 """
 
 from collections.abc import Iterator
@@ -197,6 +206,7 @@ class Ownership:
         return (
             run.version != ACTOR_VERSION
             and all(step.state is not StepState.RUNNING or key in retried for key, step in steps)
+            # ``position`` counts the activations to replay, and ``now_ns`` is the time of the last.
             and run.position * MOVE_IDLE_NS_PER_ACTIVATION <= self._live.clock_ns - run.now_ns
             and self._recoveries.get(run.run_id) is None
         )
@@ -480,7 +490,9 @@ class Ownership:
     def _assign(
         self, run: RunState, owner: NodeId, notice: type[OwnerChanged] = OwnerChanged
     ) -> None:
-        """Assign an owner under a new epoch, even if the owner stays the same."""
+        """Assign an owner under a new epoch, even if the owner stays the same. Attempts that the
+        previous owner may have begun count as interrupted.
+        """
         self._live.nodes.set_owner(run, owner)
         run.epoch += 1
         self._live.record(run, OwnerAssigned(owner, run.epoch))
@@ -488,6 +500,7 @@ class Ownership:
         restart_steps(self._live, run)
 
     def _park(self, run: RunState, parking: Parking, reason: str) -> None:
+        """Take a run from its owner, suspend its retries, and free the queue slots of its steps."""
         self._live.nodes.set_owner(run, NodeId(0))
         self._live.steps.unschedule_retries(run)
         release_slots(self._live, run)

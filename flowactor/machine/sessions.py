@@ -18,6 +18,10 @@ Each reply is a row. A reply that is acknowledged before the next ``take_writes`
   request could then be applied. The oldest replies are dropped instead.
 - *Expiring sessions with a timer.* It would wake an idle cluster. The next entry removes them, with
   the same observable result.
+
+**What a change must preserve.** A reply may be forgotten only by raising the floor past it, or with
+its whole session, and the floor never falls. Otherwise a duplicate would be applied again. See
+``tests/machine/test_sessions.py``.
 """
 
 from collections.abc import Iterator
@@ -166,6 +170,7 @@ class Sessions:
         sequence = operation.sequence
         if sequence > SEQUENCE_MAX:
             return Rejected("InvalidInput", f"sequence {sequence} is too large")
+        # The client has all replies below ``acknowledged``. A request cannot acknowledge itself.
         floor = min(operation.acknowledged, sequence)
         if floor > session.floor:
             session.raise_floor(floor)

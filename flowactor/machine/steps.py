@@ -19,6 +19,16 @@ queue admits it (``queues.queued_steps``).
 If the code waits for a step that it has cancelled, the attempt stays running until its owner
 reports any outcome, its time is up, or the run gets a new owner. No further attempt follows.
 
+A step's ``due_ns`` is 0 for never. Otherwise its meaning depends on the state:
+
+- ``BACKING_OFF``: the time of the next attempt, at which ``retry`` is called.
+- ``RUNNING``: the step is cancelled, and ``retry`` then stops waiting for its body.
+- ``QUEUED``: the time to join its queue, and after that its deadline. Both call ``join_queue``.
+
+**What a change must preserve.** All replicas must get the same result, also from old logs. So new
+behavior needs a new *level*, the version of the replicated rules. An attempt that may have begun
+must never begin again under the same number. See ``tests/machine/test_steps.py``.
+
 The path of a step, 20 of 20. The next activation begins at ``cluster.runs.run_actor`` again.
 """
 
@@ -94,6 +104,7 @@ def schedule_step(live: LiveState, run: RunState, command: ScheduleStep) -> None
     """Start the first attempt of a step, or let it wait for its queue."""
     if command.is_job:
         live.queued.note_job(run)
+    # The number counts the attempts that have started. A queued step has none yet.
     if command.place is None:
         live.steps.begin_attempt(run, PendingStep(command, 1, StepState.RUNNING, live.clock_ns))
     else:
@@ -375,7 +386,7 @@ def _leave_uncounted(step: PendingStep) -> None:
 
 
 def _start_now(live: LiveState, run: RunState, step: PendingStep) -> None:
-    live.steps.change(run, step, StepState.RUNNING, 0)
+    live.steps.change(run, step, StepState.RUNNING, due_ns=0)
     _next_attempt(live, run, step)
     live.steps.mark_due(run, step.command.step)
 

@@ -89,18 +89,19 @@ class GroupMetrics:
     # -- the consensus core -----------------------------------------------------------------------
 
     def recovered(self, core: Raft, restored: Restored, machine: AnyMachine) -> None:
-        """See ``Probe``. What is in the log already was counted before the restart."""
+        """The replica has started. What is in its log was counted before the restart."""
         self._last_replayed = restored.previous_index + len(restored.entries)
         self._term = core.status().term
         self._adopt(machine)
 
     def stepped(self, core: Raft, events: Sequence[RaftEvent], effects: Effects) -> None:
-        """See ``Probe``."""
+        """Count the elections, proposals and commits of one step of Raft."""
         del events
         if effects.status_changed:
             self._status_changed(core)
         if effects.accepted:
             now_ns = self._clock.monotonic_ns()
+            # Each item is (token, term, first index, last index).
             for _, _, first, last in effects.accepted:
                 self._totals.proposals.add(self._name, amount=last - first + 1)
                 self._proposed.append((last, now_ns))
@@ -131,15 +132,15 @@ class GroupMetrics:
     # -- the state machine ------------------------------------------------------------------------
 
     def copying(self, index: int) -> None:
-        """See ``Probe``."""
+        """The state is being copied, which is not counted here."""
 
     def restored(self, snapshot: Snapshot, machine: AnyMachine) -> None:
-        """See ``Probe``."""
+        """A snapshot has replaced the state machine."""
         del snapshot
         self._adopt(machine)
 
     def applied(self, entry: Entry, outcome: ApplyResult) -> None:
-        """See ``Probe``."""
+        """Count an applied entry, and the runs and messages that it has changed."""
         is_new = entry.index > self._last_replayed
         if is_new:
             self._totals.applied.add(self._name)
@@ -166,7 +167,7 @@ class GroupMetrics:
         self._tally.clear()
 
     def closed(self) -> None:
-        """See ``Probe``."""
+        """The replica is being deleted. Its counts stay in the node's totals."""
 
     def _adopt(self, machine: AnyMachine) -> None:
         """Learn the types of the open runs of a machine."""

@@ -117,7 +117,7 @@ class Assembly:
     _code: UserCode  # runs workflow code
     _recorder: FlightRecorder  # notes which code is running, to find the cause of a crash
     _drain_period: DrainPeriod | None = None  # None unless ``drain`` was called
-    _has_reported_steps = False  # see ``report_unfinished_steps``
+    _has_reported_steps = False  # the warning about steps that are cut off was logged
 
     def __init__(
         self,
@@ -295,6 +295,7 @@ class Assembly:
     async def hand_over(self) -> None:
         """Let other nodes take over the leadership and the runs of this node, if they can."""
         self.checks.is_stopping = True
+        # This stop is not a crash, so the code that is running must not be suspected of one.
         self._recorder.close()
         self.report_unfinished_steps()
         if self.gone is None:
@@ -428,6 +429,7 @@ class Assembly:
         nursery.start_soon(self.workers.run, name="workers")
         nursery.start_soon(acceptor.watch_tokens, name="tokens")
         self._start_schedule_failover(nursery)
+        # This lets the waiting connections in, so every part must exist by now.
         self._acceptor.set(acceptor)
         return portal
 
@@ -475,6 +477,7 @@ class Assembly:
             on_failure=self.membership.on_storage_error,
             observer=self._observe,
             make_probe=world.watch or self.metrics.probe,
+            # ``space`` returns (free bytes, total bytes).
             compaction=world.compaction.for_disk(self.membership.disk.space()[1]),
             transfer_rate=world.pace,
             raft=world.raft,

@@ -74,9 +74,10 @@ async def identify_node(
             observer(JoinIgnored(identity.node, identity.cluster, config.join))
         return _at_address(disk, identity, own_address)
     if config.core is not None and config.core.index:
+        # ``core.index`` is 0 for the first process, so this is a further one.
         identity = await _join_machine(disk, config, world, reachable(own_address), ring, observer)
     elif config.join:
-        identity = await _join(disk, config, world, reachable(own_address), ring, {})
+        identity = await _join(disk, config, world, reachable(own_address), ring, labels={})
     elif config.bootstrap or config.peers:
         identity = new_cluster_identity(own_address, config.peers, world.entropy.token_hex(8))
     else:

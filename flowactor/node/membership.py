@@ -55,7 +55,7 @@ class Membership:
         sealer: has the keys of this node.
         peer_keys: learns which keys the other members use.
         zone: the zone of this machine, if it has one.
-        has_next_ports: see ``Core``.
+        has_next_ports: the processes of this machine (``--cores``) have consecutive ports.
 
     Attributes:
         has_groups: set once the topology contains this node and an execution group.
@@ -122,6 +122,7 @@ class Membership:
         topology = self._topology
         partners = None if topology is None else topology.partners_of(self.identity.node)
         if partners is not None:
+            # Each mark begins with the id of the node that it is about.
             marked = Marked(tuple(each for each in marked.marks if each[0] in partners))
         self._links.send_marks(marked, partners)
 

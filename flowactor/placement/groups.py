@@ -109,9 +109,10 @@ def _create_group(
     topology.last_group += 1
     group = GroupId(topology.last_group)
     chosen = tuple(sorted(members))
+    # ``slots`` lists the group of each slot, which is ``NOBODY`` until a group exists.
     is_first = NOBODY in topology.slots
     topology.groups[group] = GroupRecord(
-        group, chosen, chosen, kept=kept, placed=placed, first=is_first
+        group, members=chosen, founders=chosen, kept=kept, placed=placed, first=is_first
     )
     if is_first:
         assign_slots(topology, range(SLOTS), group)
@@ -180,19 +181,25 @@ def planner_input(topology: Topology) -> planner.PlannerInput:
     return planner.PlannerInput(
         {
             key: planner.GroupShape(
-                group.members, not group.is_active, busy[key], group.kept, group.placed
+                group.members,
+                draining=not group.is_active,
+                slots=busy[key],
+                kept=group.kept,
+                placed=group.placed,
             )
             for key, group in topology.groups.items()
         },
         select(lambda node: node.is_available),
         topology.settings,
-        select(lambda node: node.state is NodeState.LEAVING),
-        select(lambda node: node.liveness is Liveness.DEAD),
+        leaving=select(lambda node: node.state is NodeState.LEAVING),
+        dead=select(lambda node: node.liveness is Liveness.DEAD),
     )
 
 
 def follow_plan(topology: Topology, *, trim: bool = False) -> None:
-    """Bring the planned members up to date. For ``trim``, see ``MemberLayout.lay_out``."""
+    """Bring the planned members up to date. With ``trim``, a layout by machines also removes the
+    voters that a group does not need.
+    """
     if plans_by_machines(topology):
         _follow_layout(topology, trim=trim)
         return

@@ -220,6 +220,7 @@ def announce(topology: Topology, operation: AnnounceMember) -> str:
     topology.feature_level = max(before, topology.common_level)
     # From this level on, groups are placed by machine. Adapt the old plan to the new rules.
     if before < MACHINES <= topology.feature_level:
+        # ``node`` is the record from before this announcement, so this is an upgrade.
         if node.announcements:
             _pin_failures(topology)
         abort_unsafe_moves(topology)

@@ -130,7 +130,7 @@ class CloseReplica:
 
 @frozen
 class ChangeMembership:
-    """Propose this configuration. See ``voter_selection.next_membership``."""
+    """Propose this configuration, which is one safe step towards the desired members."""
 
     group: GroupId
     membership: GroupMembers
@@ -292,6 +292,10 @@ _NextOperation = Callable[[SlotMove], MoveOperation | None]
 # sends their rows in pages, the target activates them, and the source forgets them. After an abort,
 # the source serves them again (THAW) and the target deletes its copy (DISCARD). With a pair that is
 # neither here nor in ``_COMPLETED``, the group waits.
+#
+# A source's own progress is FINISHING while it waits for running steps, and LEAVING once the slots
+# are frozen. A target is ARRIVING until it has all pages, and then ARRIVED. Either is FORGETTING
+# while it deletes rows, and OVER when it has finished its part.
 _SOURCE: Final[Mapping[tuple[MovePhase, MigrationPhase], _NextOperation]] = {
     (MovePhase.FREEZE, MigrationPhase.NONE): _freeze,
     (MovePhase.FREEZE, MigrationPhase.FINISHING): _freeze,
@@ -428,4 +432,4 @@ def steps_for_management_leader(
         if is_outdated and not node.state.is_gone:
             declared = DeclareLiveness(node.id, local.term, node.liveness_epoch, not alive)
             steps.append(ProposeOperation(declared))
-    return (*steps, *_report_steps(topology, local, None))
+    return (*steps, *_report_steps(topology, local, group=None))

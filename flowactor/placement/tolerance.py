@@ -34,6 +34,7 @@ def tolerance_of(topology: Topology) -> Tolerance:
         len({node.machine for node in present}),
         min((tolerated(topology, voters) for voters in electorates), default=0),
         wanted_failures(topology),
+        # ``zones`` and ``needed_zones``, which stay empty if no machine has named a zone.
         *((tuple(sorted(zones)), tuple(sorted(needed))) if any(zones) else ()),
     )
 

@@ -112,6 +112,7 @@ def health_of_groups(view: ClusterView) -> dict[int, GroupHealth]:
 
 def is_silent(view: NodeView) -> bool:
     """True if the contacted node or the leader of the management group cannot reach this node."""
+    # An empty liveness means that none was reported.
     return not view.reachable or view.liveness not in {"", Liveness.ALIVE.value}
 
 

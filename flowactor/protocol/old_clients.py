@@ -10,6 +10,11 @@ Clients plan forks from exported histories. So when a client of level 6 or below
 Level 6 added the short encoding of models, the marks of sagas, the scheduled time, and how
 attempts are counted. Level 7 added the identities of calls, level 8 further details of retries
 and sagas, and level 9 the log lines of failures.
+
+The constants are the levels that introduced features: ``FAITHFUL_FORKS`` and ``SCHEDULED_TIMES``
+are 6, ``REUSED_CALLS`` is 8, ``CHECKED_RETRIES`` and ``FAILING_STEPS`` are 9, and
+``ACCOUNTED_RETRIES`` is 10. A conversion must keep the number of rows, and give the same bytes each
+time, because clients page by row and offset.
 """
 
 from collections.abc import Awaitable, Callable
@@ -170,6 +175,8 @@ async def _whole_rows(serve: _Serve, request: Request, asked: ExportHistory) -> 
 
 def _at_level(record: T, level: int) -> T:
     """A row, a command or an event without the fields of later levels."""
+    # A retry lists the calls of the failed run. Level 9 lacks their roles, level 8 also the details
+    # for checked matching, and lower levels lack the whole list.
     given: Any = record
     if level < CHECKED_RETRIES:
         given = unchecked(record) if level >= REUSED_CALLS else without_earlier(record)
@@ -224,6 +231,7 @@ async def _fork(serve: _Serve, request: Request, fork: ForkRun) -> Answer:
     inherited: dict[StepKey, RunId] = {}
     with suppress(NotFound):  # a repeated request may find its origin deleted
         while True:
+            # ``group=0`` routes by workflow id: the origin may be in another group than the fork.
             part = await _whole_rows(serve, evolve(request, group=0), asked)
             if isinstance(part, Rejected) and part.code != NotFound.__name__:
                 return part

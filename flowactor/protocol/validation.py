@@ -389,6 +389,8 @@ def _with_defaults(data: bytes, signature: Signature, *, is_foreign: bool) -> by
     """
     with noting_differences() as found:
         signature.decode(data, strict=True)
+        # ``is_foreign``: the caller had other names or types. ``tail`` is empty if the types need
+        # no description. Both decodings add the missing fields to ``found``.
         if is_foreign and description_of((*signature.hints.values(),)).tail:
             signature.decode(data)  # a strict reader does not note what a dict lacks
     return signature.with_defaults(data, found)
@@ -426,6 +428,8 @@ def readable_at(level: int, serve: Serve) -> Serve:
             return _readable_fields(await serve_recent_client(serve, request, level), level)
         serve_client = serve_old_client if level < FAITHFUL_FORKS else serve_level_6_client
         answer = await serve_client(serve, request)
+        # ``withheld`` is the refusal to show an encrypted result. An old client would mistake the
+        # placeholder for the result.
         if isinstance(answer, Ended) and answer.withheld and level < SEALED_VALUES:
             return answer.withheld
         answer = _readable_fields(answer, level)

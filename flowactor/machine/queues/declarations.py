@@ -89,7 +89,7 @@ class Declarations:
     """The declarations that a group knows.
 
     Attributes:
-        known: for each actor, the first declaration with the highest release. Read-only.
+        known: for each actor, the declaration in force, even if it is withdrawn. Read-only.
         apps: the latest report of each node. Read-only.
     """
 
@@ -304,6 +304,11 @@ class Declarations:
         return Done()
 
     def _buffer(self, actor: str, run: Address, message: TellQueue) -> None:
+        """Add an event as (what, workflow id, id of the run or step, ticket, key, priority).
+
+        The queue's ``hear`` handler unpacks this layout, and inboxes store it, so it must not
+        change. The *ticket* tells apart the times that one run or step has joined.
+        """
         item = (
             message.what,
             run.workflow_id,
@@ -331,6 +336,7 @@ class Declarations:
     def _signal(self, actor: str, name: str, arguments: bytes) -> None:
         """Put a signal into an actor's inbox, after creating or waking the actor if necessary."""
         run = self._live.find(actor, "") or self._actors.create(actor, "")
+        # An idle actor is not in memory, and is found only as a summary.
         if not isinstance(run, RunState):
             run = self._actors.wake(run.run_id)
         self._live.enqueue(run, SignalReceived(name, arguments))

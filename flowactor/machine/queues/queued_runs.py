@@ -15,6 +15,9 @@ two parents.
 **Costs.** A waiting run has all the rows of an open run, and admission takes extra messages and
 log entries. If the queue is in another group, a start returns only after the queue has heard of it,
 to preserve the order of starts.
+
+``run.slot`` is unrelated to queue slots: it is the hash slot of the workflow id, a part of row
+keys.
 """
 
 from collections.abc import Callable
@@ -151,6 +154,7 @@ class QueuedRuns:
         start = send.message
         if not isinstance(start, StartChild) or start.place is None:
             return
+        # ``execute_child`` wants only a refusal as its answer, because it waits for the outcome.
         if start.on_parent_close is ParentClose.ABANDON and send.wanted is not Wanted.REFUSAL:
             return  # ``start_child`` of a run that is meant to outlive its parent
         self.waits_for(run, start.place.queue, send.run_id, inspect)
@@ -184,6 +188,9 @@ class QueuedRuns:
         return holder
 
     def _tell(self, run: RunState, queued: QueuedRun, message: TellQueue) -> None:
+        """Send an event to the run's shard, without asking for an answer. The message's key has the
+        form of a step key: (task path, name, occurrence).
+        """
         key = ((), f"queue {message.what}", message.ticket or queued.ticket)
         if queued.turn:
             message = evolve(message, turn=queued.turn)

@@ -178,7 +178,7 @@ class _Decision(_Control):
 
     Attributes:
         call: if set, the decision only applies to the call with this key, or of this step.
-        remaining: see ``CallDecided.is_for_remaining``.
+        remaining: it also applies to that step's later calls, except while a failure is repaired.
     """
 
     reuses: ClassVar[bool]

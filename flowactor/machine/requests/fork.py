@@ -13,6 +13,11 @@ What to copy has been decided before, and arrives as a ``ForkPlan`` (``machine.f
 3. fills the inbox, and copies the checkpoints of unfinished steps;
 4. arms the deadlines and sends the messages that the plan repeats. A queued fork does this when it
    is admitted.
+
+**What a change must preserve.** All replicas must get the same result, also from old logs. So new
+behavior needs a new *level*, the version of the replicated rules. Every refusal must come before
+the first change of state. A plan comes from a client, so a malformed one must be refused and must
+never raise.
 """
 
 from typing import TYPE_CHECKING
@@ -98,7 +103,7 @@ class ForkRun:
         return ClaimRetry(run.workflow_id, run.run_id, self.start.workflow_type, self.workflow_id)
 
     def for_level(self, level: int) -> "ForkRun":
-        """The request for a cluster of this level. See ``ForkPlan.for_level``."""
+        """The request without the fields that a cluster of this level does not know."""
         continues = self.continues if level >= CLAIMED_RETRIES else None
         is_strict = self.is_strict and level >= ACCOUNTED_RETRIES
         return ForkRun(self.start, self.plan.for_level(level), continues, is_strict)
@@ -256,6 +261,8 @@ def _inherit_answers(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
     """Copy the origin's answers to updates. They are treated like answers from before a
     continue-as-new, so they expire in the same way.
     """
+    # The first ``continued`` turns on the tracking of ages, and the second marks these answers as
+    # old.
     if plan.answers:
         live.old_answers.continued(run.run_id)
         for answer in plan.answers:
@@ -293,8 +300,10 @@ def _copy_activation(
         for each in kept.commands
     )
     advance = Advance(*place, kept.now_ns, tuple(consumed), commands, kept.last_turn)
+    # The stored form may refer to large values in earlier rows. The activation takes one position
+    # among the log entry's events, and so does each of its events and commands.
     stored = values.row(advance, run.history_length + 1)
-    live.record(run, advance, 1 + len(consumed) + len(kept.commands), stored)
+    live.record(run, advance, ordinals=1 + len(consumed) + len(kept.commands), kept=stored)
     run.position += 1
     for command in commands:
         if isinstance(command, ArmTimer):
@@ -322,7 +331,7 @@ def arrive(live: "LiveState", run: RunState, event: events.RunEvent, values: Pla
             run.cancel_requested = True
         case _:
             pass
-    row = Arrived(live.inbox.add(run, event, 0), event)
+    row = Arrived(live.inbox.add(run, event, instead_of=0), event)
     live.record(run, row, kept=values.row(row, run.history_length + 1))
 
 

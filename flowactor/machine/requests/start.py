@@ -5,6 +5,14 @@ The node that took the request becomes the owner if it can run the type, and no 
 less busy. The new run has one event in its inbox, ``RunStarted``, and a notice tells the owner that
 there is work to do. If no node has the code, the run is parked until one does.
 
+``live.find(workflow_id, "")`` returns the current run of an id, and ``live.find("", run_id)`` a
+specific run. A run in memory is a ``RunState``. A closed run, or a *dormant* one that waits on
+disk, is a ``RunSummary``.
+
+**What a change must preserve.** All replicas must get the same result, also from old logs. So new
+behavior needs a new *level*, the version of the replicated rules. ``open`` must make all its
+refusals before it terminates the run that it replaces. See ``tests/machine/test_start.py``.
+
 The path of a step, 11 of 20. Next: ``cluster.runs.run_actor``.
 """
 
@@ -58,6 +66,7 @@ if TYPE_CHECKING:
     from flowactor.machine.ownership import Ownership
 
 _DEFAULT: Final = StartPolicy()
+# Attach to an open run, and replace a closed one.
 _UNLESS_OPEN: Final = StartPolicy(IfTaken.ATTACH, IfTaken.REPLACE)
 
 
@@ -88,6 +97,8 @@ class StartRun:
     trace: str = since(4, default="")
     filing: Filing | None = since(4, default=None)  # search attributes and retention
     policy: StartPolicy | None = since(REPAIR, default=None)  # delay, queue, and reuse of the id
+    # Both recognize a repeated start: ``digest`` is of a large input, computed in advance, and
+    # ``fingerprint`` is of the caller's JSON before defaults were filled in.
     digest: InputDigest = since(DIGESTS_IN_ADVANCE, default=b"")
     fingerprint: NotPayload = since(FINGERPRINTS, default=b"")
     key: str = since(FINGERPRINTS, default="")
@@ -109,10 +120,12 @@ class StartRun:
         turn: QueueTurn | None = None,
         alert: Alert | None = None,
     ) -> Reply:
-        """Open the run. Without a policy it is idempotent by workflow id: a repeated start with the
-        same type and input returns the existing run. See ``RunStarted`` for ``scheduled`` and
-        ``alert``. ``cause`` is the identity of the call that starts a child, and ``turn`` its turn
-        in a queue.
+        """Open the run. Without a policy, a repeated start with the same workflow id, type and
+        input returns the existing run.
+
+        ``scheduled`` is the ISO 8601 time for which a schedule starts the run, and ``alert`` is the
+        input of a failure handler. ``cause`` is the identity of the call that starts a child, and
+        ``turn`` keeps its order among its siblings in a queue.
         """
         if not self.key:
             return self._start(state, scheduled, cause, turn, alert)

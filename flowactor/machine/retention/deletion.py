@@ -15,6 +15,12 @@ deployment could delete them all. A full ``VACUUM`` would block writes and need 
 **Costs.** The batch size is fixed by the level, and cannot be configured. A backlog adds 50 empty
 log entries per second. Run ids are random, so deleting a small share of the runs frees few whole
 pages.
+
+**What a change must preserve.** All replicas must get the same result, also from old logs. So new
+behavior needs a new *level*, the version of the replicated rules. That includes the order and size
+of batches. Tables are found by the form of their key, so a new table with rows of closed runs must
+begin its key with ``run_id``, or with ``slot`` (the hash slot of the workflow id) and ``run_id``. A
+``RowWrite`` with the value None deletes its row.
 """
 
 from collections.abc import Callable, Container, Iterator
@@ -64,6 +70,7 @@ _HANDLED_ELSEWHERE: Final = (FILING_RECORDS, ATTRIBUTES, HISTORY, OUTBOX)
 def _searched_tables() -> dict[str, Columns]:
     """The keys of the tables in which a closed run may have rows, by table name."""
     skipped = {table.name for table in (*_ONLY_WHILE_OPEN, *_HANDLED_ELSEWHERE)}
+    # Resident tables are kept in memory, and have rows only for open runs.
     skipped.update(resident_tables())
     return {table.name: table.key for table in all_tables() if table.name not in skipped}
 
@@ -161,13 +168,16 @@ class Deletion:
             if table in tables:
                 deleted += [(table, row[:width]) for row in rows.scan(table, (slot, run_id))]
         rows.add(RowWrite(table, key, None) for table, key in deleted)
+        # Include the deletion in the digest by which replicas are compared.
         self._live.journal.fold(run_id.encode())
         self._live.records.tally["runs_deleted", "retention" if expired else "request"] += 1
         self._live.notices.append(RunDeleted(run_id, workflow_id, expired))
         return self._clear(run_id, history_length(values), tables)
 
     def discard(self, run_id: RunId, length: int = 0) -> None:
-        """Start or continue deleting rows that do not belong to any run. See ``_clear``."""
+        """Delete a batch of rows that do not belong to any run. ``length`` is the length of their
+        history, or 0 to continue an earlier deletion.
+        """
         self._prepare()
         self._clear(run_id, length)
 
@@ -199,7 +209,7 @@ class Deletion:
         # Earlier batches, or a truncation of the history, may have left a gap after row 1. Skip to
         # the first row that still exists.
         if run_id in self.unfinished or length > SWEEP_ROWS:
-            next_rows = self._rows.page(HISTORY.name, (run_id,), first, 1)
+            next_rows = self._rows.page(HISTORY.name, (run_id,), start=first, limit=1)
             first = next_rows[0][1] if next_rows else length + 1
         for number in range(first, length + 1):
             yield HISTORY.name, (run_id, number)

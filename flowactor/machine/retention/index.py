@@ -4,6 +4,10 @@ A run's search attributes and its retention period are stored together in one re
 ``Filing``. Two tables are derived from it. ``attributes`` has a row for each attribute, which
 searches use. ``expiries`` gets a row when the run ends, which tells ``deletion`` when to delete the
 run.
+
+An attribute's value begins with a letter for its type, such as "s" for a string, and ``text_of``
+gives the form in the index. ``expiries`` reuses the class for actors' reminders, with an empty
+name. Whatever changes a ``Filing`` must update both tables, or searches silently miss the run.
 """
 
 from collections.abc import Iterable
@@ -92,7 +96,7 @@ class RetentionIndex:
         return self._filings.get(run_id)
 
     def task_of(self, run: RunState | RunSummary) -> str:
-        """See ``task_name``. Nothing is read for a run of another type."""
+        """The import path of the Django task that a run executes, or empty for any other run."""
         if run.workflow_type != TASK_TYPE:
             return ""
         return task_name(TASK_TYPE, self.filing_of(run.run_id))
@@ -112,7 +116,9 @@ class RetentionIndex:
         nodes: Iterable[RegisteredNode],
         queue: str | None = None,
     ) -> None:
-        """Index a new run and fix its retention. See ``index_queue`` for ``queue``."""
+        """Index a new run and fix its retention. ``queue`` is its queue's name, empty without a
+        queue, and None at the old levels that do not index queues.
+        """
         if given is None and not self.declared:
             return
         given = given or Filing()

@@ -120,7 +120,7 @@ class HistoryRows:
 
     def first(self, run_id: RunId) -> int:
         """Return the number of the first stored row after row 1, even if that row is obsolete."""
-        number: int = self._rows().page(HISTORY.name, (run_id,), 2, 1)[0][1]
+        number: int = self._rows().page(HISTORY.name, (run_id,), start=2, limit=1)[0][1]
         return number
 
     def stored(self, run_id: RunId, number: int) -> bytes | None:
@@ -142,6 +142,7 @@ class HistoryRows:
 
     def keep_first_input(self, run_id: RunId, started: RunStarted) -> None:
         """Save the input of the history that is about to be truncated, if it is the run's first."""
+        # ``position`` counts the activations of earlier histories.
         if not started.position:
             self._first_inputs.put(run_id, "", FirstInput(started.arguments))
 
@@ -169,6 +170,8 @@ class HistoryRows:
         rows = [self._rows().get(HISTORY.name, (run_id, number)) for number in (1, 3)]
         opened, held = (records.decode(row[-1]) if row else None for row in rows)
         if opened and isinstance(held, Held) and held.until_ns:
+            # The deadline is the end of the delay plus the timeout, so the run must have a
+            # deadline.
             return int(opened.deadline_ns - held.until_ns)
         return 0
 

@@ -6,6 +6,10 @@ when its retry is due. A step that waits for a slot of a queue is ``QUEUED``.
 
 ``machine.steps`` has the rules for these changes. This module stores the result: it keeps
 ``RunState.steps``, the queue of due times and the table ``steps`` consistent with each other.
+
+Change ``due_ns`` only through ``change``, because the old value is needed to find the step in the
+queue. After changing any other field, call ``put``, or the change is lost at a restart.
+``name_in_queue`` turns a step's key into a string, here also for steps without a queue.
 """
 
 from collections.abc import Iterator
@@ -106,7 +110,8 @@ class PendingSteps:
         """Add or change a step, and queue the time at which it is due.
 
         A ``due_ns`` of 0 means never. Every due time of a step is queued as ``DueKind.RETRY``, even
-        if it is a timeout (see ``PendingStep``).
+        if it is the time to join a queue, a timeout in a queue, or the end of a cancelled step's
+        cleanup.
         """
         key = step.command.step
         self._due.discard((step.due_ns, run.run_id, DueKind.RETRY, key))

@@ -8,6 +8,10 @@ The function for each record class is derived from the marks on its fields
 (``codec.payloads.marks``) when it is first needed. A ``Failure`` counts as one value. Parts of a
 record in which nothing changes are not copied, so the result is the same object if nothing changes
 at all.
+
+**What a change must preserve.** A value that no walk reaches is silently stored unencrypted. Walks
+follow only marks, records, tuples and unions of marks and records, so any other container needs a
+case in ``_of_hint``. See ``tests/machine/test_record_values.py``.
 """
 
 import typing
