@@ -161,7 +161,7 @@ class Machines(ABC, Generic[M]):
 
     @abstractmethod
     def groups(self) -> Mapping[int, ExecutionGroup]:
-        """See ``FaultTarget``."""
+        """The replicas of the first execution group on the nodes that can answer, by machine."""
 
     @abstractmethod
     def start(self, node: int) -> None:
@@ -203,7 +203,7 @@ class Machines(ABC, Generic[M]):
 
     @property
     def awake(self) -> Collection[int]:
-        """See ``RecoveringCluster``."""
+        """The machines that are neither down nor paused."""
         return self.groups().keys()
 
     def replicas(self) -> Mapping[GroupId, Mapping[int, ExecutionGroup]]:
@@ -212,11 +212,11 @@ class Machines(ABC, Generic[M]):
         return {FIRST_GROUP: groups} if groups else {}
 
     def belongs(self, node: int, group: GroupId) -> bool:  # noqa: ARG002
-        """See ``RecoveringCluster``. This default assumes a fixed membership."""
+        """True if this replica must follow its leader. This default assumes a fixed membership."""
         return True
 
     def is_able(self, group: GroupId) -> bool:
-        """See ``RecoveringCluster``."""
+        """True if the sound machines can decide in this group, so that it must recover."""
         return self._checkers.of(group).consensus.is_able(list(map(NodeId, self.sound)))
 
     def unsettled(self) -> CheckFailed | None:
@@ -229,7 +229,7 @@ class Machines(ABC, Generic[M]):
 
     @property
     def sound(self) -> list[int]:
-        """See ``RecoveringCluster``."""
+        """The machines that must work: healed, and not permanently lost."""
         return [node for node in self.healed if not self.machines[node].lost]
 
     def is_up(self, node: int) -> bool:
@@ -295,7 +295,7 @@ class Machines(ABC, Generic[M]):
             case OldCopy(node=node):
                 self.copy_disk(node)
             case Disaster():
-                pass  # see ``DisasterDrill``
+                pass  # ``DisasterDrill`` makes the backups and the restore
             case Pause(node=node):
                 self.pause(node)
             case ClockOffset() | ClockDrift() | ClockJump():

@@ -14,6 +14,10 @@ own record of a run. A *level* is a version number of the replicated rules.
 Recovery does not wait for timers in real virtual time. When all other work is done, it skips to
 just before the next timer, as if all machines had been suspended. So a run that sleeps for a month
 still finishes.
+
+Elsewhere in this file, "machine" means a computer. A ``node`` of type ``int`` is a computer's
+number, which ``Checkers.node_of`` converts to a ``NodeId``. The two differ after a disk is
+replaced.
 """
 
 from collections import defaultdict
@@ -202,6 +206,8 @@ class Recovery:
     def is_over(self) -> bool:
         """True if the cluster is idle and no timer is left to wait for. If not, ask again later.
 
+        This also drives the recovery: it pauses schedules, skips time and extends ``end_ns``.
+
         Raises:
             CheckFailed: the deadline has passed; names the first thing that is missing.
         """
@@ -296,6 +302,7 @@ class Recovery:
             if is_actor_due and not self._is_endless:
                 return CheckFailed("I71", "an actor is not reminded, or does not become idle")
             # A lane holds the undelivered messages from one run to one workflow id.
+            # Any lane is unfinished work, so the first is reported.
             for lane in (lane for lanes in leading.machine.outbox.lanes.values() for lane in lanes):
                 message = f"a message from {lane.sender!r} to {lane.target!r} stays in the outbox"
                 return CheckFailed("I52", message, [lane.run_id])
@@ -307,7 +314,7 @@ class Recovery:
                 if self._may_keep_waiting(run, leading, due_ns):
                     continue
                 actor = leading.machine.actors.active.get(run_id)
-                if reason := _unfinished(run, due_ns, is_busy=bool(actor and actor.current)):
+                if reason := _pending_work(run, due_ns, is_busy=bool(actor and actor.current)):
                     message = f"run {run.workflow_id!r} ({run_id}) {reason}"
                     return CheckFailed("I36", message, [run_id])
         return None
@@ -361,6 +368,8 @@ class Recovery:
             return False
         if left_ns <= 0:
             return True  # a sweep that is due right now hides the timers behind it
+        # This is negative if the timer is nearer than ``NEAR_NS``. The clock then stays where it
+        # is, but all scheduled events become due that much earlier.
         self._time.skip(left_ns - NEAR_NS)
         self.end_ns = self._time.now_ns + self._patience_ns
         return True
@@ -607,7 +616,7 @@ def _terms(checkers: Checkers) -> Mapping[GroupId, int]:
     return defaultdict(int, {group: c.consensus.last_term for group, c in checkers.groups.items()})
 
 
-def _unfinished(run: RunState, log_ns: int, *, is_busy: bool) -> str:
+def _pending_work(run: RunState, log_ns: int, *, is_busy: bool) -> str:
     """The reason why this run still has work to do; empty if it only waits for a signal or a
     distant timer.
     """

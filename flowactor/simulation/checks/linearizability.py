@@ -18,6 +18,14 @@ Four rules shorten the search without changing its result:
   same configuration without it.
 - Of unanswered calls with equal requests, the earliest goes first.
 - A state that is too many steps from the next answer is not pursued.
+
+A change must preserve these rules (see ``tests/simulation/checks/test_linearizability.py``):
+
+- ``distance`` must never be too high, or correct histories fail.
+- To the search, a call is *unanswered* if its ``returned_ns`` is None. It may still have an
+  ``answer`` that ``simplified`` has inferred, and that only restricts where it can take effect.
+- The ``arguments`` are (value,) for a write, (expected version, value) for a compare-and-set, and
+  empty otherwise. So the last argument is always the written value.
 """
 
 from collections import Counter
@@ -200,6 +208,7 @@ class Register:
                 fits = answer is None or answer == Deleted(changed=version > 0)
                 return (Held(None, -abs(state.version)),) if fits else ()
             case "compare_and_set" if version != arguments[0]:
+                # A bare ``Mismatched()`` is a refusal that did not tell the client the version.
                 fits = answer is None or answer in (Mismatched(version), Mismatched())
                 return (state,) if fits else ()
             case "write" | "compare_and_set":

@@ -11,6 +11,14 @@ name that timer, and must not be early.
 A run's *owner* is the node that executes it. Its *epoch* rises with each change of owner, so
 that proposals from a former owner can be refused. Its *position* counts its *activations*, in
 each of which the code consumes events and issues commands.
+
+A change must allow for the following (``tests/simulation/checks/runs_story.py`` drives the tests):
+
+- ``machine`` is the group's state after the whole entry, whereas the books advance notice by
+  notice. So a run that a notice names may already have ended, or have another owner.
+- ``machine.runs`` lacks closed runs and *dormant* runs, which are open but unloaded from memory.
+  ``machine.find("", run_id)`` finds those too. The owner 0 means that a run has no owner.
+- A run that is *held* (paused, queued or delayed) may leave its work undone.
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping
@@ -240,6 +248,7 @@ class RunsChecker:
             self.books.replied.add((session, sequence))
         self.books.once.applied(node, index, outcome.replies)
         opened: set[RunId] = set()
+        # A node announces itself when it starts, and may then lose runs without being given up.
         restarted = any(isinstance(notice, notices.NodeAnnounced) for notice in outcome.notices)
         for notice in map(self._with_plain_values, outcome.notices):
             match notice:
@@ -346,6 +355,7 @@ class RunsChecker:
             case notices.OperationRefused(stale=stale, operation=operation, reason=reason):
                 self._marks["stale epoch refused"] += operation == "Advance" and stale
                 self._marks["end refused for a signal"] += reason == ENDS_TOO_EARLY
+                # ``stale`` means that the state has changed since the proposal, which is normal.
                 if not stale and operation != "AnnounceNode":
                     raise CheckFailed("I22", f"{operation} could never have been applied: {reason}")
             case notices.RunParked(run_id=run_id):
@@ -459,6 +469,8 @@ class RunsChecker:
         book = self.runs[notice.run_id]
         name = f"run {notice.run_id}"
         if book.actor and not book.is_deleted:
+            # An actor never ends. It is deleted when it has no state or failed messages, and has
+            # been idle for as long as answers are kept.
             in_use = book.actor.rows or book.actor.failed or book.owner
             if in_use or machine.clock_ns < book.idle_ns + ANSWER_NS:
                 raise CheckFailed("I80", f"{name} is an actor that is deleted while it is in use")
@@ -656,7 +668,9 @@ class RunsChecker:
         self._replay(book)
 
     def _replay(self, book: RunBook) -> None:
-        """I24: a fresh interpreter issues the same commands from the same history."""
+        """I24: a fresh interpreter issues the same commands from the same history. This clears
+        ``book.past``, so call it only when the run ends or continues as new.
+        """
         definition = self._app.find(book.info.workflow_type, book.info.version)
         if definition is None:
             return

@@ -4,6 +4,10 @@ A step's *body* is the user's function. The checker has two sources, which meet 
 ``_StepBook`` per step. ``started`` and ``finished`` report what really executed. ``scheduled``,
 ``due`` and ``recorded`` report what the log says. For example, if the log records a result of
 attempt 2, the body of attempt 2 must have completed.
+
+A ``ScheduleStep`` has a ``place`` if the step waits in a queue, and a ``cleanup_ns`` if the run
+waits for its cleanup after cancelling it. A *fork* is a new run that continues from the history of
+its *origin*. In a fork, ``earlier`` is the origin's matching call.
 """
 
 from collections.abc import Iterable
@@ -156,6 +160,8 @@ class StepsChecker:
         may_be_adopted = book.is_remote and earlier.attempt > 0
         may_be_same_body = may_be_adopted or earlier.attempt == checkpoint.attempt
         is_resent = may_be_same_body and earlier.value == checkpoint.value
+        # Only an inherited checkpoint has ``arguments``: the digest of the step's arguments in the
+        # origin. If the fork passes other arguments, it is right to compute again.
         if not is_resent and earlier.arguments in (b"", digest_of_arguments(book.call)):
             source = f"attempt {earlier.attempt}" if earlier.attempt else "the origin of this fork"
             raise CheckFailed(

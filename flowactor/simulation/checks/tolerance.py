@@ -43,6 +43,7 @@ class ToleranceChecker:
         """Describe each loss of tolerance since the previous entry of the management group."""
         self._was_lowered |= _may_be_lower(topology)
         groups = [self._members(group) for group in {MANAGEMENT_GROUP, *topology.slots}]
+        # Placement considers machines and zones only from the level ``MACHINES`` of the rules on.
         if topology.feature_level < MACHINES or self._was_lowered or None in groups:
             return
         # A change that began below that level may still lower the tolerance.
@@ -94,10 +95,11 @@ def _may_be_lower(topology: Topology) -> bool:
     settings = topology.settings
     staying = (NodeState.JOINING, NodeState.MEMBER)
     return (
+        # A node with a ``core`` is a further process, whose machine stays if it leaves.
         any(node.state not in staying and not node.core for node in topology.nodes.values())
-        or any(group.placed for group in topology.groups.values())
+        or any(group.placed for group in topology.groups.values())  # an operator's choice
         or settings.has_own_sizes
         or not settings.automatic
         or settings.failures != AUTOMATIC
-        or settings.management_voters_max < 5
+        or settings.management_voters_max < 5  # below the default
     )

@@ -6,6 +6,9 @@ rules are described in ``docs/internals/packages/placement.md``.
 Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
 that stores runs. The *management group* (group 0) records the nodes, the desired members of each
 group, and the owner of each slot. *Marks* count the rare states that a simulation has reached.
+
+A *move* of slots passes through FREEZE, COPY, ACTIVATE and FORGET, and the slot table changes on
+entering ACTIVATE. An aborted move goes to THAW and DISCARD instead.
 """
 
 from collections.abc import Callable, Iterator
@@ -119,13 +122,16 @@ class TopologyChecker:
                 members = self._members(group)
                 if (
                     members is not None
+                    # During a change of members, the former voters (``outgoing``) count too.
                     and node in (*members.voters, *members.outgoing)
                     and not is_quorum(present, members)
                 ):
                     yield f"node {node} was removed, and with it the majority of group {group}"
 
     def _reused_ids(self, topology: Topology) -> Iterator[str]:
-        """The ids of removed nodes, former disks and ended groups are never reused."""
+        """The ids of removed nodes, former disks and ended groups are never reused. Iterating over
+        the result also records the current ids for the next entry, and counts marks.
+        """
         last = (topology.last_node, topology.last_group, topology.last_move)
         if any(now < before for now, before in zip(last, self._last, strict=True)):
             yield f"the last ids went back from {self._last} to {last}"
@@ -176,6 +182,7 @@ def _conflicting_moves(topology: Topology) -> Iterator[str]:
     for move in topology.moves.values():
         if not {move.source, move.target} <= set(topology.groups):
             yield f"move {move.id} has a source or target that does not exist"
+        # Only the target's copy is left to delete, so the slots may already be moving again.
         if move.phase is MovePhase.DISCARD:
             continue
         if not moving.isdisjoint(move.slots):

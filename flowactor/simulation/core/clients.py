@@ -132,6 +132,7 @@ class CoreClient:
         acknowledged: (session, sequence) of acknowledged changes.
         started: workflow id -> run id, for acknowledged starts.
         accepted: acknowledged signals and cancellation requests.
+        calls: other calls to runs and actors, such as updates, whose answer is a ``Heard``.
     """
 
     def __init__(
@@ -322,6 +323,7 @@ class CoreClient:
                     body = calls.with_key(life, request.act, body)
                 if isinstance(body, UpdateRun):
                     answer = partial(calls.await_answer, self._heap, life, body, answer)
+                # From here on, the request may take effect even if the client never hears of it.
                 request.reached += 1
                 # The lowest sequence number whose reply this client still needs.
                 floor = next(iter(self._unsettled), request.sequence)
@@ -347,6 +349,7 @@ class CoreClient:
         waiting = life.group.ask(operation, seconds)
 
         def settled(promise: "Promise[Reply]") -> None:
+            # Each ``ask`` needs a ``leave``, which tells the group that this caller is done.
             life.group.leave(operation, waiting)
             try:
                 answer(promise.result())

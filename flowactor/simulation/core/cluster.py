@@ -128,6 +128,7 @@ class CoreCluster(Machines[CoreHost]):
 
     def _common_level(self) -> int:
         """The highest level that all nodes support, as reported at their last start."""
+        # A node that has not started yet counts with the level of its first process.
         return min(self._level_of(node, m.lives or 1) for node, m in self.machines.items())
 
     def _server_of(self, node: int) -> Serve | None:
@@ -178,7 +179,7 @@ class CoreCluster(Machines[CoreHost]):
             if not life.group.is_leader or life.paused:
                 continue
             present = life.group.progress().configuration
-            step = change or Reshape(present.voters, 0.0)
+            step = change or Reshape(present.voters, at=0.0)
             wanted = next_shape(step, present, everyone)
             if wanted is not None:
                 life.group.change_members(wanted)
@@ -241,7 +242,9 @@ class CoreCluster(Machines[CoreHost]):
             self.fleet.open()
 
     def start(self, node: int) -> None:
-        """See ``Machines``."""
+        """Start a process unless the node is up, held down or lost. A damaged disk is discovered
+        here, and makes the machine lost for good.
+        """
         machine = self.machines[node]
         if machine.life is not None or machine.lost or machine.held:
             return
@@ -275,7 +278,8 @@ class CoreCluster(Machines[CoreHost]):
         self._handled += life.handled
         self._checkers.died(node)
         self._checkers.write(node, Kind.STOPPED, why)
-        # What the dying process does with its memory has no effect.
+        # ``memory`` stands for a mapped file, which survives a kill but not a power cut. Copy it
+        # before ``die``, so that the dying process's cleanup cannot change it.
         machine.memory = bytearray(MEMORY_BYTES) if power_cut else machine.memory[:]
         life.die()
         if self._habitat.pools is not None:

@@ -15,6 +15,10 @@ actors, and these take their turns.
 A *point* is a numbered moment in a simulation, such as the start of a step, and a *strike* is a
 fault injected at one point. So the process can die in the middle of a turn, and every write or send
 must check ``alive``.
+
+The order in ``NodeProcess.__init__`` matters. The group calls back into the leases, the run actors
+and the courier, so it begins only after they exist. Reordering the draws from ``rng`` changes the
+runs of existing seeds.
 """
 
 from collections import deque
@@ -245,6 +249,8 @@ class NodeProcess:
     def _recover(self, seed: int) -> ExecutionGroup:
         """Restore the group from what earlier processes left on the machine."""
         context = self._context
+        # The witness reports what Raft does to the checkers. Here a node's id is its machine's
+        # number.
         witness = self._checkers.witness(self.node, self._clock, self.node)
         restored = self._log.restored(self._state.applied_index, self._founding)
         machine = self._machine_of(self)
@@ -311,7 +317,7 @@ class NodeProcess:
         for actor in list(self._actors):
             if messages := actor.mailbox.take():
                 self.handled += len(messages)
-                if not actor.turn(messages, self.step_tasks):
+                if not actor.turn(messages, self.step_tasks):  # False means that it has ended
                     self._actors.remove(actor)
                     actor.mailbox.close()
                     actor.cancel_steps()

@@ -56,7 +56,8 @@ class CoreLog:
         generation: number of snapshots installed so far.
         damaged: True if stored data was corrupted. The next process will notice and refuse to
             start.
-        full, failing_syncs: see ``machines.FaultyDisk``.
+        full: there is no space for new entries.
+        failing_syncs: how many of the next syncs fail, or ``ALWAYS``.
     """
 
     def __init__(self, heap: Heap, rng: Random, failed: Callable[[], None]) -> None:
@@ -100,7 +101,9 @@ class CoreLog:
     def load(
         self, request: LoadEntries, done: Callable[[tuple[int, tuple[Entry, ...]]], None]
     ) -> None:
-        """See ``Log``."""
+        """Pass the term before the requested entries, and those entries, to ``done``. The answer
+        is ``(0, ())`` if they have been compacted.
+        """
         size = 0
         chosen: list[Entry] = []
         previous_term = self.durable.term_at(request.first - 1)
@@ -133,7 +136,7 @@ class CoreLog:
         self._answer(done, Snapshot(index, term, members, configuration_index))
 
     def compact(self, index: int) -> None:
-        """See ``Log``."""
+        """Delete the entries up to ``index`` after a delay, unless the process dies first."""
         self._answer(self._purge, index)
 
     def _purge(self, index: int) -> None:
@@ -251,7 +254,7 @@ class CoreState:
 
     @property
     def size(self) -> int:
-        """Number of stored rows."""
+        """Number of stored rows, including the markers of deleted rows."""
         return sum(len(group) for table in self._stored.values() for group in table.values())
 
     def copy(self) -> "CoreState":

@@ -15,6 +15,10 @@ another may know only the replacement, and can then never take part.
 A crash is not a cancellation. First the process loses access to everything in one instant: its disk
 becomes a detached copy, its connections break, and its probe ignores it. Only then are its tasks
 cancelled, so nothing they do during clean-up has any effect.
+
+``super().sound`` has all machines that are healed and not lost, and ``self.sound`` narrows that
+down. The helpers of ``self.sound`` must use the former, or they would recurse. ``topology`` is the
+management group's record of nodes and groups, and is None until the cluster is founded.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -94,7 +98,7 @@ class NodeHost:
         lost: True if the machine can never serve again: its disk is damaged, or the cluster refuses
             its replaced disk.
         held: number of faults that keep its process from starting.
-        seeds: the machines through which it joins; empty for a founder.
+        seeds: the machines through which it joins (not random seeds); empty for a founder.
         core: which process it is, if it is a further process of another machine.
         retires: its processes after the first are retired.
         is_fresh: True if the disk is empty and no process has served with it yet.
@@ -606,7 +610,7 @@ class NodeCluster(Machines[NodeHost]):
         match change:
             case Join(node=node, seeds=seeds, core=core):
                 machine.seeds, machine.retires = seeds, change.retires
-                machine.core = Core(core, core + 1) if core else None
+                machine.core = Core(index=core, count=core + 1) if core else None
                 self.restart(node)
             case Remove(node=node):
                 if target := self._checkers.node_of(node):

@@ -27,6 +27,11 @@ continues.
 meanwhile.
 
 4. ``_answer`` calls ``_resume``, which completes the future and blocks the simulation again.
+
+Posted functions run only inside ``Outside.wait(is_done, seconds, go)``, which calls ``go``, blocks
+the simulation, and returns False after that much real time. So a body must be woken through
+``_resume``, or it would run concurrently with the simulation. ``StepHost.point`` offers an
+exhaustive search a moment for a fault, and the node may be dead when it returns.
 """
 
 import inspect

@@ -91,7 +91,10 @@ class Outside:
     async def perform(
         self, call: StepCall, info: StepInfo, scope: trio.CancelScope, stops: Stops
     ) -> Outcome | None:
-        """See ``RealSteps``."""
+        """Run one attempt, and return its outcome, or None if ``scope`` was cancelled. Errors of
+        the types in ``stops`` are raised instead of becoming the outcome.
+        """
+        # ``on`` is the step's label, which names either an executor of the app or a kind of worker.
         runs_on_worker = call.on and call.on not in self._app.executors
         app = self._worker_app if runs_on_worker else self._app
         # Starting a loop needs a thread and sockets, which the sandbox would refuse.
@@ -100,6 +103,7 @@ class Outside:
         body = RealBody(self, current_place(), call, info, loop, self._resources.get(app))
         self._begin(body)
         try:
+            # ``around`` opens the attempt's tracing span. The body does that in its own thread.
             with step_context(evolve(info, around=None)), scope:
                 outcome = await body.run()
                 self._count_failure(info, outcome)
@@ -185,6 +189,8 @@ class Outside:
         """Call ``go``, then block the simulation and call posted functions until ``is_done()``.
         Return False if that takes more than ``seconds`` of real time.
         """
+        # This guard detects endless loops by their CPU time, which must not include the real
+        # step's.
         loop_guard = RUNTIME.get().turns
         with lifted(), loop_guard.suspended():
             deadline_ns = _CLOCK.monotonic_ns() + seconds * NANOSECONDS

@@ -13,6 +13,13 @@ id=<id>, token='xq')``.
 ignored.
 
 3. ``describe_difference`` counts equal rows, and reports "payments has 2 rows instead of 1".
+
+A change must preserve these rules (see ``tests/simulation/real_steps/test_states.py``):
+
+- Every placeholder can hide real damage. So masking replaces cells but never drops rows, and a
+  repeated insert still changes their number.
+- Numbers that vary count as generated only if they look like keys, since they may be amounts.
+- ``read_state`` must copy everything at once, because the test systems are reset afterwards.
 """
 
 import dataclasses
@@ -42,7 +49,10 @@ _TIME: Final = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d
 _ID: Final = re.compile(
     r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![0-9a-f])[0-9a-f]{16,}", re.IGNORECASE
 )
+# Ten digits for seconds, and three more for each finer unit down to nanoseconds.
 _UNIX_TIME: Final = re.compile(r"(?<![\w.])\d{10}(\d{3}){0,3}(\.\d+)?(?!\w)")
+# The first alternative matches indented lines, with the "| " of exception groups. The second is for
+# escaped line breaks, and ends before the first line that is not indented.
 _FRAMES: Final = re.compile(r"(?<=\(most recent call last\):)((\n +(\| )? .*)+|.*?(?=\\n\S|$))")
 """The frames of a stored traceback, also in JSON. They depend on who has called the step."""
 _KEY: Final = re.compile(r"(^|[._])(?i:id|pk)$|[a-z]I[dD]$")

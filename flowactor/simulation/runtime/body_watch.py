@@ -134,6 +134,7 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
     def watched_consume(interpreter: Interpreter, work: Any) -> None:
         run_id = interpreter.info.run_id
         code = interpreter.definition
+        # ``live`` marks the owner's first execution. ``work.recorded`` is set only in a replay.
         if interpreter.live:
             owners_code[run_id] = code
         if interpreter.live or work.recorded is None or owners_code.get(run_id) is not code:
@@ -172,6 +173,8 @@ class _Watch(trio.abc.Instrument):
         self._on_escape: Final = on_escape
         # The number of open ``body`` blocks in each task.
         self._bodies: Final[Counter[trio.lowlevel.Task]] = Counter()
+        # Python cannot remove an audit hook, so there is a shared one. It passes forbidden events
+        # to ``EARS.told``, and is off while that is None.
         EARS.open()
 
     def __dir__(self) -> tuple[str, ...]:

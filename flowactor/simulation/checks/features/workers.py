@@ -4,6 +4,10 @@ A worker is a separate process that executes steps for the nodes. Each execution
 *body*, occupies some of the worker's concurrency slots. A node *claims* a body for as long as
 it waits for the result. An unclaimed body may keep running for one *lease* period, so that the
 run's next owner can *adopt* it instead of starting the step again.
+
+A body's ``outcome`` is None while it runs, and bytes if it has succeeded. It can have an outcome
+and still occupy slots, because a cancelled thread keeps running. ``taken.is_returned`` tells when
+the slots are free. ``Begin`` is the node's message that assigns an attempt.
 """
 
 from collections.abc import Mapping
@@ -49,14 +53,14 @@ class _Execution:
     Attributes:
         begin: the attempt that started it.
         owners: the nodes that were seen waiting for it.
-        unlent: seconds since any node was waiting for it.
+        unclaimed: seconds since any node was waiting for it.
         unheard: seconds since any of the ``owners`` was able to answer the worker.
     """
 
     begin: Begin
     taken: TakenSlots
     owners: set[int] = Factory(set)
-    unlent: float = 0.0
+    unclaimed: float = 0.0
     unheard: float = 0.0
 
 
@@ -148,7 +152,7 @@ class WorkersChecker:
         marks["body adopted" if body.outcome is None else "result adopted"] += 1
         if execution := worker.bodies.get(body):
             execution.owners.clear()
-            execution.unlent = execution.unheard = 0.0
+            execution.unclaimed = execution.unheard = 0.0
 
     def finished(self, body: WorkerBody, begin: Begin) -> None:
         """A body has its outcome."""
@@ -209,9 +213,9 @@ def _check_lease(
     }
     execution.owners |= waiting
     is_heard = any(node.answers for number, node in nodes.items() if number in execution.owners)
-    execution.unlent = 0.0 if waiting else execution.unlent + LOOK_SECONDS
+    execution.unclaimed = 0.0 if waiting else execution.unclaimed + LOOK_SECONDS
     execution.unheard = 0.0 if is_heard else execution.unheard + LOOK_SECONDS
-    if (seconds := max(execution.unlent, execution.unheard)) > worker.lease + _LATE_SECONDS:
+    if (seconds := max(execution.unclaimed, execution.unheard)) > worker.lease + _LATE_SECONDS:
         raise CheckFailed(
             "I102",
             f"{_shown(execution.begin)} still runs on worker {worker.name}, {seconds:g} s after its"
