@@ -99,6 +99,8 @@ class ConnectionAcceptor:
         certified: Account | None = getattr(connection, "account", None)
         refusal = partial(self._refusal_for, connection.remote, certified)
         try:
+            # ``greet`` raises if ``refusal`` returns a reason. The code below relies on that: it
+            # does not check a peer's certificate or membership again.
             theirs = await greet(connection, hello, refusal, gone=self._gone)
         except OtherCluster as error:
             self._report_foreign_node(connection.remote, hello, error.theirs)
@@ -150,6 +152,7 @@ class ConnectionAcceptor:
         account = self._token_of(theirs)
         reason = REVOKED
         if self._tokens is not None and account and not _why_no_worker(account, theirs):
+            # ``serve_client`` keeps the numbers of the open requests here, with True for a change.
             unanswered: dict[int, bool] = {}
             with self._tokens.guarded(connection, facts_of(theirs)["token"], account) as guarded:
                 await self._serve_account(guarded, theirs, account, unanswered)
@@ -198,6 +201,7 @@ class ConnectionAcceptor:
             return ""
         if known.state.is_gone:
             return known.state.value
+        # A mark is a counter in the peer's directory. This is None unless it has gone backwards.
         mark = self._marking.expected(theirs)
         return "" if mark is None else f"{OLD_COPY}{mark}"
 

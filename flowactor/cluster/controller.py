@@ -225,6 +225,7 @@ class NodeController:
         local = self._state_as_leader(group)
         if local is not None:
             self._carry_out(group, steps_for_group_leader(self.topology, local))
+        # This may transfer the leadership. True means that the check must be repeated soon.
         if self.leaders.check(group, local):
             self._busy_groups.add(group.group)
         if not was_busy and group.group in self._busy_groups:
@@ -261,6 +262,8 @@ class NodeController:
             is_new = record.state is NodeState.JOINING and RETIRED_LABEL not in self._labels
             if is_new and not all(map(self._connected, peers_to_reach(topology, record))):
                 return  # as a member, it would get votes that some of its peers cannot count
+            # ``announcements`` counts the node's applied announcements. The next one must repeat
+            # this count, so that a delayed duplicate is refused.
             is_upgrade = record.announcements and level > record.feature_level
             if is_upgrade and self._management.applied < self._management.progress().last_index:
                 return  # an entry that is not applied yet may forbid raising the level
@@ -283,6 +286,7 @@ class NodeController:
         not yet applied everything that was committed before its term.
         """
         status = group.progress()
+        # ``leads_from`` is the index of the first entry of a leader's term, and 0 on other nodes.
         if not 0 < status.leads_from <= group.applied:
             self._run_counts.pop(group.group, None)
             return None

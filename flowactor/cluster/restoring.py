@@ -385,6 +385,7 @@ def _change_groups(disks: Mapping[NodeId, Disk], plan: Plan, nodes: Sequence[Nod
         time_ns = min((each.machine.clock_ns for each in groups.values()), default=0)
         lost_slots = settle_slots(topology, groups)
         old_cluster = _identity_of(disks[plan.sources[MANAGEMENT_GROUP]]).cluster
+        # If slots were lost, data of any age may be missing, so the restore point is the time 0.
         note_restore(topology, old_cluster, 0 if lost_slots else time_ns)
         management.replace_members(nodes, plan.sources, plan.term)
         for stored in (*groups.values(), management):

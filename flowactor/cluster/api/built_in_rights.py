@@ -34,7 +34,7 @@ from flowactor.workflow import App, Schedule, ScheduleView
 
 
 async def check_built_ins(account: Account, request: Request, serve: Serve, what: str) -> None:
-    """Check a change against ``ROLES``. ``what`` names the request in errors.
+    """Check a change against ``role_for``. ``what`` names the request in errors.
 
     Raises:
         Forbidden: it would start or change a built-in workflow that needs a higher role.
@@ -68,6 +68,7 @@ def _named_types(body: Any) -> Iterator[str]:
 
 def _repeated(fork: ForkRun) -> list[Send]:
     """The messages that a fork sends again. They come from the client, like its whole history."""
+    # ``again`` has pairs of a message's key and its update id. Only the keys matter here.
     again = dict(fork.plan.again)
     return [each for each in fork.plan.commands if isinstance(each, Send) and each.key in again]
 

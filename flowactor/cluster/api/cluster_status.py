@@ -221,14 +221,14 @@ def _group_view(group: GroupActor[Any], hidden: Collection[str]) -> GroupView:
         status.leader,
         status.last_index,
         status.commit_index,
-        group.applied,
-        tuple(sorted({*status.configuration.voters, *status.configuration.outgoing})),
-        tuple(
+        applied_index=group.applied,
+        voters=tuple(sorted({*status.configuration.voters, *status.configuration.outgoing})),
+        lags=tuple(
             (peer, max(0, status.last_index - known.match_index)) for peer, known in status.peers
         ),
-        tuple(sorted(status.configuration.learners)),
-        _open_runs(group.machine, hidden) if isinstance(group.machine, Machine) else 0,
-        tuple((node, state.owned) for node, state in _members_of(group) if state.owned),
+        learners=tuple(sorted(status.configuration.learners)),
+        runs=_open_runs(group.machine, hidden) if isinstance(group.machine, Machine) else 0,
+        owned=tuple((node, state.owned) for node, state in _members_of(group) if state.owned),
         by_leader=status.role is Role.LEADER,
         undelivered=outbox.unanswered if outbox else 0,
         waited_ms=outbox.waited_ns(group.clock.now_ns()) // 1_000_000 if outbox else 0,

@@ -97,6 +97,8 @@ class TypeRights:
         Raises:
             Forbidden: the request concerns another type, or all.
         """
+        # A client must not pose as a relaying node (``hops`` above 0). The router would skip
+        # admission control, and the check of an import's run id.
         request = evolve(request, body=_with_own_run_id(request.body), hops=0)
         body = request.body
         types = self._account.types
@@ -156,6 +158,7 @@ class TypeRights:
             return None
         new = body.start if isinstance(body, ForkRun) else body
         own_id = new.workflow_id if isinstance(body, ForkRun) else f"bulk-{new.run_id}"
+        # ``group=0`` searches all groups, whichever group the client has named.
         found = await self._describe(evolve(request, group=0), "", new.run_id)
         if isinstance(found, RunView) and found.workflow_id != own_id:
             return Rejected(AlreadyExists.__name__, f"run id {new.run_id} is taken")
@@ -214,7 +217,8 @@ class TypeRights:
         """An operation needs the right to all types that it selects, which its input names. Returns
         the error if that cannot be read.
         """
-        page = await self._read(request, GetHistory(run.workflow_id, run.run_id, 1, 1))
+        # Row 1 only opens the run, and the next event has its input.
+        page = await self._read(request, GetHistory(run.workflow_id, run.run_id, after=1, limit=1))
         if not isinstance(page, EventPage):
             return page
         if not page.events:

@@ -92,7 +92,9 @@ class Note:
     Attributes:
         step: the name of the step, or empty for workflow code.
         work: see ``Work``.
-        trial, retrial: see ``IsolationTrial``.
+        trial: the state of the run's *trial*, its turn among the suspects. It is ``NONE`` without
+            a trial, and ``PASSED`` once the next suspect no longer waits for it.
+        retrial: the highest retrial number when the trial began. ``suspects_among`` raises it.
     """
 
     group: GroupId
@@ -275,6 +277,7 @@ class FlightRecorder:
             if suspect.weight:
                 details = bytes((suspect.retrial, suspect.is_shared))
                 self.memory[entry + _RETRIAL_OFFSET : entry + _IS_SHARED_OFFSET + 1] = details
+                # Written last, because this byte makes the entry a verdict.
                 self.memory[entry] = _SUSPECT + suspect.weight
                 self._suspects[entry] = notes[entry].group, suspect
             else:

@@ -8,6 +8,9 @@ A result needs no operation of its own: the run's actor passes it to the next ac
 event ``StepCompleted``, and that activation's ``Advance`` records it. A failure is proposed as
 ``FailAttempt``, and the result of a paused run's step as ``KeepResult``.
 
+A proposal is repeated until its key is *settled*. Settling too early could lose a report, so a
+report of a live attempt is settled only once the applied state has its attempt and number.
+
 The path of a step, 19 of 20. Next: ``machine.steps``.
 """
 
@@ -237,9 +240,11 @@ class StepReports:
             if sent.number and (applied.attempt, applied.number) != (sent.attempt, sent.number):
                 continue
             self._proposals.settle(reports)
+            # The previous report is applied, so calls that wait for its checkpoints may return.
             reports.confirm()
             details, values = reports.take()
             checkpoints = reports.take_checkpoints()
+            # The holder is the worker that runs the body. ``has_begun`` is for the step's queue.
             holder = reports.take_holder()
             has_begun = reports.take_begin()
             if details or values or checkpoints or holder or has_begun:

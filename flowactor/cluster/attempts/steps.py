@@ -15,6 +15,15 @@ If slots are free and there is nothing else to wait for, such as a timeout or a 
 The owner enforces the timeouts of a running attempt, including ``schedule_to_close``. The state
 machine cannot do that, because only the owner knows whether a result is already on its way.
 
+**A change must preserve** these rules (``tests/cluster/attempts``):
+
+- After every wait, ``due`` is called again before the body starts.
+- Every path that starts no body releases its slots. Otherwise ``Attempt.ended`` releases them.
+- A feature that only ``execute`` implements must also make ``take_at_once`` return None, or the
+  shortcut would silently ignore it.
+- ``reports.is_claimed`` is set before a built-in step runs or an at-most-once start is recorded. A
+  planned handover then waits for the attempt, instead of leaving it to the next owner.
+
 The path of a step, 17 of 20. Next: ``steps.executor``.
 """
 
@@ -236,7 +245,7 @@ class StepRunner:
             or call.on
             or _is_at_most_once(call, pending)
             or call.name.startswith("flowactor.")
-            or run.suspicion
+            or run.suspicion  # it may have crashed a process
             or (PROBES.active is not None and self._is_real)
             or not self.large_values.has_room_for_results
             or (self._spans is not None and self._spans.is_on)
@@ -329,6 +338,8 @@ class StepRunner:
             task=self._group.machine.retention.task_of(run),
             is_last_attempt=0 < pending.rule.attempts_max <= attempt,
         )
+        # ``StepReports.is_waiting`` takes the presence of ``recorded`` to mean that the body has
+        # begun. The unrelated ``is_recorded`` says whether the group can store reports at all.
         reports.recorded = RecordedCheckpoints(self._group, run, pending, self.run_by_size)
         reports.is_recorded = level >= UPDATES
         # A step has a ``place`` if it goes through a queue.
@@ -543,7 +554,7 @@ class StepRunner:
                         workers.expect_retry(key, attempt + 1)
                     return outcome
             except NotHeld:
-                reports.alive_at = math.inf
+                reports.alive_at = math.inf  # no heartbeat is expected until a body begins
                 workers.expect_retry(key, attempt)
             finally:
                 if self._remote_attempts.get((run.run_id, step)) is remote:

@@ -21,6 +21,13 @@ Installing a snapshot replaces ``GroupActor.machine`` and ``.state``, so do not 
 them. The skipped entries produce no notices. Instead, actors check their state (``resync``), and
 pending requests are proposed again.
 
+**A change must preserve** these rules (``tests/cluster/group``):
+
+- Entries are applied once and in order, so deferred entries precede newer ones.
+- Rows reach the state store only between entries, together with the index that they reflect.
+- Any operation may be dropped before it is appended, because its proposer repeats it.
+- Work that needs ticks must make ``_may_rest`` false, or it would stall in an idle group.
+
 The path of a step, 5 of 20. Next: ``cluster.group.batching``.
 """
 
@@ -434,7 +441,7 @@ class GroupActor(Generic[M]):
             elif isinstance(message, Deferred):
                 batch.deferred.append(message.action)
             elif isinstance(message, RetryPending):
-                self._retry_overdue(batch, 0)
+                self._retry_overdue(batch, 0)  # all of them, however recent
             else:
                 assert_never(message)
         if self._unstored.entries or self._withheld:
@@ -491,6 +498,7 @@ class GroupActor(Generic[M]):
     def _sort_peer_message(self, batch: BatchInput, sender: NodeId, envelope: GroupMessage) -> None:
         match envelope:
             case RaftMessage():
+                # Drop an ``InstallSnapshot`` whose file has not been received completely.
                 if self._snapshots.admits(envelope.message, self._driver.core.commit_index):
                     batch.events.append(Receive(sender, envelope.message))
             case Forward(operations=operations):
@@ -668,6 +676,7 @@ class GroupActor(Generic[M]):
                     self._probe.applied(entry, outcome)
                 self._proposals.settle(outcome.replies)
                 self.applied = entry.index
+                # ``applied`` was raised first, so that the callbacks see the machine's index.
                 if outcome.notices:
                     self._callbacks.notices(outcome.notices)
                     self._unwritten_notices += len(outcome.notices)

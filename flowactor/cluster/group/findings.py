@@ -173,6 +173,8 @@ def _ignored_declarations(machine: Machine) -> Iterator[Finding]:
         is_edited = (
             in_force.release == declared.release and in_force.arguments != declared.arguments
         )
+        # A schedule with a ``revision`` follows deploys without a new release. ``elsewhere`` is
+        # true if another group has the actor.
         if is_edited and not (declared.revision or machine.elsewhere(declared.actor)):
             with suppress(InvalidInput):  # a newer version has written it
                 if not declares_the_same(in_force, declared):
@@ -195,6 +197,7 @@ def _failing_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]:
         events = list(takewhile(lambda each: each.what != "started", _recent_events(rows, run_id)))
         refused = [event for event in events if event.what == "refused"]
         if not events:
+            # A side effect: later calls skip this schedule until it fails again.
             watch.recovered(run_id)
         elif _read(rows, run_id, ATTRIBUTE + b"paused", bool):
             continue

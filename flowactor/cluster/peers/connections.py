@@ -13,6 +13,10 @@ to keep. The usual rules for that lose messages or flap.
 **Costs.** A node whose firewall allows only outgoing connections must have the lowest id. The
 listener cannot replace a dead connection until the other side notices, which TCP's user timeout
 bounds.
+
+A probe is a hello with the role ``KNOCK``. A *mark* is a counter in a node's data directory, by
+which peers recognize an old copy of it. ``TakenOut`` is a peer's answer that this node was removed,
+or has such a copy.
 """
 
 from collections.abc import Callable, Container, Mapping

@@ -19,6 +19,14 @@ This covers the values that a run tends to repeat (``machine.values.repeated_val
 outlives the history must not carry a base, which may contain deleted data, so it refers only to the
 parts that it shares with an earlier value. Messages, answers, stream values and the entries of
 collections are stored whole. Any value in the history can be a base.
+
+**A change must preserve** these rules, or a row could restore other bytes than were proposed:
+
+- The pieces of a value, joined in order, are exactly ``_Sealed.stored``. Elsewhere, ``stored`` is
+  usually the function that reads a history row by its number.
+- Values are sealed in the order in which they occur in the encoded row, because ``_without_shared``
+  only searches forwards.
+- References go only to rows from ``first`` on, since earlier rows may be deleted.
 """
 
 from collections.abc import Callable, Sequence
@@ -108,7 +116,8 @@ class EarlierValues:
 
     Args:
         run_by_size: keeps the work on very large values off the engine's thread.
-        in_engine: see ``UserCode``.
+        in_engine: wraps a function so that another thread can run it in the engine's thread. The
+            history may be read only there.
     """
 
     def __init__(

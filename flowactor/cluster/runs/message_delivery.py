@@ -134,6 +134,7 @@ class Courier:
         with suppress(FlowactorError):
             delivered = yield from self._submit(target, Deliver(self._session(), deliveries))
         answered = () if delivered is None else delivered.settlements
+        # ``progress`` returns the answers that change the outbox, and makes other lanes back off.
         if settlements := route.progress(deliveries, answered, self._group.clock.now_ns()):
             yield from self._submit(self._group.group, Settle(self._session(), settlements))
         # Deliveries carry a time stamp from the target group. Before using a newer one, make sure
@@ -182,7 +183,8 @@ class RoutedGroups:
         self._topology: Final = topology
         self._serve: Final = serve
         self._peers: Final = peers
-        self.refusal_for: Final = refusal_for  # see ``RequestContext``
+        # Returns the refusal for a workflow id whose group is stopped, or None.
+        self.refusal_for: Final = refusal_for
         self._failures: Final[Counter[int]] = Counter()
 
     def group_of(self, slot: Slot) -> GroupId:

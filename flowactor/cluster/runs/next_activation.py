@@ -73,7 +73,7 @@ def next_activation(
         if size >= LARGE_BYTES_MIN and not may_take(run, size):
             return None
         now_ns = max(group.clock.now_ns(), run.now_ns)
-        return Activate(now_ns, completed, completed, None, group.machine.level)
+        return Activate(now_ns, completed, completed, last_turn=None, level=group.machine.level)
     numbers = sorted(run.inbox)
     offered: list[int] = []  # an actor's messages, which stay in the inbox while a handler is busy
     if actor := group.machine.actors.active.get(run.run_id):
@@ -85,6 +85,7 @@ def next_activation(
             offered = messages[: 1 if singly else ACTOR_MESSAGES_MAX]
     # A run can end only in an activation that has all its signals. ``refused_ends`` means that an
     # attempt to end it was refused, so the size limit must not hold signals back.
+    # At older levels (``may_leave_signals``), the end would be accepted without them.
     takes_all = bool(run.refused_ends) or group.machine.may_leave_signals
     # A retry asks a person about a call that may repeat finished work. The answer must be part of
     # the activation that reaches this call.
@@ -148,6 +149,7 @@ def _activation_time(group: ExecutionGroup, run: RunState, events: list[RunEvent
 def why_unrecordable(outcome: Activated, level: int) -> str:
     """Return why the log of a group at this level cannot take the outcome; empty if it can."""
     advance = outcome.advance
+    # ``loop_turns`` is set if the code was stopped in an endless loop.
     if advance.loop_turns and level < ENDLESS_LOOPS_FAIL:
         end = advance.commands[-1]
         assert isinstance(end, FailRun), "an endless loop fails the run"

@@ -203,9 +203,11 @@ class OwnerLeases:
         for ours in self._declarations:
             in_force = machine.declarations.known.get(ours.actor, ours)
             is_pending = in_force.release < ours.release  # until this node is a voter
+            # A schedule with a ``revision`` follows deploys without a new release.
             if ours.revision and machine.level >= REVISED_SCHEDULES:
                 continue  # it applies once the other nodes have been deployed
             differs = in_force != ours and _undescribed(in_force) != _undescribed(ours)
+            # Only the group that has the queue's or schedule's actor reports it.
             if machine.elsewhere(ours.actor) is not None:
                 continue
             if machine.level < KEY_LIMITS and needs_level_8(ours):

@@ -40,6 +40,16 @@ send them to bad code again. Trying only newly started nodes would miss a run th
 parks. A replay cannot check the stored state of a keyed actor, so each process takes over such an
 actor once, and parks it again if the message still fails.
 
+**Parked runs.** ``run.has_mismatch`` means that the run is parked because its owner's code did not
+match it. ``Parking.KILLS`` means that it has crashed processes, so no node may even replay it.
+
+**A change must preserve** these rules (``tests/cluster/runs``):
+
+- An interpreter whose activation will not be committed is discarded.
+- A result stays in ``_results`` until its step leaves the applied state, or the ownership changes.
+- ``_activate_at_once`` bypasses ``_perform``, so a new reason not to activate belongs in both.
+- Any new kind of unrecorded work must make ``is_idle`` false, because idle actors are dropped.
+
 The path of a step, 12 of 20. Next: ``cluster.user_code.hosted_run``.
 """
 
@@ -362,6 +372,8 @@ class RunActor:
         if self._advance_refused:
             self._advance_refused = False
             ahead = self._proposed
+            # It would end the run with unread signals, or brings a result that a pause has moved to
+            # the inbox. Repeating such a proposal cannot succeed.
             if ahead is not None and (leaves_signals(run, ahead) or is_overtaken(run, ahead)):
                 self._discard_code()  # activate again, with what is in the inbox now
         if (self._proposed or self._code.activating) and self._is_held:
@@ -411,6 +423,7 @@ class RunActor:
         definition = self._definition
         return (
             definition is not None
+            # A "cold" workflow has no standbys.
             and (definition.standby != "cold" or run.owner == self._node or self._may_recover(run))
             and run.parking is not Parking.KILLS
         )
@@ -775,6 +788,7 @@ class RunActor:
             key = (step, pending.attempt)
             (attempt, body) = self._bodies.get(step, (0, None))
             is_direct = attempt == pending.attempt and isinstance(body, DirectAttempt)
+            # A direct attempt begins as soon as it is created.
             if is_direct or pending.is_cancelled or step in self._results:
                 continue
             if self._steps.is_waiting(key):
@@ -929,6 +943,7 @@ class RunActor:
                 body.cancel()  # it waits for slots or for a worker, or has ended
                 del self._bodies[step]
                 self._check_steps = True  # in case the handover is called off
+        # If the state shows that a new owner would cut off no attempt, no release is needed.
         if not self._group.machine.may_be_executing(run):
             self._proposals.settle(_RELEASE)
         elif not (in_progress or self.diverged or _RELEASE in self._proposals):

@@ -29,6 +29,10 @@ the run is supervised and restarted from its committed history. After a few cras
 up on it. If the node owns the run, it parks it, where people can see it; other runs and the node
 are not affected. If it only follows the run, it tries again when it becomes the owner. A broken
 invariant (``AssertionError``) does stop the node, as nothing it did afterwards could be trusted.
+
+``_calls.holds_back`` is true for a run whose code may have killed an earlier process, until the
+group has learned of that. Such a run must not get an actor yet, or it could kill this process
+before the report.
 """
 
 from collections.abc import Callable, Container, Iterable, Sequence
@@ -115,6 +119,7 @@ class RunActors:
         self._idle: Final = idle
         self._young: Final = young
         self._unloader: Final = unloader
+        # Wakes a few dormant runs after a deploy, to check them against the new code.
         self._sample: Final = DeploySample(group)
         self._actors: Final[dict[RunId, RunActor]] = {}
         self._at_work: Final[dict[RunId, RunActor]] = {}  # those not idle after their last turn
@@ -470,6 +475,7 @@ class RunActors:
         run = self._group.machine.runs.get(run_id)
         if self._is_queued(run_id):
             self._dropped.add(run_id)
+        # ``admit`` registers the run as young, or returns False if it needs an actor at once.
         elif run is not None and (run.version == ACTOR_VERSION or not self._young.admit(run)):
             self._start_actor(run_id)
 
