@@ -188,7 +188,10 @@ async def start_all(
     cheaper than a task for each start, but it creates no spans and ignores the caller's context.
     """
     sender, request_of = client._sender, client._start_request  # noqa: SLF001  # part of the client
-    bodies = [request_of(call, name, start_fields(call, 0, None, {})) for call, name in calls]
+    bodies = [
+        request_of(call, name, start_fields(call, version=0, timeout=None, options={}))
+        for call, name in calls
+    ]
     answers = await sender.run(RequestSender.send_changes, bodies)
     return [x if isinstance(x, FlowactorError) else expect(x, Started).run_id for x in answers]
 

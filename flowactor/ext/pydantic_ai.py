@@ -146,6 +146,7 @@ _RUNS: Final = weakref.WeakKeyDictionary[object, _Runs]()
 
 
 def _runs_here() -> _Runs:
+    """The agent runs of the current attempt, or of the enclosing call of ``fa.compute``."""
     scope = checkpoint_scope()
     return _Runs() if scope is None else _RUNS.setdefault(scope.identity, _Runs())
 
@@ -207,6 +208,8 @@ class _ToolCalls:
             return
         self._has_restored = True
         for call_id in self._call_ids:
+            # Peek at the result that an earlier attempt recorded for this call. The suffix must
+            # match the name that ``_Backend.execute`` gives to its checkpoint.
             results += tuple(self._scope.upcoming(f":{call_id}"))
         records = [each[_CHANGES] for each in results if _has_changes(each)]
         for record in sorted(records, key=lambda record: record["number"]):
@@ -650,6 +653,7 @@ def _build(
     answering_method = cls.say if idle_seconds else cls.run
     answering_method.__annotations__["return"] = output_hint
     if deps_hint not in (Any, type(None)):
+        # Keep only the default of ``messages``.
         cls.run.__defaults__ = ("",)  # a start without dependencies is refused
     if idle_seconds:
         cls.say = fa.update(cls.say)

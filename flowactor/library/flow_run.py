@@ -16,6 +16,11 @@ other.
 A flow ends when no work is left. A value that no edge takes raises ``FlowStalled``, so nothing is
 lost silently. Joins do not count in the context, because two steps that finish together would both
 see one value missing.
+
+**What a change must preserve.** The successors of a piece of work must be registered before
+``_end`` releases its joins, or a join would run with values missing. The order in which branches
+start decides the keys of their steps, which replays must reproduce. See
+``tests/library/test_random_flows.py``.
 """
 
 from collections import Counter
@@ -187,6 +192,7 @@ class FlowRun:
                 raise error
             finally:
                 del error
+        # The fallback's input counts as the node's last value, after any that it has passed on.
         place = self._places.child(work.position, work.emitted, work.emitted + 1)
         return [self._begin(fallback, (work.value, error), place)]
 

@@ -147,6 +147,8 @@ class GraphRun:
         """Collect the arguments of a node, call it, and record its state."""
         values = self.values
         number = node.number
+        # If every argument is simply a node, ``direct`` has their numbers. Otherwise ``fill``
+        # replaces the nodes inside each argument with their values.
         direct = node.direct
         arguments = (
             [fill(argument, values) for argument in node.arguments]

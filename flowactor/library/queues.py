@@ -40,6 +40,10 @@ serves any number of keys, and a key that is not used leaves nothing behind.
 A run that starts a child in its own queue can deadlock. Two seconds after any change, the queue
 looks for parents whose children are still waiting and cannot get any other run's slot, and treats
 them as deadlocked.
+
+``self.admit`` is the handler that chooses runs, while the imported ``admit`` sends one admission.
+The names of handlers and attributes are stored, so they must not be renamed. Tests such as
+``self.aside and ...`` only save a lookup in an empty map.
 """
 
 import datetime as dt
@@ -342,7 +346,7 @@ class QueueActor:
             elif self.aside and what in ("joined", "left") and run_id in self.aside:
                 # It stops counting for its key, and rejoins with its reserved arrival number.
                 own_key, number = self.aside.pop(run_id)
-                self._line_up(own_key, -1)
+                self._line_up(own_key, change=-1)
                 if what == "joined":
                     self._add((key, -priority, number), workflow_id, run_id, ticket)
             elif what == "joined" and self._need_not_wait(key):
@@ -366,7 +370,7 @@ class QueueActor:
                     del self.running[run_id]
                     if self.parents:
                         self.parents.pop(run_id, None)
-                    self._line_up(admitted_key, -1)
+                    self._line_up(admitted_key, change=-1)
             elif waiting := self.places.get(run_id):
                 self._remove(waiting)
                 waiting_key, _, _ = waiting  # it has left before its admission
@@ -410,7 +414,7 @@ class QueueActor:
         for workflow_id, run_id, ticket in map(self._remove, places):
             self.running[run_id] = ("", False)
             await admit(workflow_id, run_id, ticket, reports=False)
-        self._line_up("", len(places))
+        self._line_up("", change=len(places))
 
     async def _let_begin(self, key: str, workflow_id: str, run_id: str, ticket: int) -> None:
         """Admit a run: take its slot and its key's token, and send it the admission. If any rate
@@ -424,7 +428,7 @@ class QueueActor:
             reports = True
         self.running[run_id] = (key, reports)
         self.starting += 1 if reports else 0
-        self._line_up(key, +1)
+        self._line_up(key, change=+1)
         await admit(workflow_id, run_id, ticket, reports=reports)
 
     def _need_not_wait(self, key: str) -> bool:
@@ -505,7 +509,7 @@ class QueueActor:
             key, _, number = waiting
             self._remove(waiting)
             self.aside[run_id] = (key, number)
-            self._line_up(key, +1)
+            self._line_up(key, change=+1)
 
     def _add(self, place: Place, workflow_id: str, run_id: str, ticket: int) -> None:
         """Put a run in its key's line. The key needs a new turn only if it has none, or if this run

@@ -125,6 +125,7 @@ class ScheduleActor:
 
     @signal
     def withdraw(self) -> None:
+        # A later release lacks the schedule. Unlike after ``retire``, it keeps starting runs.
         self.is_withdrawn = True
 
     @signal
@@ -405,6 +406,7 @@ class ScheduleActor:
         self._note(ScheduleEvent(time, "started", run.id))
         return run
 
+    # The format must not change: a taken id is what keeps a time from starting twice.
     def _id(self, time: dt.datetime) -> str:
         return f"{self.name}@{time.isoformat().replace('+00:00', 'Z')}"
 

@@ -79,6 +79,7 @@ def apply_advance(live: LiveState, advance: Advance, kept: bytes | None) -> int:
     if run is None:
         live.refuse(advance.run_id, "Advance", "the run is not open")
         return 0
+    # A run is held while it is paused, delayed or waiting in a queue.
     stale = "the run is held" if live.hold_of(run.run_id) else _stale(run, advance)
     if stale:
         live.refuse(advance.run_id, "Advance", stale)
@@ -116,13 +117,15 @@ def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes
         kept = None
     run.now_ns = advance.now_ns
     run.position += 1
+    # ``suspicion`` grows with the crashes that the run may have caused. Progress clears it.
     if run.refused_ends or run.suspicion:
         live.refused_ends.set(run, 0)
         live.suspicion.set(run, 0)
     events = tuple([_consume(live, run, item) for item in advance.consumed])
-    live.record(run, advance, 1 + len(events) + len(advance.commands), kept)
+    live.record(run, advance, ordinals=1 + len(events) + len(advance.commands), kept=kept)
     live.notices.append(Advanced(run.run_id, run.position, advance, events, run.history_length))
     live.queued.advanced(run)
+    # Take the number now, because the commands may add further rows.
     row = run.history_length
     is_actor = run.version == ACTOR_VERSION
     commands = traced_commands(live, advance, events) if is_actor else advance.commands

@@ -195,6 +195,8 @@ class Alerts:
         is_retried = run.status is RunStatus.RUNNING and not is_held
         error = step.last_failure.error_type if step.last_failure else ""
         earlier = self._errors.get(run.run_id, error)
+        # Every path must ``settle`` the alert that fell due. If the step does not count as
+        # reported, its next failure may plan another alert.
         if earlier and live.failing.of(run, step).since_ns <= earlier.reported_ns:
             live.failing.settle(run, step, is_reported=True)
             return
@@ -313,6 +315,7 @@ class Alerts:
             run.status,
             run.reason,
             step.last_failure if step else run.failure,
+            # An input whose encryption key is missing would park the handler too.
             b"" if missing_key_of(run.reason) else self._context_of(run),
             step.command.name if step else "",
             live.retention.task_of(run) if live.level >= TASK_NAMES else "",

@@ -8,6 +8,11 @@ A task holds no queue slot during a backoff (rule *backoff_frees_the_slot*, sinc
 1. When an attempt fails, the run *steps aside*: it is held, and its queue gets the slot back.
 2. When the retry is due, the run joins the queue again. Its step is still backing off.
 3. The admission ends the hold, and so the overdue retry begins.
+
+A *task* here is a background task, such as a Django task. ``Hold`` is a run's current state, while
+``Held`` and ``Released`` are rows of its history. ``is_in_line`` means that only its queue holds
+the run. ``run.position`` is 0 until its code has run. ``queued.ticket`` counts how often it has
+joined the queue, and ``queued.aside_ns`` is nonzero if it has ever stepped aside.
 """
 
 from typing import Final
@@ -57,7 +62,7 @@ def unpause(live: LiveState, run: RunState) -> bool:
 
 def delay(live: LiveState, run: RunState, until_ns: int) -> None:
     """Let a new run wait."""
-    _change(live, run, Hold(until_ns=until_ns), Held("", until_ns))
+    _change(live, run, Hold(until_ns=until_ns), Held(note="", until_ns=until_ns))
 
 
 def end_delay(live: LiveState, run: RunState) -> bool:
@@ -92,8 +97,14 @@ def postpone(live: LiveState, run: RunState, message: Postpone, digest: bytes) -
     timeout_ns = max(run.deadline_ns - hold.until_ns, 0)
     if timeout_ns:
         live.due.discard((run.deadline_ns, run.run_id, DueKind.RUN_TIMEOUT, ()))
+        # ``_change`` queues the new deadline.
         run.deadline_ns = min(until_ns + timeout_ns, INTEGER_MAX)
-    _change(live, run, evolve(hold, until_ns=until_ns), Held("", until_ns, None, timeout_ns))
+    _change(
+        live,
+        run,
+        evolve(hold, until_ns=until_ns),
+        Held(note="", until_ns=until_ns, timeout_ns=timeout_ns),
+    )
     return True
 
 
@@ -101,7 +112,7 @@ def wait_in_queue(live: LiveState, run: RunState, queued: QueuedRun) -> None:
     """Hold a new run for its queue. It is in line whenever it is neither delayed nor paused."""
     live.queued.put(run, queued)
     hold = evolve(live.hold_of(run.run_id) or _NONE, queue=queued.place.queue)
-    _change(live, run, hold, Held("", 0, queued.place, queued.timeout_ns))
+    _change(live, run, hold, Held(note="", place=queued.place, timeout_ns=queued.timeout_ns))
 
 
 def admit(live: LiveState, run: RunState, message: Admit) -> bool:
@@ -190,7 +201,7 @@ def skip_backoff(live: LiveState, run: RunState) -> bool:
 def rejoin(live: LiveState, run: RunState) -> None:
     """If a run has stepped aside, let it wait for a slot again."""
     if (hold := live.hold_of(run.run_id)) and hold.is_aside and (queued := live.queued.of(run)):
-        waits = Held("", 0, queued.place, queued.timeout_ns)
+        waits = Held(note="", place=queued.place, timeout_ns=queued.timeout_ns)
         _change(live, run, evolve(hold, is_aside=False), waits)
 
 

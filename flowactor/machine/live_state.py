@@ -13,6 +13,14 @@ An open run is in one of three places:
 Changes do not become rows at once. Each object only remembers which of its rows have changed, and
 ``take_writes`` reads their values later. So a step that begins and ends between two calls of
 ``take_writes`` never gets a row in the table of pending steps.
+
+**What a change must preserve.** A machine that is restored from its rows must equal the one that
+wrote them (``tests/machine/test_machine_properties.py``). A run's own row is written only if the
+run is in ``_changed_runs``, where ``record`` puts it. ``_unschedule_due`` finds items by their
+times, so it must be called before those change.
+
+*Resident* tables are the records of open runs that are also kept in memory. A run's ``floor_ns``
+keeps its time from going back in a group whose clock is behind.
 """
 
 from collections import Counter
@@ -398,7 +406,7 @@ class LiveState:
         never_began = status is RunStatus.CANCELLED and not run.position
         closed = Closed(status, reason, unread_signals, never_began)
         encoded = _COMPLETED_ROW if closed == _COMPLETED else None  # the usual row is encoded once
-        self.record(run, closed, 1 + len(unread_signals), encoded)
+        self.record(run, closed, ordinals=1 + len(unread_signals), kept=encoded)
         self.refused_ends.set(run, 0)
         self.suspicion.set(run, 0)
         if run.owner:

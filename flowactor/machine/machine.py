@@ -557,7 +557,7 @@ class Machine:
         return run.summary() if isinstance(run, RunState) else run
 
     def trace_of(self, run_id: RunId) -> str:
-        """See ``LiveState.trace_of``."""
+        """The context of the span that started a run, or empty if there was none."""
         return self._live.trace_of(run_id)
 
     def reply_to(self, session: SessionId, sequence: int) -> Reply | None:

@@ -12,6 +12,10 @@ cannot overtake a start that was refused just before a deploy.
 The column ``created`` orders starts among each other and among messages. It comes from the
 database's clock (``databases.CLOCKS``), so the clocks of the writers do not matter. Messages keep
 the order of their numbers.
+
+The column ``due`` is 0 for a new row, negative once a delivery has begun, and positive while the
+row waits for a retry. ``IS_WAITING`` excludes the rows that were given up. A ``Condition`` is
+(column, operator, value).
 """
 
 from collections import defaultdict

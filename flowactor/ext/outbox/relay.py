@@ -20,6 +20,11 @@ Its schedule is marked as polling (``Schedule.is_polling``), so simulations leav
 skipping runs it once for each skip. A schedule that fires every five seconds would add 17,280 runs
 to each simulated or skipped day, and each would query a real database. A simulation therefore does
 not follow a start from one run through the outbox to another.
+
+**What a change must preserve.** Each call of ``self._use`` is one transaction, and may be retried.
+One that marks, settles or requeues rows must call ``_check_lease`` first. The counter that ends a
+batch must be taken after sending, so that a backup with this counter has all of its rows. See
+``tests/ext/outbox/test_model.py``.
 """
 
 import math
@@ -142,13 +147,13 @@ class State:
     """The state that a relay keeps in the cluster, and therefore in its backups.
 
     Attributes:
-        counter: see ``journal``.
+        counter: rises with each batch, so it tells which batches a backup includes.
         restores: how many of the cluster's restores the relay has dealt with.
         has_taken_over: it has yet to find out what the previous holder of the lease has delivered.
         pruning_paused_at: the time of the last restore or takeover. The cluster may not know
             the runs of older ``once`` rows, so these are not pruned for another ``keep`` period.
         gap: when it last found that the journal does not reach back to its backup.
-        watch: the fields of a ``Watch``.
+        watch: the fields of a ``Watch``: what was seen of another cluster's lease.
     """
 
     counter: int = 0
@@ -505,6 +510,8 @@ class Round:
                 journal.record(tables, delivered, span)
             delivery.settle(tables, outcomes, began, system.now())
 
+        # ``mark`` and ``settle`` read the variables below. ``first`` and ``last`` are the counters
+        # before and after sending. If ``last`` is unavailable, it is 0 until ``_confirm`` sets it.
         counter = await self._counter_before(batch) if lease else 0
         first, is_current = await self._use(mark)
         if is_current:

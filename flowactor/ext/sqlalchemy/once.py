@@ -46,7 +46,7 @@ class Transactions:
         prepare(session_factory)
 
     def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        """See ``Database.once``."""
+        """Return a step function that calls ``function`` with a session, and commits only once."""
         self._check(function)
         step = self._async_step(function) if self._is_async else self._plain_step(function)
         functools.update_wrapper(step, function)
@@ -128,6 +128,7 @@ class _Transaction:
         self._is_postgres: Final = connection.dialect.name == "postgresql"
         self._ids: Final = {"workflow_id": call.workflow_id, "run_id": call.run_id}
         self._row: Final = {**self._ids, "key": call.key, "step": call.step, "at": system.now()}
+        # It turns autocommit off, and keeps the step's settings from reaching the next user.
         self._connection_guard: Final = ConnectionGuard(connection)
         # Set by ``claim``. They select flowactor's schema, whichever tenant the step selects.
         self._options: dict[str, Any] = {}
@@ -141,6 +142,7 @@ class _Transaction:
         self._options = engines.home_options(connection.engine, table, connection)
         is_ours = table.c.key == call.key
         try:
+            # This must precede the function: a concurrent attempt waits here for the key's lock.
             self._execute(table.insert().values(self._row))
         except sql.exc.IntegrityError:
             connection.rollback()

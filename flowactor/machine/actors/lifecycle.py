@@ -17,6 +17,15 @@ An actor is a run because runs already have owners, inboxes, steps, children and
 An idle actor keeps the status ``running``, which older clients understand. The day for which a
 deleted actor remains keeps retried updates from taking effect twice. The actors behind queues,
 schedules and debounces never expire.
+
+In an ``ActorState``, ``current`` is the message whose handler is waiting, and ``first_row`` is the
+oldest history row after row 1. ``first_answer`` up to ``next_answer`` are the keys of its
+``KeptAnswers``. Writing an empty value deletes a row.
+
+**What a change must preserve.** All replicas must get the same result, also from old logs. So new
+behavior needs a new *level*, the version of the replicated rules. Only an actor without a current
+message may rest, because ``_may_idle`` does not check that. Rows are written through ``_write``, or
+a reminder would never fire.
 """
 
 from hashlib import blake2b
@@ -206,6 +215,7 @@ class KeyedActors:
         run = self._live.load_run(run_id)
         run.reason = ""
         if run.closed_ns:
+            # The actor was deleted, so cancel its expiry.
             self._live.retention.remove(run.slot, run_id, self._live.level)
         self._live.nodes.set_owner(run, self._ownership.choose(run.workflow_type, ACTOR_VERSION))
         self._live.notices.append(ActorWoke(run_id, run.owner))
@@ -446,7 +456,7 @@ class KeyedActors:
             *self._skipping(run, message, reason),
         )
         advance = Advance(run.run_id, run.epoch, run.position, run.now_ns, consumed, commands)
-        self.advanced(advance, commit_advance(self._live, run, advance, None))
+        self.advanced(advance, commit_advance(self._live, run, advance, kept=None))
         self._ownership.resume(run)
         return True
 

@@ -6,6 +6,10 @@ costs 4 ms, so 250 runs wake per second. If the group finishes them faster than 
 busy, and the pace rises. Runs that wait for the engine weigh more than runs in a step, because new
 work would have to queue behind them. Unused time is saved up for ``WAKES_AT_ONCE_MAX`` wake-ups, so
 a few timers always fire on time.
+
+A *dormant* run is open, but is kept only on disk and has no owner. A *held* run is paused, delayed
+or queued, so it cannot read its inbox. Apart from timing, a run must behave the same whether or not
+it was unloaded, which ``tests/machine/dormancy/test_twin.py`` checks.
 """
 
 from collections.abc import Callable, Iterator
@@ -170,6 +174,7 @@ class Dormancy:
         self._spent_ns = max(self._spent_ns, clock_ns - WAKES_AT_ONCE_MAX * cost_ns)
         while self._spent_ns + cost_ns <= clock_ns and (due := wake_times.pop(clock_ns)):
             self._spent_ns += cost_ns
+            # Unlike a ``DueItem``, this item begins with the run id.
             self._load(due[0])
         self._rows.put(WAKE_PACE.name, META_KEY, (self._spent_ns,))
 

@@ -93,7 +93,11 @@ class KeptStarts:
 @record(1380)
 @frozen
 class ResumedStep:
-    """A call that a fork resumes. For ``first_run`` see ``Forked.resumed``. Since level 6."""
+    """A call that a fork resumes. Since level 6.
+
+    ``first_run`` is the prefix of its first idempotency key. Only below level 7 is that always the
+    id of the run that first attempted it.
+    """
 
     first_run: RunId
 
@@ -213,7 +217,7 @@ class Lineage:
         return self._origins.get_as(NotedFork, origin, "fork")
 
     def claim(self, run_id: RunId, fork_id: str) -> None:
-        """Require that a retry of this run has the workflow id ``fork_id``. See ``ClaimRetry``."""
+        """Require the workflow id ``fork_id`` for a retry of this run, to prevent a second."""
         self._origins.put(run_id, "claim", RetryClaim(fork_id))
 
     def claim_on(self, run_id: RunId) -> str:
@@ -241,6 +245,7 @@ class Lineage:
         self._origins.put(fork, f"child {start.run_id}", NamedChild(id_of_message(fork, start.key)))
         assert isinstance(start.message, StartChild), "only a start names a child"
         if start.message.if_closed in (IfTaken.REPLACE, IfTaken.RETRY):
+            # Under this key, ``own`` is the run id in the handle, and is not translated.
             self._origins.put(fork, f"latest {start.target}", NamedChild(RunId(start.run_id)))
 
     def own_child(self, fork: RunId, workflow_id: str, named: str) -> RunId | None:

@@ -8,6 +8,15 @@ charge without charging again, and then attempts the shipping anew.
 A plan may also list the origin's *earlier* calls, so that the fork can reuse their outcomes. Plans
 have gained features over several *levels* of the cluster's rules. ``ForkPlan.level`` is the level
 that a plan needs, and ``for_level`` simplifies it for an older cluster where that is safe.
+
+**Earlier calls.** ``is_reused`` means that the fork takes over a call's outcome or child. With
+``is_checked``, the retry asks an operator about doubtful matches, instead of matching by arguments
+alone. ``needs_decision`` makes it ask before it reuses this call. ``first_key`` lets a receiver
+recognize an unfinished call.
+
+**What a change must preserve.** ``ForkPlan.level`` must cover every field that is in use, or older
+nodes could not read the log. It tests the highest level first: ``ACCOUNTED_RETRIES`` is 10,
+``COPIED_DELTAS`` and ``CHECKED_RETRIES`` are 9, and ``REUSED_CALLS`` is 8.
 """
 
 from typing import Any, TypeVar, cast

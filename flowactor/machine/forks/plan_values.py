@@ -219,7 +219,12 @@ def packed(plan: ForkPlan, sealer: Sealer) -> ForkPlan:
             lengths = ((each, len(_stored(values, each))) for each in _chain(values, best.row))
             base = next(each for each, length in lengths if length == base_length)
         new = CandidateValue(
-            len(values), 0, len(stored), len(value), samples_of(value), bool(delta)
+            row=len(values),
+            offset=0,
+            length=len(stored),
+            size=len(value),
+            samples=samples_of(value),
+            is_delta=bool(delta),
         )
         candidates[:] = worth_keeping([*candidates, new])
         values.append(PlanValue(place, stored[: len(stored) - base_length], base))

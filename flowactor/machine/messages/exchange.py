@@ -199,6 +199,7 @@ class MessageExchange:
             for answer in settlement.answers:
                 row = rows.get(answer.number)
                 if row is not None and row.send is not None:
+                    # A row without its message counts as answered, so a repetition is ignored.
                     self._outbox.put(lane, answer.number, None, row.since_ns)
                     self._tell_sender(lane, row.send, answer.answer)
             self._outbox.delete_below(lane, settlement.floor)

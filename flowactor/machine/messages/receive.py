@@ -97,12 +97,14 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
             run = state.open_run(send.target, send.run_id)
             if isinstance(run, Rejected):
                 return run
+            # A queue admits a step or a whole run. ``Postpone`` changes a delayed run's input and
+            # delay.
             if isinstance(message, Admit):
                 if message.step:
-                    return Done(steps.admit(state.live, run, message))
-                return Done(holds.admit(state.live, run, message))
+                    return Done(changed=steps.admit(state.live, run, message))
+                return Done(changed=holds.admit(state.live, run, message))
             digest = input_digest(message.arguments, state.live.level, message.digest)
-            return Done(holds.postpone(state.live, run, message, digest))
+            return Done(changed=holds.postpone(state.live, run, message, digest))
         case AwaitEnd(era):
             return watch(state, sender, send, era)
         case _:
@@ -162,6 +164,7 @@ def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate
     update_id = update.id or id_of_message(caller.run_id, caller.key)
     if send.earlier is not None and not update.id:  # the origin of this fork may have sent it
         update_id = send.earlier.first_key or update_id
+    # The cause identifies the call, and the handler's idempotency keys derive from it.
     reply = UpdateRun(
         send.target, send.run_id, update_id, update.name, update.arguments, trace=update.trace
     ).apply(state, b"" if update.id else cause_of_message(live.level, caller, send))
@@ -174,4 +177,4 @@ def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate
         live.updates.add_caller(run.run_id, update_id, records.encode(caller))
     else:
         live.outbox.update_answered(run, records.encode(caller), answer)
-    return Done(reply.changed)
+    return Done(changed=reply.changed)

@@ -19,6 +19,12 @@ In the functions below, ``parent`` or ``fork`` is the address of the start: the 
 origin's child can be computed. ``Rerun.original`` is the run that first did the work,
 ``Rerun.kept`` has the keys of the starts before the fork point, and a ``Starter`` records who
 started a run.
+
+**What a change must preserve.** All replicas must get the same result, also from old logs. So new
+behavior needs a new *level*, the version of the replicated rules. A wrong attachment silently
+returns another run's result, and a wrong replacement repeats finished work. An open run is never
+replaced. An attachment must answer ``Done(changed=False)``, by which the sender knows that no child
+was created.
 """
 
 from typing import Final
@@ -73,7 +79,7 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
         start.workflow_type,
         start.version,
         start.arguments,
-        _origin(state, parent),
+        _preferred_owner(state, parent),
         start.timeout_ns,
         trace=start.trace,
         filing=with_attributes(start.filing, send.attributes),
@@ -216,7 +222,7 @@ def _rerun_of_child(
     if replaced is not None and is_repeated(state, parent, rerun, replaced):
         original = state.live.lineage.original_of(replaced.run_id) or replaced.run_id
     ends_with_parent = rerun.has_ended and start.on_parent_close is not ParentClose.ABANDON
-    return Rerun(original, 0, has_ended=ends_with_parent or replaced is not None)
+    return Rerun(original, era=0, has_ended=ends_with_parent or replaced is not None)
 
 
 def _attach(state: MachineState, parent: Address, send: Send, run: _Run) -> Done:
@@ -225,7 +231,7 @@ def _attach(state: MachineState, parent: Address, send: Send, run: _Run) -> Done
     return Done(changed=False)
 
 
-def _origin(state: MachineState, parent: Address) -> NodeId:
+def _preferred_owner(state: MachineState, parent: Address) -> NodeId:
     """The preferred owner for a new child. An only child stays on its parent's node. With several
     children the result is 0, which spreads them over the nodes.
     """
