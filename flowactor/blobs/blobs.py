@@ -259,6 +259,7 @@ class Blobs:
         simulated = simulated_blobs()
         store = self._current(method)
         step = STEP_INFO.get(None)
+        # The tag in the id names the cluster that wrote the blob, whose backups may delete it.
         author = author_tag(*step.cluster) if step and step.cluster else ""
         return Upload(store, kind, simulated.random_hex if simulated else random_hex, author)
 

@@ -86,6 +86,7 @@ class Upload:
 
     def finish(self) -> Blob[Any]:
         """Store the rest durably, and return the reference."""
+        # Queue the rest even if it is empty: a short chunk tells readers that the blob is whole.
         self._queue_chunk()
         if self._thread is None:
             self.store.put(self._id, b"".join(self._queue))

@@ -76,6 +76,7 @@ def print_cluster(output: Output, view: ClusterView) -> None:
             (x.name, x.waiting, f"{x.waited_ms / 1000:.1f} s", x.refused) for x in view.outboxes
         ]
         output.table("outboxes", ("name", "waiting", "longest wait", "refused"), rows)
+    # ``family`` is empty for a node without a key file.
     if view.keys is not None and any(each.family for each in view.keys.nodes):
         output.table("keys", ("node", "in use", "keys"), map(keys_row, view.keys.nodes))
     print_problems(output, view)

@@ -165,6 +165,7 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
 
 def print_logged_attempt(output: Output, history: Sequence[EventView]) -> None:
     """Print the last failed attempt that has log lines. The failure of a run does not have them."""
+    # An event has a ``failure`` only if that has log lines, so ``log[0]`` exists.
     failures = [event.failure for event in history if event.failure]
     if failures:
         failure = failures[-1]

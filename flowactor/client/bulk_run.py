@@ -98,7 +98,12 @@ async def list_runs(order: bytes, after: _Listed | None) -> list[_Listed]:
     criteria = records.decode(order).criteria
     sender = RequestSender(OwnNode(), SystemEntropy())
     while True:
-        body = SelectRuns(criteria, PAGE_ITEMS_MAX, 0, None if after is None else ListPlace(*after))
+        body = SelectRuns(
+            criteria,
+            PAGE_ITEMS_MAX,
+            count_max=0,
+            after=None if after is None else ListPlace(*after),
+        )
         runs = expect(await sender.send_read(body, 0), SelectedRuns).runs
         # The caller's role was checked only for the types that the criteria name.
         allowed = [x for x in runs if criteria.types or role_for(x.workflow_type) is Role.OPERATOR]
@@ -122,6 +127,9 @@ async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]
     async def act(at: int, workflow_id: str, run_id: str) -> None:
         try:
             if body := await _request(bulk, forks, (workflow_id, run_id)):
+                # ``acknowledged`` lets the cluster forget the replies below it. It must stay at
+                # ``first``, because a retry of this step repeats all of its requests. The sender
+                # fills in the timeout.
                 request = Request(
                     number=0,
                     timeout_ms=0,
@@ -169,7 +177,7 @@ async def _request(bulk: StartBulk, forks: BulkForks, ids: tuple[str, str]) -> M
 
 
 def _outcome(answer: Answer) -> str:
-    if isinstance(answer, UpdateState) and answer.answer is None:
+    if isinstance(answer, UpdateState) and answer.answer is None:  # accepted, but still pending
         return "unchanged"
     if isinstance(answer, UpdateState) and answer.answer and answer.answer.failure:
         return f"UpdateFailed: {summary(answer.answer.failure):.600}"

@@ -1,4 +1,9 @@
-"""``Client``: starts workflows, finds runs, and follows events."""
+"""``Client``: starts workflows, finds runs, and follows events.
+
+The defaults ``OMITTED_NONE`` and ``OMITTED_ZERO`` show whether the caller has passed an option,
+which matters if the workflow has a parameter of the same name. ``value_of`` turns them into None
+and 0.
+"""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import datetime
@@ -195,12 +200,14 @@ class Client:
         entropy = self._sender.entropy
         workflow_id = entropy.token_hex(16) if workflow_id is None else workflow_id
         policy = fields["policy"]
+        # With ``if_running`` or ``if_closed``, a repeated start could replace its own run. A call
+        # with a ``start_key`` then sends an idempotency key, which returns the first run instead.
         has_choice = policy is not None and (policy.if_running.value or policy.if_closed.value)
         return StartRun(
             workflow_id=workflow_id,
             run_id=typed_calls.new_run_id(call, workflow_id, entropy),
             arguments=call.arguments,
-            origin=NodeId(0),
+            origin=NodeId(0),  # the node that receives the request fills this in
             key=UNIQUE_ID_PREFIX + call.start_key if call.start_key and has_choice else "",
             **fields,
         )
@@ -471,7 +478,7 @@ class Client:
         """Report which versions have open runs, which nodes execute those runs, and which nodes
         have each version's code.
         """
-        body = SelectRuns(Criteria(), 0, 0, versions=True)
+        body = SelectRuns(Criteria(), limit=0, count_max=0, versions=True)
         return version_uses(expect(await self._sender.read(body), SelectedRuns).versions)
 
     @overload

@@ -258,6 +258,7 @@ class Demo:
 
     async def _kill_busiest(self, client: Client, nodes: Sequence[DemoNode]) -> DemoNode:
         """Kill the node that owns most open orders; if several do, the leader."""
+        # Groups are ordered by id, so here and in ``_restart`` this is the management group.
         leader = (await client.status()).groups[0].leader
         owned = self.board.owned()
         victim = max(nodes, key=lambda node: (owned[node.number], node.number == leader))

@@ -93,6 +93,7 @@ def import_until_run(target: Target) -> tuple[ModuleType, RunCalled | None]:
             return _import(target), None
     except RunCalled as call:
         # Only the target may stop halfway. Python discards any other module whose import raises.
+        # ``module_frames`` has a frame for each module whose import was in progress.
         if len(call.module_frames) > 1 or target.module not in sys.modules:
             raise ConfigurationError(call.advice()) from None
         return sys.modules[target.module], call

@@ -155,6 +155,7 @@ async def make_backup(
     # The collector uses all these stores, so it needs a thread if any of them blocks.
     slowest = max((store, *blobs), key=lambda each: each.blocks)
     try:
+        # This must precede the cut, so that no other backup deletes blobs that the cut needs.
         await off_loop(slowest, collector.begin)
         backup = await take()
         backup = backup if dry_run else await _recorded(sender, backup)
@@ -331,7 +332,7 @@ class _Attempt:
                 body = KeepCopy(*copy.key, copy.needs_log, round(_WAIT_SECONDS * 1000))
                 answer = await self._ask(body, _WAIT_SECONDS)
                 if isinstance(answer, Copied):
-                    copy.copied.set(answer)
+                    copy.copied.set(answer)  # only the first answer counts
                     await trio.sleep(_RENEW_SECONDS)
         except (_CopyLost, FlowactorError) as error:
             copy.is_gone = True

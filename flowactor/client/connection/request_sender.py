@@ -23,6 +23,12 @@ later attempt is refused.
 - *Sending requests to the leader.* Clients would have to follow elections. Any node forwards
   requests, so one address is enough.
 
+**Edits to this module must preserve** (``tests/client/connection/test_request_sender.py``):
+
+- A change moves to a new session only if no earlier attempt can have been applied.
+- Each sequence number is ended exactly once, after its last attempt. Ending it lets
+  ``session.acknowledged`` rise, and the cluster forgets the replies below that number.
+
 The path of a step, 1 of 20. Next: ``cluster.api.router``.
 """
 
@@ -156,9 +162,10 @@ class RequestSender:
         self._channel = channel
         self._direct = channel if isinstance(channel, DirectChannel) else None
         self.timeout = timeout_seconds
-        self.lineage: tuple[str, str, tuple[float, ...]] | None = None  # see ``extending``
+        # The cache of ``extending.lineage``: the cluster's origin, id and times of restores.
+        self.lineage: tuple[str, str, tuple[float, ...]] | None = None
         self.waits_for_groups = True  # if False, a request to a stopped group is not retried
-        self.impatient_client: Any = None  # see ``client.impatient``
+        self.impatient_client: Any = None  # a cached twin that does not wait for stopped groups
         attempt_seconds = min(timeout_seconds / ATTEMPTS_PER_CALL, ATTEMPT_SECONDS_MAX)
         self._attempt_ms = math.ceil(attempt_seconds * 1000)
         # Each session is None until a change needs it.

@@ -114,6 +114,8 @@ class BulkForks:
         children = {send.target: None for send in restarted_children(origin)}
         later = children_after(origin, "")
         await self._fork_children([x for x in children if x not in later], (*above, workflow_id))
+        # ``joins`` has the runs that now continue the children's work, so it is read after their
+        # forks. The retry claims ``newest``, the latest run of its family, against other retries.
         joins, _ = await self._relatives.children(origin)
         return evolve(plan(joins), continues=newest)
 
@@ -146,6 +148,7 @@ class BulkForks:
                 raise Refused(f"its child {child_id} would be restarted: {error}") from None
 
     def _id_of_fork(self, run_id: str) -> RunId:
+        # No message is involved. This only hashes the two ids, with a made-up key of a call.
         return id_of_message(self._bulk.run_id, ((), run_id, 0))
 
     async def _is_restarted(self, run: RunView) -> bool:
@@ -225,7 +228,7 @@ class BulkForks:
         if not run.workflow_id.startswith(criteria.id_prefix):
             return False
         # One page is enough, because this exact id sorts before all longer ids with the prefix.
-        body = SelectRuns(evolve(criteria, id_prefix=run.workflow_id), PAGE_ITEMS_MAX, 0)
+        body = SelectRuns(evolve(criteria, id_prefix=run.workflow_id), PAGE_ITEMS_MAX, count_max=0)
         page = expect(await self._sender.send_read(body, 0), SelectedRuns)
         return any(found.run_id == run.run_id for found in page.runs)
 

@@ -7,7 +7,13 @@ From level 6 on, a history records when a saga starts and finishes compensating,
 ``Compensations`` reads these undo marks (``MarkUndo``). Older histories have no such marks, so
 ``OldCompensations`` infers from the source line of each call what may have been compensated.
 
-See ``effects`` for the terms activation, position, number and path.
+An *activation* is one turn of the workflow code, and its *position* is its index in the history.
+An *effect* is a step or a message, and its *number* is its index among all commands except marks.
+Its key is ``(path, name, occurrence)``, where the path ``(0, 2)`` is the third branch of the first.
+
+``point.keeps(effect)`` means that the fork relies on the origin's call, and
+``point.reaches(position)`` that it receives the events of that activation. A retry must never keep
+a compensated call, so in doubt this module refuses (``tests/features/repair/test_fork_sagas.py``).
 """
 
 from bisect import bisect_left
@@ -210,7 +216,7 @@ class Compensations:
     @staticmethod
     def _is_own(effect: RecordedEffect, sagas: Sequence[_Saga]) -> bool:
         """True if the effect is inside or after a saga, False if it is in a parallel branch."""
-        if effect.is_in_handler:
+        if effect.is_in_handler:  # a fork that receives the message reruns its handler anyway
             return True
         path, _, _ = effect.key
         for saga in sagas:

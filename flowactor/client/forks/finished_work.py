@@ -9,10 +9,29 @@ fails before it reaches Cid, his call is *unclaimed*, and is passed on to the ne
 An earlier call's ``first_key`` lets its receiver recognize a repetition: it is the prefix of a
 step's idempotency key, or the id of an update. It is cleared if the retry must not reuse it.
 ``joins`` maps the workflow id of an unfinished child to the run that continues the child's work.
-See ``effects`` for the terms activation, position, number and key.
+
+An *activation* is one turn of the workflow code, and its *position* is its index in the history. A
+call's *key* is ``(task path, name, occurrence)``. An effect's ``number`` is its index among the
+run's commands, but an earlier call's ``number`` is its index in the list that the fork gets.
 
 **Why.** A retry must start before the failure, but the run may have finished other calls after it.
 Refusing all such retries would also refuse every run that has an ``except`` or ``finally`` block.
+
+**The flags of an earlier call:**
+
+- ``is_reused``: the fork does not do its work again.
+- ``is_kept``: it was issued before the fork point, but the fork executes it again.
+- ``is_checked``: it is for checked or strict matching, rather than matching by arguments alone.
+- ``is_unique``: the origin has made no equal call.
+- ``is_handling``: it was made while an error was being handled. This flag and ``context`` count
+  only if ``is_known``, because older runs did not record them.
+
+**A change must preserve** these rules (``tests/features/repair``):
+
+- A compensated call passes on neither its outcome nor its ``first_key``. Either would keep the
+  retry from really repeating it.
+- Unclaimed results are passed on, or a second retry would repeat finished work.
+- Calls are numbered only once their list is final, because a fork claims them by that number.
 """
 
 import re
@@ -176,6 +195,7 @@ class RunWork:
             for each in self.effects
             if (each.key in self.outcomes or each.key in self.checkpointed)
             and each.position >= self.fork_position
+            # A command whose matched earlier call has an outcome was not executed by this run.
             and not (each.command.earlier and each.command.earlier.outcome)
         ]
 
@@ -380,6 +400,7 @@ class RunWork:
             first_key = call.message.id or first_key or id_of_message(self._run_id, call.key)
         else:
             first_key = ""
+        # ``given`` has the arguments as the code passed them, if the owner has added defaults.
         arguments = call.given or payload_of(call.message)
         return EarlierCall(0, call.key, arguments, outcome, call.target, run_id, first_key)
 
@@ -405,6 +426,7 @@ def _is_matched(effect: RecordedEffect) -> bool:
     send = effect.command
     if not isinstance(send, Send):
         return True
+    # ``Wanted.NONE`` means that the code awaits no answer, as for an automatic cancellation.
     return send.wanted is not Wanted.NONE and not isinstance(send.message, AwaitEnd)
 
 

@@ -47,6 +47,14 @@ order, return an outdated child's result, or apply an update twice:
 **Costs.** Runs that started below level 6 have no marks, so their default fork is refused if they
 may have run compensations. Older clients plan forks by the old rules. Nodes remove the marks and
 the scheduled time from exports for these clients, and restore the time in their forks.
+
+**Fork points.** ``point.received`` counts the activations whose events the fork gets in full, and
+``point.reaches(position)`` tests for one of them. ``point.keeps(effect)`` means that the fork
+relies on the origin's call instead of repeating it.
+
+**A change must preserve** these rules (``tests/features/repair``). A retry does not keep a
+compensated call, and does not silently repeat a finished one. Every step or message that the kept
+code awaits either gets an outcome in the inbox, or is started again.
 """
 
 import logging
@@ -218,6 +226,7 @@ def fork_request(
     info = origin.info
     forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
     plan = _with_answers(_plan(origin, before, forked, joins, matching), origin, answers)
+    # Refuse to repeat an at-most-once call, unless ``before`` asks for that.
     check_repeats(origin.rows, plan, before)
     recorded = sum(len(each.value) for each in plan.checkpoints)
     plan = _as_sent(plan)
@@ -449,6 +458,7 @@ def _cause(history: Sequence[Activated], end: FailRun) -> tuple[int, RunEvent | 
     A step that a deadline has cancelled has no such event. If the run's error came from no call,
     the result is the last activation.
     """
+    # From level 10 on, a failed run records the keys of the calls whose errors have failed it.
     causes = set(end.causes)
     for key, position in failed_calls(history).items():
         if key in causes:
@@ -546,7 +556,7 @@ def _plan(
     work = RunWork(origin)
     if before:
         point = fork_point(history, origin.status, before)
-        earlier = later_calls(history, work, point, joins, "")
+        earlier = later_calls(history, work, point, joins, matching="")
         if undone := kept_but_compensated(history, origin.status, point):
             _warn(
                 "a fork of %r before %r keeps the result of %r, which a saga may have compensated."
@@ -559,6 +569,7 @@ def _plan(
         _check_unexplained(forked.origin_id, history, point, matching)
         _report(forked.origin_id, work, point, earlier)
     waits = _Waits(origin.run_id)
+    # This also fills the attributes of ``waits``, which ``copied`` and the plan read below.
     inbox = waits.inbox_at(point, history, origin)
     kept = [
         KeptActivation(one.now_ns, one.events, waits.copied(one.commands, joins), one.last_turn)
@@ -580,9 +591,9 @@ def _plan(
         ForkedFrom(forked.origin_id, forked.origin_run_id),
         tuple(kept),
         tuple(inbox),
-        tuple(waits.deadlines.items()),
-        tuple((key, waits.update_ids.get(key, "")) for key in waits.sends),
-        _delayed_until_ns(origin),
+        deadlines=tuple(waits.deadlines.items()),
+        again=tuple((key, waits.update_ids.get(key, "")) for key in waits.sends),
+        until_ns=_delayed_until_ns(origin),
     )
     plan = with_resumed_steps(origin.rows, history, point, plan)
     return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
@@ -747,6 +758,8 @@ class _Waits:
             self._follow(activated)
         later = history[point.position :]
         unread = unread_events(origin.rows)
+        # The order matters. Both remove entries from ``sends``, and ``_answers`` handles only the
+        # messages without a real answer. Whatever then remains in ``sends`` is sent again.
         return [*self._inherited_events(later, unread, point), *self._answers()]
 
     def copied(
@@ -810,7 +823,10 @@ class _Waits:
                 has_reply = isinstance(self.sends[event.key].message, _HAS_REPLY)
                 if not has_reply or not isinstance(event.answer, Done):
                     del self.sends[event.key]
-            case events.RunStarted(origin=events.Origin(run_id=run_id)) | events.Forked(_, run_id):
+            case (
+                events.RunStarted(origin=events.Origin(run_id=run_id))
+                | events.Forked(run_id=run_id)
+            ):
                 self._sender = run_id
             case _:
                 pass
@@ -838,6 +854,7 @@ class _Waits:
                 self._receive(event)
                 yield event
             elif isinstance(event, events.ReplyReceived):
+                # A reply that is not inherited is a failure, which the old id would only repeat.
                 self.update_ids.pop(event.key, None)
 
     def _is_inherited(self, event: RunEvent) -> bool:

@@ -170,6 +170,7 @@ class Relatives:
         seen.add(run.run_id)
         if run.status is RunStatus.COMPLETED:
             return f"all of {run.workflow_id!r}, which has completed"
+        # ``opened`` asks the node to decrypt and decompress the values.
         history = await read_history(self._sender, run.workflow_id, run.run_id, opened=True)
         work = RunWork(history)
         if finished := work.finished(only_own=only_own):
