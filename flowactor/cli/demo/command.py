@@ -258,8 +258,8 @@ class Demo:
 
     async def _kill_busiest(self, client: Client, nodes: Sequence[DemoNode]) -> DemoNode:
         """Kill the node that owns most open orders; if several do, the leader."""
-        # Groups are ordered by id, so here and in ``_restart`` this is the management group.
-        leader = (await client.status()).groups[0].leader
+        # Groups are ordered by id. The first manages the cluster, and the last has the orders.
+        leader = (await client.status()).groups[-1].leader
         owned = self.board.owned()
         victim = max(nodes, key=lambda node: (owned[node.number], node.number == leader))
         role = "the leader, and " if victim.number == leader else ""
@@ -283,7 +283,7 @@ class Demo:
             ]
             while True:
                 views = [await client.status() for client in clients]
-                applied = {view.groups[0].applied_index for view in views}
+                applied = {view.groups[-1].applied_index for view in views}
                 if len(applied) == 1:
                     break
                 await trio.sleep(CATCH_UP_POLL_SECONDS)
