@@ -9,7 +9,8 @@ A node stops in these stages:
 4. It transfers the leadership of its groups, so that nothing waits for an election.
 
 What it cannot hand over in time is left as after a crash. Leadership goes only to a voter that has
-caught up, and the transfer is tried once, because it blocks proposals.
+caught up, and a transfer blocks proposals. So ``transfer`` tries only once, whereas a stopping node
+keeps trying until its deadline.
 
 Stage 1 is ``announce_drain``, whose ``FinishSteps`` sets the node's ``is_finishing`` in the group's
 state. ``hand_over`` does the rest, and its ``DrainNode`` sets ``draining``. A proposal can be lost,

@@ -81,6 +81,7 @@ class SlotMigrator:
 
     def carry_out(self, group: ExecutionGroup, step: AdvanceMigration) -> None:
         """Carry out the next stage of a move in a group that this node leads."""
+        # A stage without an operation means that pages have to be sent.
         if step.operation is not None:
             self._propose(group, step.move.id, step.operation)
         elif step.move.id not in self._sending:

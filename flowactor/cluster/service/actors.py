@@ -5,6 +5,10 @@ stored in replicated rows. Queues, schedules and debounces are built-in keyed ac
 
 Any node with an actor's code can validate a message or answer a query, so these requests are not
 relayed to the actor's owner.
+
+An actor is stored as a run whose version is ``ACTOR_VERSION``. ``context.code`` is the *workflow
+side*, the thread for users' code. ``context.barrier`` waits until this replica has applied
+everything that was committed before the request.
 """
 
 import operator
@@ -150,6 +154,7 @@ async def _require_actors_level(context: RequestContext) -> None:
 
 
 async def _arguments(context: RequestContext, body: _Message, handler: HandlerDefinition) -> bytes:
+    # Only an operator's values may run code of undeclared classes. Readers may send queries.
     is_operator = body.needs is Role.OPERATOR
     arguments = await context.payload(body.arguments, handler.signature, is_operator=is_operator)
     actor_type, _ = actor_of(body.workflow_id)
@@ -307,6 +312,9 @@ async def read_rows(context: RequestContext, request: Request, body: ReadActorRo
 
 
 def _plain_size(key: bytes, value: bytes) -> int:
+    """Return a row's size once it is decrypted and decompressed. A reminder's row is a record
+    that contains a payload, so it has to be decoded first.
+    """
     if key.startswith(REMINDER):
         return len(value) + plain_bytes(records.decode(value), only_sealed=True)
     return plain_size(value)

@@ -63,7 +63,9 @@ _AFTER_EVERY_STRING: Final = "CAST(x'ff' AS TEXT)"
 _PREFIX: Final = f"workflow_id >= :from_id AND workflow_id < :prefix || {_AFTER_EVERY_STRING}"
 _CLOSED: Final = "closed_ns >= :closed_since_ns AND closed_ns < :closed_before_ns"
 _STARTED: Final = "started_ns >= :since_ns AND started_ns < :before_ns"
+# The runs after a cursor, in list order: newest first, and then by ascending run id.
 _AFTER: Final = "(started_ns < :at_ns OR (started_ns = :at_ns AND run_id > :at_run))"
+# The runs in ``CellSearch``'s argument ``among``, as a table.
 _GIVEN: Final = "(SELECT value ->> 0 AS started_ns, value ->> 1 AS run_id FROM json_each(:given))"
 
 
@@ -256,6 +258,7 @@ class CellSearch:
     def _shortest(self) -> _Source | None:
         """Return the source with the fewest entries, if it is short and there is a choice."""
         if self.is_by_id_alone:
+            # This is ``BY_ID``. It is used even if it is not short.
             return next(self._narrow_indexes())
         candidates = [(each, each.bounds) for each in self._narrow_indexes()]
         included = (each for each in reversed(self._all) if not each.is_excluded)
@@ -335,14 +338,14 @@ class CellSearch:
         if self._criteria.id_prefix:
             return self._page_by_id(after, limit, last_id or self._criteria.id_prefix)
         more: tuple[str, ...] = ()
-        place: dict[str, Any] = {}
+        overrides: dict[str, Any] = {}
         if after is not None:
             # SQLite seeks by one of two bounds on a column, so there must be only one.
             before_ns = min(self._values["before_ns"], after.started_ns + 1)
             more = (_AFTER,)
-            place = {"at_ns": after.started_ns, "at_run": after.run_id, "before_ns": before_ns}
+            overrides = {"at_ns": after.started_ns, "at_run": after.run_id, "before_ns": before_ns}
         matches = self._matches(*more)
-        keys = sorted(self._keys(f"{matches} ORDER BY 1 DESC, 2 DESC", limit + 1, **place))
+        keys = sorted(self._keys(f"{matches} ORDER BY 1 DESC, 2 DESC", limit + 1, **overrides))
         if len(keys) <= limit:
             return keys
         (_, previous_start, _), (_, last_start, _) = keys[-2:]
@@ -351,8 +354,8 @@ class CellSearch:
         # The page ends among runs with the same start time. They are listed by ascending run id,
         # but the index was read backwards, so read the runs of that instant again, forwards.
         started_ns = -last_start
-        place |= {"since_ns": started_ns, "before_ns": started_ns + 1}
-        return list({*keys, *self._keys(f"{matches} ORDER BY 1, 2", limit, **place)})
+        overrides |= {"since_ns": started_ns, "before_ns": started_ns + 1}
+        return list({*keys, *self._keys(f"{matches} ORDER BY 1, 2", limit, **overrides)})
 
     def _page_by_id(self, after: ListPlace | None, limit: int, last_prefix: str) -> list[Key]:
         """Return a page in the order of workflow ids, up to the ids that start with

@@ -170,6 +170,8 @@ class RequestContext:
     async def change(self, request: Request, body: ClientRequest) -> Answer:
         """Propose ``body`` in the session of ``request``, and return the state machine's reply.
 
+        If it starts a queued run or a fork, also wait until the queue or the origin knows the run.
+
         Raises:
             WrongGroup: another group serves the id.
         """
@@ -249,6 +251,7 @@ class RequestContext:
         """Give the run that a change starts the searchable keys of its context."""
         if isinstance(body, StartRun):
             attributes = context_attributes(self.app.searchable, body.arguments)
+            # A run's *filing* holds its attributes and its retention.
             return evolve(body, filing=with_attributes(body.filing, attributes))
         if isinstance(body, ForkRun | SignalRun | UpdateRun) and body.start:
             return evolve(body, start=self._with_attributes(body.start))
@@ -273,6 +276,8 @@ class RequestContext:
         deadline = trio.current_time() + seconds
         while True:
             reply: Reply = await self.group.submit(operation, seconds)
+            # After ``Ending``, nothing was applied or recorded, so the sequence number can be
+            # reused.
             if not isinstance(reply, Ending):
                 return reply
             await self.run_actors.wait_closed(reply.run_id, _ENDING_SECONDS)

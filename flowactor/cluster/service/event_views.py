@@ -85,6 +85,7 @@ def event_views(
         entries = [*_entries(record)]
         count = len(entries)
         entry_at = entries.__getitem__
+    # An event carries the whole failure only if it has log lines, which the detail cannot show.
     failure = record.failure if isinstance(record, history.AttemptFailed) else None
     for offset in range(count)[part]:
         kind, detail, payload = entry_at(offset)
@@ -155,6 +156,7 @@ def _entries(record: history.HistoryRecord) -> Iterator[_Entry]:
 def _arrival(event: events.RunEvent) -> _Entry:
     match event:
         case events.RunStarted():
+            # ``position`` is 0 only for the run's first input.
             return "input", "continued as new" if event.position else "", event.arguments
         case events.Forked():
             return "forked", f"from {event.origin_id}, run {event.origin_run_id}", b""

@@ -9,6 +9,8 @@ Their types are not known before the replay, so each object is checked against t
 
 An import is checked only for the cost of its values. A genuine export may contain objects that need
 their constructor, and there is no original run to compare it with.
+
+A class is *declared* if the program has named it as a possible value, for example in a type hint.
 """
 
 from collections import Counter, OrderedDict, deque
@@ -130,7 +132,7 @@ def _check(data: bytes) -> None:
     exceptions.
     """
     waiting = list(_decoded(data))
-    room = _COPIES_MAX * len(data)
+    nested_bytes_left = _COPIES_MAX * len(data)
     while waiting:
         match waiting.pop():
             case CBORTag() as tag:
@@ -141,8 +143,8 @@ def _check(data: bytes) -> None:
             case Mapping() as mapping:
                 waiting += (*mapping.keys(), *mapping.values())
             case bytes() as inner if _may_name_class(inner):  # exceptions in a value are records
-                room -= len(inner)
-                if room < 0:
+                nested_bytes_left -= len(inner)
+                if nested_bytes_left < 0:
                     raise TypeMismatch("an exception in it is nested too deeply")
                 with suppress(MalformedDataError):
                     for each in filter(_may_name_class, _payloads_in(records.decode(inner))):

@@ -15,6 +15,11 @@ before they say that an update or a promise does not exist.
 
 A request that the run's code must check first is relayed to the run's owner. Answers and stream
 values are replicated state, so any node with a replica can wait for them.
+
+``is_operator=True`` lets a value run the code of classes that no type hint declares. That is safe
+for signals and updates, because sending them needs the role operator. ``PRECHECK`` is a reserved
+query name, with which the run's code checks an update or a promise's value without applying it. A
+group's *level* is the feature level that all its nodes support.
 """
 
 from collections.abc import Callable
@@ -288,6 +293,7 @@ async def _outcome(
     if not isinstance(reply, Done):
         return reply
     body = evolve(body, run_id=reply.run_id)
+    # Wait for at most half of the remaining time, so that the client still gets an answer.
     left = trio.current_effective_deadline() - trio.current_time()
     try:
         return await _wait_for_answer(context, request, body, min(_ANSWER_SECONDS, left / 2))

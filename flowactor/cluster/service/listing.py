@@ -2,11 +2,12 @@
 
 The runs with the same type and status form a *cell*, and the file stores the size of each cell. A
 list takes the first matches of each selected cell from ``cell_search``, and reads only the runs
-that it returns.
+that it returns. The SQL condition ``LISTED`` excludes *hidden* runs, whose hash slot this group is
+still importing or already deleting.
 
 SQL triggers maintain the size of each cell, and the tables ``parents`` and ``errors``, which are
-derived from encoded columns. None of this is replicated state, so it needs no level, covers old
-data, and stays correct when an older version writes to the file.
+derived from encoded columns. None of this is replicated state, so it needs no feature level, covers
+old data, and stays correct when an older version writes to the file.
 
 **Why.** A list and its total should cost about the same for any number of runs. SQLite counts by
 scanning, cannot know which tenant is small, and an index for every combination of filters would
@@ -102,6 +103,7 @@ _VERSIONS: Final = f"""
 _OPEN: Final = "open_runs CROSS JOIN runs USING (run_id) WHERE TRUE"
 _OPEN_OF_TYPES: Final = f"""{BY_START} CROSS JOIN open_runs USING (slot, run_id)
     WHERE type IN (SELECT value FROM json_each(:types)) AND status IN ('running', 'parked')"""
+# The table has the alias ``runs``, because ``LISTED`` refers to ``runs.slot``.
 _DORMANT: Final = f"""
     SELECT label, sum(total), min((
         SELECT min(since_ns) FROM dormant_lists AS lists
@@ -358,7 +360,8 @@ def is_repaired(table: str) -> str:
     that took over the run's id. This must agree with ``views.with_successor``.
 
     SQL cannot decode the records in ``origins``, so it compares their last bytes: a ``NotedFork``
-    ends with its status, and a ``ForkedFrom`` with the run id of the origin.
+    ends with its status, and a ``ForkedFrom`` with the run id of the origin. Their rows have the
+    names ``'fork'`` and ``''``. A field appended to either record would break this comparison.
     """
 
     def ends_with(text: str) -> str:

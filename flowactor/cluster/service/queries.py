@@ -147,6 +147,7 @@ class RunQueries:
             return self._view(summary, live, reveal)
 
     def _view(self, summary: RunSummary, live: RunState | None, reveal: Reveal) -> RunView:
+        # Why this node's code cannot follow the run's history. It is empty if the code can.
         diverged = self._run_actors.diverged(summary.run_id)
         view = reveal.run_view(run_view(summary, live, diverged, reveal.failure))
         view = evolve(
@@ -476,7 +477,7 @@ class RunQueries:
         return row if data is row.data else row._replace(data=data or b"")
 
     async def _flushed(self) -> None:
-        """Return once all entries applied so far are in the state file."""
+        """Return once all entries applied so far are in the state file. This may start a flush."""
         target = self._group.applied
         while self._states.current.applied_index < target:
             await self._group.next_flush()

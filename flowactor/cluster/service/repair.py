@@ -6,6 +6,9 @@ cannot run workflow code, so a node that has the code checks the plan here befor
 
 A retry also *claims* the run that it continues, so that two retries cannot both repeat its work. If
 that run has another workflow id, it may be in another group, and the claim is a separate request.
+
+Each handler first awaits ``leases.announced()``, so that a group that has just started has reached
+its *level*, the feature level that all nodes support.
 """
 
 from collections.abc import Iterable
@@ -144,6 +147,7 @@ def _replay(
 ) -> None:
     """Replay the history that a fork keeps, and raise an error if the fork could not continue."""
     origin = fork.plan.origin
+    # The history was recorded under the origin's ids. The 0 is the start time.
     info = RunInfo(origin.workflow_id, origin.run_id, definition.name, definition.version, 0)
     try:
         interpreter = replay(definition, info, kept, without_trio)
@@ -210,6 +214,7 @@ async def start_bulk(context: RequestContext, request: Request, body: StartBulk)
     check_selection(SelectRuns(body.criteria, limit=0, count_max=0))
     if context.group.machine.level < QUEUE_APART:  # an older node may become the run's owner
         body = evolve(body, criteria=body.criteria.by_attribute())
+    # The 1, here and in ``StartRun``, is the version of the built-in workflow.
     arguments = context.app.get(BULK_TYPE, 1).run.encode((body.action, records.encode(body)), {})
     kept_ns = BULK_KEPT_SECONDS * NANOSECONDS
     filing = Filing(keep=Keep(kept_ns, kept_ns))

@@ -60,6 +60,7 @@ async def run_with_same_input(
     def repeats(stored: bytes) -> bool:
         recorded = group.sealer.open(stored)  # decrypted and decompressed
         digest = input_digest(recorded, level)
+        # The run's digest may have been computed from the plain input or from its stored form.
         if run.input_digest not in (digest, input_digest(stored, level)):
             return False  # it continued as new under an older level, which dropped its first input
         is_equal = digest == input_digest(start.arguments, level)

@@ -51,6 +51,7 @@ class Reveal:
     def __init__(self, sealer: Sealer, *, hides: bool) -> None:
         self._sealer: Final = sealer
         self._hides: Final = hides
+        # The three functions convert payloads, the inputs of runs, and errors.
         self._in_views: Final = Conversion(self._payload, self._payload, self.failure)
 
     def answer(self, answer: Answer) -> Answer:

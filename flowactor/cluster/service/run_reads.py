@@ -111,6 +111,7 @@ async def history(context: RequestContext, request: Request, body: GetHistory) -
     await context.barrier(request)
     run = context.find(body.workflow_id, body.run_id)
     page = await context.queries.history(run, body, context.reveal(request))
+    # The run may have moved to another group during the wait, leaving the page incomplete.
     context.check_here(run.workflow_id)
     return page
 

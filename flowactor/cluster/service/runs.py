@@ -82,7 +82,8 @@ async def start(context: RequestContext, request: Request, body: StartRun | Star
     check = partial(_checked_start, body, definition, context.node)
     checked = await context.validate(definition.run, check, body.arguments)
     await context.leases.announced()
-    # The group may have older nodes, which cannot decode a fingerprint.
+    # The group may have older nodes, which cannot decode a fingerprint. A start with an idempotency
+    # ``key`` cannot do without it, and is left to ``check_level``.
     if checked.fingerprint and not checked.key and context.group.machine.level < FINGERPRINTS:
         checked = evolve(checked, fingerprint=b"")
     context.check_level(checked)
@@ -142,6 +143,7 @@ async def signal(context: RequestContext, request: Request, body: SignalRun | Si
     if not run.status.is_open and not body.id:  # the machine recognizes a repeated id
         # The client repeats a signal if the reply was lost, so it may have been accepted already.
         reply = context.group.machine.reply_to(request.session, request.sequence)
+        # ``Moved`` and ``Ending`` mean that the signal was not applied.
         if reply is not None and not isinstance(reply, Moved | Ending):
             return reply
         raise AlreadyClosed(f"run {run.workflow_id} is {run.status.value} and accepts no signals")
@@ -252,6 +254,7 @@ async def result(context: RequestContext, request: Request, body: GetResult) -> 
 
 
 def _ended(run: RunSummary) -> Ended:
+    """Return the run's outcome. Despite its name, ``Ended`` may have an open status."""
     return Ended(run.run_id, run.status, run.result or b"", run.failure, run.reason)
 
 

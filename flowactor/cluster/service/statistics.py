@@ -88,6 +88,7 @@ def compute_statistics(
     asked: GetStatistics, select: Select, housekeeping: Collection[str] = ()
 ) -> RunStatistics:
     """Answer from one snapshot of the file. ``housekeeping`` is as for ``select_runs``."""
+    # With ``limit`` and ``count_max`` of 0, this returns no runs, only the sizes of the cells.
     counting = SelectRuns(Criteria(asked.types, actors=False), 0, 0)
     stored = select_runs(counting, 0, select, housekeeping)
     reader = _Reader(asked, select)
@@ -138,7 +139,7 @@ class _Reader:
         failed = ended(RunStatus.FAILED, RunStatus.TIMED_OUT)
         recent = self._recent(name, recent_max) if sizes[RunStatus.COMPLETED] else ()
         now_open = sum(count for status, count in sizes.items() if status.is_open)
-        spans = (self._retention(name, status) for status in sizes if not status.is_open)
+        retentions_ns = (self._retention(name, status) for status in sizes if not status.is_open)
         return RunStatistics(
             started,
             completed,
@@ -146,7 +147,7 @@ class _Reader:
             ended(RunStatus.CANCELLED, RunStatus.TERMINATED),
             (TypeStatistics(name, sum(started), sum(completed), sum(failed), now_open, recent),),
             tuple(self._errors(name)) if any(failed) else (),
-            min(filter(None, spans), default=0),
+            min(filter(None, retentions_ns), default=0),
         )
 
     def _series(self, cell: str, column: str, name: str, status: RunStatus) -> list[int]:

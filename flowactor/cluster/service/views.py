@@ -86,7 +86,10 @@ def run_view(
     diverged: str = "",
     show: ShowFailure = lambda failure: failure,
 ) -> RunView:
-    """Return the view of a run. With ``live``, it includes pending steps, timers and variables."""
+    """Return the view of a run. With ``live``, it includes pending steps, timers and variables.
+
+    ``diverged`` says why this node's code cannot follow the history, and is empty if it can.
+    """
     shown, large = fitting_values(live.variables) if live else ((), ())
     return RunView(
         workflow_id=summary.workflow_id,
@@ -197,10 +200,12 @@ def family_view(machine: Machine, run: RunSummary) -> FamilyView:
     parent = "" if related.parent is None else records.decode(related.parent).workflow_id
     if not related.sent:  # it has sent no message, so it has no children either
         return FamilyView(parent)
-    pending = set(relations.children(key)[:CHILDREN_SHOWN_MAX])
+    current_children = set(relations.children(key)[:CHILDREN_SHOWN_MAX])
     children = tuple(
-        ChildView(child.workflow_id, child.run_id, child.policy, child in pending)
-        for child in sorted([*pending, *relations.past_children(key)], key=attrgetter("number"))
+        ChildView(child.workflow_id, child.run_id, child.policy, child in current_children)
+        for child in sorted(
+            [*current_children, *relations.past_children(key)], key=attrgetter("number")
+        )
     )
     waiting = sorted(
         (number, send, since_ns)

@@ -87,6 +87,7 @@ from flowactor.workflow.keyed.interpreter import ActorInterpreter
 from flowactor.workflow.searchable import context_attributes
 
 _HIDDEN: Final = records.encode_plain("...")
+# Replaces payloads, the inputs of runs, and error messages with "...", in that order.
 _HIDING: Final = Conversion(
     lambda _: _HIDDEN, lambda _: _HIDDEN, lambda failure: Failure(failure.error_type, "...")
 )
@@ -252,6 +253,7 @@ class HostedRun:
                 self._try_input(request.rows)
             else:
                 self.replay(request.rows)
+        # This is a ``DeterminismViolation`` too, but ``handle`` has more specific advice for it.
         except UnreadableValue:
             raise
         except DeterminismViolation as violation:
@@ -309,6 +311,8 @@ class HostedRun:
         )
         interpreter.live = False
         self._continues = activation.more
+        # The ticket says how many owners (``epoch``) and activations (``position``) the run had had
+        # when this activation began. ``PYTHON`` is the minor version, and 0 leaves it unrecorded.
         advance = Advance(
             ticket.run_id,
             ticket.epoch,

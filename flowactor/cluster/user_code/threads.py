@@ -10,7 +10,9 @@ code of run A enters an endless loop:
 4. If that takes too long, the watchdog *gives up*. It tells the actor of run A, and interrupts the
    thread. Any later answer from it is ignored.
 
-A *worker* in this module is such a thread, not a process that executes steps.
+A *worker* in this module is such a thread, not a process that executes steps. The watchdog sees
+only what runs between ``worker.begin`` and ``worker.end``, so all users' code belongs there,
+including the closing of an interpreter.
 
 The engine hands over what it has collected in one pass of its event loop, when it is about to wait
 and the GIL is free. Answers come back in bursts, too.
@@ -231,13 +233,13 @@ class CodeThreads(trio.abc.Instrument):
 
     def _serve_until_displaced(self, worker: _Worker) -> None:
         worker.cpu_clock = thread_cpu_clock()
-        is_needed = True
+        keeps_serving = True
         # Tell ``GIL_WATCH`` that this thread runs users' code whenever it has work.
         with Enrolled(lambda: worker.work):
-            while is_needed:
+            while keeps_serving:
                 try:
-                    is_needed = worker.inbox.get()
-                    if is_needed:
+                    keeps_serving = worker.inbox.get()
+                    if keeps_serving:
                         self._drain(worker)
                 except Interrupted:  # its code had just ended, or was cleaning up
                     worker.end()

@@ -7,10 +7,17 @@ generate another id.
 Code that names a child or a handler with a string, or starts a stored ``Call``, does not know the
 receiver's parameters. The owner of the run adds their names before it proposes the activation, and
 fills in defaults that would differ in each replay of the receiver. A node does the same for the
-calls of clients. Replays of the sender compare ``Send.given``, so they need not know the receiver.
+calls of clients. ``Send.given`` has two roles in this:
 
-The arguments stay as they are if this node lacks the receiver's code, or the group of a run that
-gets a signal or an update. ``flowactor check`` reports such arguments.
+- Before ``completed``, it marks an untyped call, and holds the arguments as the code passed them.
+- In the log, it keeps these original arguments if defaults were filled in, and is otherwise empty.
+
+A replay of the sender compares ``given``, or the message's arguments if ``given`` is empty. It
+ignores parameter names, so it need not know the receiver.
+
+The arguments stay as they are if this node lacks the receiver's code. That also happens for a
+signal or an update to a run whose group has no replica here, because the run's type is then
+unknown. ``flowactor check`` reports such arguments.
 """
 
 from collections.abc import Callable, Iterable
@@ -94,18 +101,18 @@ def completed(commands: Iterable[Command], receivers: Receivers | None) -> tuple
             continue
         message: Any = command.message
         signature = receivers and receivers.signature_of(command)
-        given = b""
+        recorded_original = b""
         filled = _filled(command.given, signature) if signature else None
         if filled and len(filled) <= room:
             room -= len(filled)
-            given = command.given
+            recorded_original = command.given
             if isinstance(message, StartChild | Postpone):  # a repeated start is still recognized
-                message = evolve(message, digest=input_digest(given, COMPLETED_CALLS))
+                message = evolve(message, digest=input_digest(recorded_original, COMPLETED_CALLS))
             message = evolve(message, arguments=filled)
         elif signature and signature.parameters:
             named = with_parameters(command.given, signature.parameters)
             message = evolve(message, arguments=named)
-        result.append(evolve(command, message=message, given=given))
+        result.append(evolve(command, message=message, given=recorded_original))
     return tuple(result)
 
 

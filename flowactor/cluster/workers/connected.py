@@ -384,7 +384,7 @@ class WorkerPool:
             self._retries.popitem(last=False)
 
     def end(self, remote: RemoteAttempt, *, cancels: bool) -> None:
-        """Forget an attempt. ``cancels`` is False if its body may be adopted; see ``Stop``."""
+        """Forget an attempt. Unless ``cancels`` is set, its body keeps running, to be adopted."""
         if not remote.granted.done:
             self._stop_waiting(remote)
         if self._remote_attempts.get(remote.key) is remote:

@@ -37,7 +37,10 @@ _WIDENING: Final = 4
 
 
 class StepKind(NamedTuple):
-    """The properties of an attempt that decide whether a worker can execute it."""
+    """The properties of an attempt that decide whether a worker can execute it.
+
+    ``label`` is the step's ``on=``, and ``slots`` is how much of a worker's capacity it takes.
+    """
 
     label: str
     step: str

@@ -229,7 +229,9 @@ class RemoteAttempt:
     async def run(
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:
-        """Like ``StepExecutor.run``, but cancelling it does not tell the worker; see ``close``.
+        """Run the body on the worker, and return its payload, its failure, or None for a timeout.
+
+        ``ended`` is called in every case. Cancelling this does not stop the body: ``close`` does.
 
         Raises:
             NotHeld: the body did not run.
@@ -426,6 +428,7 @@ class RemoteAttempt:
         if isinstance(outcome, OutOfTime):
             if math.isinf(self._seconds):
                 raise MalformedDataError("OutOfTime for an attempt that has no time limit")
+            # A shortened traceback has one more frame, which stands for those that were omitted.
             frames = outcome.frames[: FRAMES_OUTER_MAX + FRAMES_INNER_MAX + 1]
             worker_values.checked_error(Failure("", "", traceback=frames), info.level)
             info.stopped_at[:] = frames

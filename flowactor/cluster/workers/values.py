@@ -204,6 +204,7 @@ def _read_members(plain: tuple[Any, ...]) -> None:
 
 def _checked_chain(failure: Failure, level: int, depth: int) -> Failure:
     """Check the limits of an error and its causes, and remove the fields that ``level`` lacks."""
+    # The bound on times is loose (2**124), and only keeps out integers of arbitrary length.
     times = (failure.retry_after_ns or 0, failure.retry_at_ns)
     if (
         depth > _CAUSES_MAX

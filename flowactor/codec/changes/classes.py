@@ -274,12 +274,14 @@ def with_current_names(value: Any, hint: Any) -> Any:
         return {key: with_current_names(item, argument(hint, 1)) for key, item in value.items()}
     declared = _declared(hint)
     fields = hint.model_fields
-    found = {}
+    renamed_input = {}
     for key, item in value.items():
         latest = _latest(key, declared)
         name = latest if latest in fields and latest not in value else key
-        found[name] = with_current_names(item, fields[name].annotation) if name in fields else item
-    return found
+        renamed_input[name] = (
+            with_current_names(item, fields[name].annotation) if name in fields else item
+        )
+    return renamed_input
 
 
 # -- values without a description -----------------------------------------------------------------
@@ -287,7 +289,8 @@ def with_current_names(value: Any, hint: Any) -> Any:
 
 def doubt(text: str) -> None:
     """Report a change that may be ambiguous, in a value that was stored without a description.
-    Such a value is read as it always was, so that working programs are not parked.
+    A description lists the fields that a value's classes had when it was written. Without one, the
+    value is read as it always was, so that working programs are not parked.
     """
     if CALL.doubts is None:
         _warn_once(text)

@@ -95,6 +95,7 @@ def note_kept(value: object, fields: Kept) -> None:
     """Keep the fields that an object's class lacks, for the run or message that has read it."""
     if (found := CALL.differences) is not None:
         found.kept.add(value, fields)
+    # A scheduler is active only while this thread runs the code of a workflow or an actor.
     if (scheduler := ACTIVE.scheduler) is not None:
         scheduler.kept = scheduler.kept or KeptFields()
         scheduler.kept.add(value, fields)

@@ -44,7 +44,7 @@ class Kept:
 
     Attributes:
         fields: their wire forms. It is empty if only other objects of the class have such fields.
-        given: the fields that a Pydantic model was given.
+        given: the fields that were set explicitly in a Pydantic model (``model_fields_set``).
         old, types: the stored class, if the value had one, and the description that contains it.
     """
 

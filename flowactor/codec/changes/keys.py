@@ -38,6 +38,7 @@ def changed_keys(tail: bytes, hint: Any) -> str:
     """
     if not tail or tail == description_of_keys(hint):
         return ""
+    # A hint such as ``Literal[Color.RED]`` names its enum only through a member.
     literals = [type(each) for each in typing.get_args(hint)]
     for old in stored_types(tail).classes:
         if old.kind not in (ENUM, NAMED_TUPLE):
@@ -100,6 +101,7 @@ def _of_named_tuple(old: StoredClass, cls: Any) -> str:
     """Return an error message if the stored fields are no longer in their positions, or ""."""
     renamed = match_names(old.names, names_of(cls, cls._fields)).renamed
     stored = [renamed.get(name, name) for name in old.fields]
+    # Only the positions that both versions have are compared.
     if all(first == second for first, second in zip(stored, cls._fields, strict=False)):
         return ""
     return (
