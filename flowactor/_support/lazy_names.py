@@ -74,6 +74,7 @@ class _Package:
                 module = instruction.argval
             elif instruction.opname == "IMPORT_FROM":
                 sources[instruction.argval] = module
+        # ``module != __name__`` leaves out the package's import of ``import_on_first_use`` itself.
         root = self._name.partition(".")[0]
         return {
             name: module
@@ -96,6 +97,8 @@ class _Package:
 
     def _import(self, name: str) -> object:
         source = self.sources[name]
+        # The package says ``from package import submodule``. ``getattr`` would recurse into
+        # ``get``.
         if source == self._name:
             return import_module(f"{source}.{name}")
         try:
@@ -140,6 +143,7 @@ def hide_subpackage(package_name: str, name: str) -> None:
     """Keep a subpackage from replacing the package's attribute with the same name."""
     package = sys.modules[package_name]
     subpackage = f"{package_name}.{name}"
+    # Only Pythons with lazy imports have ``sys.lazy_modules``, the imports that are pending.
     is_requested = subpackage in getattr(sys, "lazy_modules", ())
     # Importing a subpackage sets that attribute. Python does it only once, so get it over with.
     import_module(subpackage)

@@ -14,8 +14,9 @@ from flowactor._support.fork_safety import FORKS
 _PROGRAM: Final[set[str]] = set()
 """The installed top-level packages that contain the workflows of an app."""
 _LOCKS: Final[dict[int, threading.RLock]] = {}
-"""A forked child needs its own lock, because another thread may have held the parent's. It is
-reentrant, since a line hook may run inside it.
+"""The lock of ``_without_collections``, by ``FORKS.depth``, which grows with each fork. A forked
+child needs its own lock, because another thread may have held the parent's. It is reentrant, since
+a line hook may run inside it.
 """
 
 

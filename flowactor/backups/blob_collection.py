@@ -2,7 +2,8 @@
 
 A *blob* is a large value in an external store, of which the cluster keeps only a reference. A
 backup's *cut* is the instant that it captures. A restore gives a cluster a new id but keeps its
-*origin*, and the clusters that it was restored from are its *ancestors*.
+*origin*, and the clusters that it was restored from are its *ancestors*. A blob that a node writes
+has a *tag* in its id, which is a digest of the cluster's origin and id.
 
 Next to the blobs, a store has these objects::
 
@@ -10,17 +11,20 @@ Next to the blobs, a store has these objects::
     in-progress/TOKEN   announces a backup whose blobs are not listed yet
     in-backups/DIGEST   for each location of backups, the blobs that its backups refer to
 
-A blob is deleted only if all of these conditions hold:
+A blob is deleted only if all of these conditions hold. A change must preserve each of them
+(``tests/backups/test_blob_collection.py``):
 
 - Its name is exactly an id, at the top of the store. Other objects may share the location.
 - No backup at this location refers to it, whatever its cluster or subfolder, and no list in
-  ``in-backups/`` names it. Backups without a list are searched.
+  ``in-backups/`` names it. A backup whose manifest has no ``blob_ids`` is read and searched for
+  ids.
 - It was older than the grace period before the cut, by the store's clock and by the cluster's. Its
   reference may be recorded after the cut, and one wrong clock must do no harm.
 - No other backup is in progress here, or is announced in ``in-progress/``, because an unfinished
   backup may have an earlier cut.
-- Each listing has an object that was just written, and every manifest and list can be read. A
-  gateway's maintenance page reads as an empty listing, or as the end of a long one.
+- The listings of the backups, of ``in-progress/`` and of ``in-backups/`` each have an object that
+  was just written, and every manifest and list can be read. A gateway's maintenance page reads as
+  an empty listing, or as the end of a long one.
 - ``owner`` names this cluster, its origin and this location, or does not exist. A restored copy
   does not know what the original still needs.
 - Its id has this cluster's tag (``blobs.authors``), because a cluster that never takes a backup
@@ -228,6 +232,7 @@ class BlobCollector:
             )
         needed = set(blob_ids_of(store, new))
         for name in sorted(self._counted):
+            # In a dry run, ``new.deleted`` names the backups that a real run would have pruned.
             if name == new.name or (self._is_dry_run and name in new.deleted):
                 continue
             key = f"{name}/{MANIFEST}"
@@ -246,14 +251,14 @@ class BlobCollector:
         deleted: list[StoredObject] = []
         result = CollectedBlobs(store.where)
         try:
-            obsolete, count, warning = self._plan(store, new, needed)
+            obsolete, blob_count, warning = self._plan(store, new, needed)
             for found in obsolete:
                 if self.is_cancelled:
                     break
                 if not self._is_dry_run:
                     store.delete(found.key)
                 deleted.append(found)
-            kept = count - sum(_is_blob(found) for found in deleted)
+            kept = blob_count - sum(_is_blob(found) for found in deleted)
             result = evolve(result, kept=kept, warning=warning)
         except (_Doubt, FlowactorError) as error:
             what = "some unreferenced blobs were not" if deleted else "no blobs were"
@@ -264,7 +269,11 @@ class BlobCollector:
     def _plan(
         self, store: Store, new: Backup, needed: set[str] | str
     ) -> tuple[list[StoredObject], int, str]:
-        """Return the objects to delete, the number of blobs in the store, and a warning."""
+        """Return the objects to delete, the number of blobs in the store, and a warning.
+
+        Except in a dry run, this also publishes this location's list, and takes the store over if
+        that was requested. It raises ``_Doubt`` if nothing may be deleted.
+        """
         location_id = (_read(self._backups, LOCATION_ID) or b"").decode(errors="replace")
         place = {"backups": self._backups.where, "location": location_id}
         as_owner = {"cluster": new.cluster, "origin": new.origin, **place}
@@ -294,8 +303,12 @@ class BlobCollector:
     def _find_obsolete(
         self, store: Store, new: Backup, needed: set[str], began_ns: int, *, is_owner: bool
     ) -> tuple[list[StoredObject], int, str]:
-        """Find old blobs that are not ``needed``, and abandoned uploads. Returns like ``_plan``."""
+        """Find old blobs that are not ``needed``, and abandoned uploads. Returns like ``_plan``.
+
+        This listing need not be complete, because a blob that it omits is merely kept.
+        """
         # Both clocks must agree that a blob is old, so that one wrong clock does no harm.
+        # ``began_ns`` is the store's time, and ``new.time_ns`` is the cluster's.
         old_ns = min(began_ns, new.time_ns) - self._grace_ns
         abandoned_ns = min(old_ns, began_ns - ABANDONED_SECONDS * NANOSECONDS)
         objects = store.list()
@@ -446,14 +459,16 @@ class Announcement:
     def has_rivals(self) -> bool:
         """True if another backup is in progress. This deletes announcements that have expired."""
         self._put()
-        found = self._store.list(IN_PROGRESS)
-        now_ns = listed(self._store, found, self._key).modified_ns
+        announcements = self._store.list(IN_PROGRESS)
+        now_ns = listed(self._store, announcements, self._key).modified_ns
         expired = [
-            each for each in found if now_ns - each.modified_ns > ABANDONED_SECONDS * NANOSECONDS
+            each
+            for each in announcements
+            if now_ns - each.modified_ns > ABANDONED_SECONDS * NANOSECONDS
         ]
         for each in expired:
             self._store.delete(each.key)
-        return len(found) - len(expired) > 1  # one of them is this announcement
+        return len(announcements) - len(expired) > 1  # one of them is this announcement
 
     def withdraw(self) -> None:
         """Delete the object. If that fails, it expires."""

@@ -12,6 +12,8 @@ has its own cluster id.
   store's clock. A writer checks that all its parts still exist before it writes the manifest.
 
 A backup's *origin* is a random id that tells apart clusters with the same cluster id.
+
+``tests/backups/test_writer.py`` checks the deletions.
 """
 
 from collections.abc import Iterator, Sequence
@@ -70,9 +72,9 @@ def newest_backups(store: Store) -> list[Backup]:
     catalog = list_backups(store)
     newest = {(backup.cluster, backup.origin): backup for backup in catalog.backups}
     # Names sort by time, so a greater name is at least as new as the newest readable backup.
-    readable = {b.cluster: backup_name(b.cluster, b.time_ns, "") for b in catalog.backups}
+    newest_readable = {b.cluster: backup_name(b.cluster, b.time_ns, "") for b in catalog.backups}
     for name in sorted((*catalog.unreadable, *catalog.vanished), reverse=True):
-        if (cluster := cluster_in_name(name)) and name > readable.get(cluster, ""):
+        if (cluster := cluster_in_name(name)) and name > newest_readable.get(cluster, ""):
             raise catalog.unreadable.get(name) or Unavailable(
                 f"{store.where} lists the backup {name}, but does not find its manifest: try again"
             )

@@ -196,6 +196,7 @@ def decode_manifest(name: str, data: bytes, where: str) -> Backup:
     """
     try:
         document = json.loads(data)
+        # ``pop`` must run first, because the digest covers the document without this key.
         is_intact = document.pop("sha256") == _digest(document)
     except (ValueError, KeyError, TypeError, AttributeError):
         document = {}
@@ -209,6 +210,7 @@ def decode_manifest(name: str, data: bytes, where: str) -> Backup:
         )
     groups = tuple(map(_decode_group, document["groups"]))
     cluster, origin = document["cluster"], document["origin"]
+    # A missing entry means that no keys are needed, whereas null means that they are unknown.
     keys = document.get("keys", ())
     keys = None if keys is None else tuple(keys)
     listed = document.get("blob_ids")

@@ -72,6 +72,7 @@ def verify_backup(
         )
     except MalformedDataError as error:
         raise _damaged(backup, f"its data cannot be decoded ({error})") from error
+    # For each execution group, the state of every hash slot, indexed by the slot's number.
     slots: dict[GroupId, list[SlotState]] = {}
     with closing(open_log(disk)) as log:
         for group in log.groups():
@@ -109,12 +110,13 @@ class _FixedIds:
 
 
 def _check_integrity(backup: Backup, disk: Disk, group: GroupId) -> None:
-    ((found,),) = _select(disk, group, "PRAGMA integrity_check(1)")
-    if found != "ok":
-        raise _damaged(backup, f"the state of group {group} is inconsistent ({found})")
+    ((verdict,),) = _select(disk, group, "PRAGMA integrity_check(1)")
+    if verdict != "ok":
+        raise _damaged(backup, f"the state of group {group} is inconsistent ({verdict})")
 
 
 def _select(disk: Disk, group: GroupId, sql: str) -> list[Any]:
+    """Query the restored state file of a group, and return all rows."""
     name = copy_name(group)
     with translated(f"{disk.describe()}/{name}"), closing(disk.connect(name)) as connection:
         if disk.exclusive():

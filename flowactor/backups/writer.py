@@ -52,7 +52,9 @@ _KEYS_UNKNOWN: Final = (
     " TMPDIR has room for the largest group, and that the backup can be read from the store"
 )
 _ENVELOPE_HALVES: Final = (HEAD[:8], HEAD[7:])
-"""Wherever the end of a page splits the head of an envelope, one of these stays whole."""
+"""SQLite may split a large value between pages that are not adjacent in the file. Wherever that
+splits ``HEAD``, one of these stays whole.
+"""
 
 
 def checked_keep(keep: int | None) -> int | None:
@@ -183,6 +185,7 @@ class BackupWriter:
         deleted: list[str] = []
         warning = "" if backup.keys is not None else _KEYS_UNKNOWN
         try:
+            # ``prune`` is a generator, so the names that it yields before an error are kept.
             deleted.extend(prune(store, backup, keep))
         except FlowactorError as error:
             warning = f"the backup is complete, but older backups could not be deleted: {error}"
@@ -261,7 +264,12 @@ class GroupWriter:
 
 
 class _PartWriter:
-    """Collects data into numbered parts. The data of one ``add`` is never split."""
+    """Collects data into numbered parts. The data of one ``add`` is never split.
+
+    ``digest`` covers all data written so far, and must use the same hash as the leader's
+    ``Image.digest``. ``may_have_envelopes`` is set once a part contains half of ``HEAD``. A false
+    alarm only costs a search, but a miss would leave a key out of the manifest.
+    """
 
     def __init__(self, folder: _Folder, stem: str) -> None:
         self.digest: Final = blake2b(digest_size=DIGEST_BYTES)

@@ -247,6 +247,7 @@ class Blobs:
 
         This raises in workflow code. ``method`` names the public method for that error.
         """
+        # A scheduler is active only while this thread executes workflow code.
         if ACTIVE.scheduler is not None:
             raise WorkflowMisuse(
                 f"Blobs.{method} does not work in workflow code, because every replay would repeat"
@@ -260,6 +261,7 @@ class Blobs:
         store = self._current(method)
         step = STEP_INFO.get(None)
         # The tag in the id names the cluster that wrote the blob, whose backups may delete it.
+        # ``step.cluster`` is its origin and id. Clients and workers write blobs without a tag.
         author = author_tag(*step.cluster) if step and step.cluster else ""
         return Upload(store, kind, simulated.random_hex if simulated else random_hex, author)
 

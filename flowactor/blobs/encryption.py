@@ -7,6 +7,9 @@ last chunk is shorter than the others, and may be empty.
 The header has 9 bytes: the version of the format, and the kind of content, which is bytes, UTF-8
 text or a payload. A chunk has 256 KiB. The header and the id are authenticated with each chunk.
 Because the key is in the reference, rotating the cluster's keys never touches the store.
+
+Stored blobs are never rewritten, so a change to the header, the chunk size or the nonce needs a new
+format version. Never encrypt with one key in two ``Cipher`` objects, which would repeat nonces.
 """
 
 import enum

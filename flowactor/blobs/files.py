@@ -44,6 +44,7 @@ def _bytes_of(data: "ReadableBuffer") -> memoryview:
     if isinstance(given, str):
         raise TypeError("this blob takes bytes: encode the string, or use create_sync('w')")
     view = memoryview(data)
+    # Make ``len`` count bytes. ``cast`` may refuse a view that is empty or has gaps.
     return view.cast("B") if view.c_contiguous and view.nbytes else memoryview(view.tobytes())
 
 
@@ -204,6 +205,8 @@ class AsyncBlobReader:
         try:
             chunk = await without_blocking(self._download.store, self._download.next_chunk)
         except BaseException as error:
+            # Only a cancellation or an interrupt needs this. ``Download`` repeats other errors
+            # itself.
             if not isinstance(error, Exception):
                 self._download.close()  # a later read would skip the abandoned chunk
             raise

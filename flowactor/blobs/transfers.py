@@ -2,8 +2,9 @@
 
 ``Store.put`` pulls chunks from an iterator, but a file is pushed to. So ``Upload`` has a queue of 4
 MiB, and starts a thread for the store when the queue is full. A smaller blob is stored in one
-request. Only the successful end of the ``with`` block completes a blob. Closing the file does not,
-because wrappers such as ``gzip`` also close it after an error.
+request. Only ``finish`` completes a blob. ``Blobs`` calls it when the user's ``with`` block ends
+without an error. Closing the file does not, because wrappers such as ``gzip`` also close it after
+an error.
 """
 
 import re
@@ -139,6 +140,9 @@ class Upload:
             self._fail(error)
 
     def _chunks(self) -> Iterator[bytes]:
+        """Yield the queued chunks to the store. After an error this must raise, because a normal
+        end would make the store keep a truncated object.
+        """
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: self._queue or self._is_complete or self._error)

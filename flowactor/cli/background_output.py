@@ -87,7 +87,7 @@ class BackgroundFile(io.RawIOBase):
         return len(given)
 
     def flush(self) -> None:
-        """See ``flushes``."""
+        """Wait for the thread, but only if the file was created with ``flushes``."""
         if self._flushes:
             self.drain(OUTPUT_FLUSH_SECONDS)
 
@@ -99,6 +99,8 @@ class BackgroundFile(io.RawIOBase):
             self._changed.wait_for(lambda: not (self._waiting or self._is_writing), seconds)
 
     def _run(self) -> None:
+        # The times of the latest writes. Output does not count as frequent until they have pushed
+        # out the initial ``-inf``.
         recent_writes = deque([-math.inf], maxlen=_PROMPT_WRITES_PER_SECOND)
         while True:
             with self._changed:

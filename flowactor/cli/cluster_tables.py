@@ -63,8 +63,10 @@ def print_cluster(output: Output, view: ClusterView) -> None:
             " `flowactor level release` ends the hold"
         )
     print_members(output, view)
-    told: dict[int, GroupView] = {each.group: each for each in view.groups}
-    rows = [group_row(told.get(each.group), each) for each in health_of_groups(view).values()]
+    group_views: dict[int, GroupView] = {each.group: each for each in view.groups}
+    rows = [
+        group_row(group_views.get(each.group), each) for each in health_of_groups(view).values()
+    ]
     output.table("groups", GROUP_COLUMNS, rows)
     for line in undelivered(view):
         output.text(line)
@@ -188,6 +190,7 @@ def node_row(view: NodeView) -> Sequence[object]:
 
 
 def group_row(view: GroupView | None, health: GroupHealth) -> Sequence[object]:
+    """The cells for ``GROUP_COLUMNS``. ``view`` is None if no node has reported the group."""
     if view is None:
         unknown = [UNKNOWN] * 4  # leader, term, committed and applied
         return health.group, NOTHING, *unknown, ids(health.voters), UNKNOWN
@@ -198,6 +201,7 @@ def group_row(view: GroupView | None, health: GroupHealth) -> Sequence[object]:
 
 
 def lag(view: GroupView) -> str:
+    """Describe how far each follower is behind. Only the leader's report has these numbers."""
     if not view.by_leader:
         return UNKNOWN
     return ", ".join(f"node {node}: {entries}" for node, entries in view.lags) or NOTHING

@@ -296,7 +296,7 @@ def restore(store: Store, name: str | None, data: Path, address: str, as_json: b
         _check_empty(data)
         found = find_backup(store, name)
         with closing(DirectoryDisk(data)) as disk, _progress_bar(output, "restoring") as progress:
-            new = restore_backup(
+            identity = restore_backup(
                 store,
                 found,
                 disk,
@@ -306,15 +306,21 @@ def restore(store: Store, name: str | None, data: Path, address: str, as_json: b
                 progress=progress,
             )
         if found.keys:
+            # This marker makes a node refuse to start without --keys.
             (data / ENCRYPTED_FILE).touch()
         if as_json:
             place = {"address": address, "data": str(data)}
             output.document(
-                {"backup": _document(found), "cluster": new.cluster, "node": new.node, **place}
+                {
+                    "backup": _document(found),
+                    "cluster": identity.cluster,
+                    "node": identity.node,
+                    **place,
+                }
             )
         else:
             output.text(f"restored cluster {found.cluster} as of {time_text(found.time)}")
-            output.text(f"{data} is now node {new.node} of the new cluster {new.cluster}")
+            output.text(f"{data} is now node {identity.node} of the new cluster {identity.cluster}")
             output.text(f"Start the node at {address}, and let other nodes --join it.")
             _print_keys(output, found)
         return Exit.OK

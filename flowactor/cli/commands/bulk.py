@@ -51,9 +51,13 @@ def one_or_all(command: Callable[..., None]) -> Callable[..., None]:
 async def act_on_all(
     client: Client, output: Output, action: str, where: str, yes: bool, **given: Any
 ) -> Exit:
-    """Count the matching runs, ask for confirmation, and follow the operation until it ends."""
+    """Count the matching runs, ask for confirmation, and follow the operation until it ends.
+
+    ``given`` has the action's own parameters, such as a reason or the name of a signal.
+    """
     if not where.strip():
         raise InvalidInput("the search is empty: to select all open runs, write status=open")
+    # Unless the search names statuses, keep those that suit the action, such as failed for fork.
     selection = client.search(where).reached_by(action)
     warning = await outbox_warning(client.cluster, action)
     count = await selection.count()

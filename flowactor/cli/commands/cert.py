@@ -224,6 +224,7 @@ def renew(
     """
 
     def body(output: Output) -> None:
+        """Check all directories first, so that a refusal leaves every certificate unchanged."""
         from flowactor.security.authority import read_certificate
 
         signer = _open(authority)
@@ -250,6 +251,7 @@ def show(directories: tuple[Path, ...], as_json: bool) -> None:
         from flowactor.security.authority import read_certificate
 
         for directory in directories:
+            # ``read_certificate`` returns the certificate and its host names.
             _show(output, directory, read_certificate(directory)[0], SystemClock().now_ns())
 
     _run(as_json, body)
@@ -282,6 +284,7 @@ def revoke(directory: Path | None, name: str, authority: Path, as_json: bool) ->
             serials = signer.renewals_of(certificate.serial)
         if not serials:
             raise ConfigurationError(f"{authority}/issued lists no certificate of {name!r}")
+        # This takes effect on a node only once the operator has copied the file there.
         signer.revoke(serials, who, SystemClock().now_ns())
         path = str(signer.directory / "revoked")
         if output.as_json:

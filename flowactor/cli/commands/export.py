@@ -100,6 +100,7 @@ async def export(
         runs = await all_runs(client, RunStatus(status) if status else None, workflow_type)
     else:
         runs = [client.get_handle(workflow_id, run_id) for workflow_id in workflow_ids]
+    # ``everything`` serves as ``missing_ok``: a listed run may be deleted before it is exported.
     if folder is not None:
         files = await write_each(runs, folder, everything)
         count = len(files)
@@ -130,18 +131,18 @@ async def all_runs(
             async for run in selection
             if run.version != ACTOR_VERSION
         ]
-    found: dict[RunId, str] = {}
+    workflow_ids: dict[RunId, str] = {}
     offset = 0
     while True:
         page = await client.list(
             status=status, type=workflow_type, limit=PAGE_ITEMS_MAX, offset=offset
         )
-        found.update(
+        workflow_ids.update(
             (run.run_id, run.workflow_id) for run in page.runs if run.version != ACTOR_VERSION
         )
         offset += len(page.runs)
         if len(page.runs) < PAGE_ITEMS_MAX:
-            return [client.get_handle(name, run_id) for run_id, name in found.items()]
+            return [client.get_handle(name, run_id) for run_id, name in workflow_ids.items()]
 
 
 async def _history(run: WorkflowHandle[Any], missing_ok: bool) -> ExportedHistory | None:

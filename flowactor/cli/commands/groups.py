@@ -231,17 +231,18 @@ async def settings(client: Client, output: Output, changes: dict[str, int]) -> N
     if changes:
         await client.cluster.configure(**changes)
     view = await client.cluster.view()
-    known = dict(view.settings)
+    current = dict(view.settings)
     # ``AUTOMATIC`` is -1, so it causes neither warning. The processes of --cores count as one
     # machine.
     failures = changes.get("failures", AUTOMATIC)
     machines = len({each.machine or each.node for each in view.nodes})
     if failures == 0 and machines > 1:
         output.complain("warning: each run now has a single copy, so a lost disk loses runs")
+    # A majority survives the loss of N machines only if there are at least 2N + 1.
     elif 2 * failures >= machines:
         output.complain(f"warning: failures={failures} needs {2 * failures + 1} machines")
     if output.as_json:
-        output.document(known)
+        output.document(current)
     else:
-        rows = [(name, value, MEANINGS.get(name, "")) for name, value in known.items()]
+        rows = [(name, value, MEANINGS.get(name, "")) for name, value in current.items()]
         output.table("settings", ("name", "value", "meaning"), rows)

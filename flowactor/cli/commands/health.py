@@ -109,6 +109,8 @@ def health(
                         f"{error} (health ignores FLOWACTOR_CONNECT: name the node with --connect)"
                     ) from error
             else:
+                # ``reasons`` is empty if the check has passed. Without a flag, any answer is a
+                # success.
                 has_failed = bool(check.reasons) and (ready or safe_to_stop)
                 if not has_failed or trio.current_time() >= deadline:
                     (show_safety if safe_to_stop else show_health)(output, check)
@@ -120,6 +122,7 @@ def health(
             # Let the connection time out first, because its error is more informative.
             async with connect(address, connect_timeout=0.8 * timeout, **security) as client:
                 check = await (check_safe_to_stop if safe_to_stop else check_ready)(client)
+            # ``silent`` lists the other processes of --cores that did not answer.
             if check.silent and not (ready or safe_to_stop):
                 raise Unavailable(f"node {check.silent[0]}, a process of {address}, did not answer")
             return check

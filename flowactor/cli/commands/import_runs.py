@@ -70,6 +70,7 @@ async def _import(
         return {"id": None, "run_id": None, "outcome": "refused", "error": str(history)}
     ids = {"id": history.info.workflow_id, "run_id": history.run_id}
     try:
+        # Importing the same run again also succeeds, so only this tells the outcomes apart.
         was_there = await _exists(client, history)
         await client.import_run(history)
     except FlowactorError as error:

@@ -78,6 +78,7 @@ def add(file: Path, key_id: str, as_json: bool) -> None:
     """
 
     def change(ring: KeyRing | None) -> KeyRing:
+        # A new ring also needs an HMAC key, which is its first argument and never changes.
         return (ring or KeyRing(_new_secret())).add(key_id, _new_secret())
 
     hint = (

@@ -117,7 +117,7 @@ async def remove(
     """
     if group is not None:
         changed = await client.cluster.remove_from_group(group, node)
-        gone = partial(is_out_of_group, node=node, group=group)
+        has_left = partial(is_out_of_group, node=node, group=group)
         what = f"group {group}"
     else:
         nodes = (await client.cluster.view()).nodes
@@ -126,11 +126,11 @@ async def remove(
         if machine and not is_gone(await client.cluster.view(), node=node):
             output.complain(f"node {node} is a process of node {machine}, which leaves as a whole")
             node = machine  # the first process leaves last
-        gone = partial(is_out, node=node)
+        has_left = partial(is_out, node=node)
         what = "the cluster"
     if wait:
         await until(
-            client, gone, timeout, f"node {node} has not left {what} yet; the removal continues"
+            client, has_left, timeout, f"node {node} has not left {what} yet; the removal continues"
         )
         print_result(output, node, changed, f"node {node} has left {what}")
     elif group is None and is_gone(await client.cluster.view(), node=node):
@@ -147,7 +147,9 @@ def is_gone(view: ClusterView, *, node: int) -> bool:
 
 
 def is_out(view: ClusterView, *, node: int) -> bool:
-    """True if the node is in no group and not a member."""
+    """True once the removal is complete: the node is in no group, and is no longer listed.
+    ``is_gone`` becomes true earlier.
+    """
     inside = {member for group in view.groups for member in (*group.voters, *group.learners)}
     return node not in inside.union(each.node for each in view.nodes)
 
@@ -193,6 +195,7 @@ def print_result(
 async def pin(
     client: Client, output: Output, node: int, role: Literal["voter", "learner", "none"]
 ) -> None:
+    """Set whether a node votes in the management group. "none" lets the engine decide."""
     changed = await client.cluster.pin(node, role)
     message = {
         "voter": f"node {node} will vote in the management group",

@@ -470,6 +470,7 @@ async def serve(
                     stopped_at = trio.current_time()
                     if config.leave:
                         output.complain(LEAVING.format(running.node_id))
+                # With a longer drain or --leave, Docker's default time limit is too short anyway.
                 if config.drain <= DRAIN_SECONDS and not config.leave:
                     forced_end.shorten_exit(stopped_at + GRACE_SECONDS - trio.current_time())
                 nursery.cancel_scope.cancel()
@@ -572,14 +573,14 @@ def load_app(path: str, option: str = "--app") -> App:
     Raises:
         ConfigurationError: explains in one line what is wrong and where.
     """
-    found = load_attribute(path, option, _apps_of)
-    if not isinstance(found, App):
-        kind = type(found).__name__
+    app = load_attribute(path, option, _apps_of)
+    if not isinstance(app, App):
+        kind = type(app).__name__
         attribute = path.partition(":")[2]
         raise ConfigurationError(
             f"{option} {path!r}: {attribute} is of type {kind}, not a flowactor App"
         )
-    return found
+    return app
 
 
 def load_attribute(path: str, option: str, hint: Callable[[ModuleType], str] = lambda _: "") -> Any:
@@ -616,6 +617,7 @@ def _apps_of(module: ModuleType) -> str:
 
 
 def _explain_import_error(module_name: str, error: Exception) -> str:
+    """Say in one line why the import of the user's module has failed."""
     missing = error.name if isinstance(error, ModuleNotFoundError) else None
     if missing and module_name.endswith(".py"):
         dotted = module_name.removesuffix(".py").replace("/", ".")

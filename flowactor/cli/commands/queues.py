@@ -80,6 +80,7 @@ async def change(
         )
     await client.queues.change(name, key=key, **limits)
     if key is not None:
+        # Keys are listed in order, so a key comes before all longer keys that begin with it.
         _print_keys(output, await client.queues.keys(name, prefix=key, limit=1))
         return
     view = await client.queues.describe(name)

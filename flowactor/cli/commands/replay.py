@@ -53,6 +53,7 @@ def replay(
 
     In a folder, it reads all files that end in .history.jsonl, at any depth.
     """
+    # Sets must have the same order as on the nodes. This may restart the command line.
     fix_hash_seed(os.environ, os.execve)
     output = Output(as_json)
 
@@ -93,6 +94,7 @@ def row(result: Replayed) -> tuple[object, ...]:
 
 
 def document(result: Replayed) -> dict[str, Any]:
+    """Return one result as JSON. Without ``info`` or ``mismatch``, their fields are null."""
     info = result.info
     mismatch = result.mismatch
     return {

@@ -73,12 +73,12 @@ def restore(
     The nodes do not start until it has finished.
     """
     output = Output(as_json)
-    moved = [] if addresses is None else [each.strip() for each in addresses.split(",")]
+    machine_addresses = [] if addresses is None else [each.strip() for each in addresses.split(",")]
 
     def body() -> Exit:
         with ExitStack() as stack:
             disks = []
-            processes, new_addresses = _with_cores(_checked(folders), moved)
+            processes, new_addresses = _with_cores(_checked(folders), machine_addresses)
             for folder in processes:
                 disks.append(DirectoryDisk(folder))
                 stack.callback(disks[-1].close)
@@ -152,8 +152,8 @@ def _with_cores(folders: Sequence[Path], addresses: Sequence[str]) -> tuple[list
 def _missing_groups(directories: Sequence[Directory], plan: Plan) -> list[GroupId]:
     """Groups that the restored cluster expects, but that are in none of the directories."""
     source = plan.sources[MANAGEMENT_GROUP]
-    known = next(d.groups for d in directories if d.identity.node == source)
-    return sorted(known - plan.sources.keys())
+    expected = next(d.groups for d in directories if d.identity.node == source)
+    return sorted(expected - plan.sources.keys())
 
 
 def _warnings(directories: Sequence[Directory], plan: Plan) -> list[str]:
@@ -198,16 +198,16 @@ def _groups(directories: Sequence[Directory], plan: Plan) -> list[dict[str, Any]
     by_node: Mapping[NodeId, Directory] = {d.identity.node: d for d in directories}
     rows = []
     for group, node in plan.sources.items():
-        found = by_node[node].replicas[group]
-        here = [voter for voter in found.voters if voter in plan.nodes]
+        replica = by_node[node].replicas[group]
+        here = [voter for voter in replica.voters if voter in plan.nodes]
         rows.append(
             {
                 "group": group,
                 "from_node": node,
-                "last_index": found.last_index,
-                "voters": list(found.voters),
+                "last_index": replica.last_index,
+                "voters": list(replica.voters),
                 "voters_here": here,
-                "majority_here": 2 * len(here) > len(found.voters),
+                "majority_here": 2 * len(here) > len(replica.voters),
             }
         )
     return rows

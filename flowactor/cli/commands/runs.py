@@ -237,15 +237,15 @@ async def show(
     failure = (await handle.wait(0)).failure if has_failed else None
     history = await handle.history(limit) if limit else ()
     tree = await read_tree(client, view)
-    failed = []
+    failed_messages = []
     if view.failed_messages:
         actor = ActorHandle[Any](handle)
-        failed = await actor.failed_messages(after=failed_after, limit=_FAILED_SHOWN)
+        failed_messages = await actor.failed_messages(after=failed_after, limit=_FAILED_SHOWN)
     if output.as_json:
         document = run_views.run_in_full(view, failure, tree)
         if view.version == ACTOR_VERSION:
             document["failed_message_count"] = view.failed_messages
-            document["failed_messages"] = list(map(run_views.failed_message, failed))
+            document["failed_messages"] = list(map(run_views.failed_message, failed_messages))
         document |= {"history": [run_views.event(event) for event in history]}
         output.document(document if nodes is None else document | {"graph": nodes})
         return
@@ -253,8 +253,8 @@ async def show(
     if not view.steps:
         run_tables.print_logged_attempt(output, history)
     run_tables.print_lines(output, view, await lines_of(client, view))
-    if failed:
-        run_tables.print_failed_messages(output, view, failed)
+    if failed_messages:
+        run_tables.print_failed_messages(output, view, failed_messages)
     print_family(output, view, tree)
     if history:
         output.table("history", run_tables.EVENT_COLUMNS, map(run_tables.event_row, history))
@@ -408,7 +408,10 @@ async def graph_of(handle: WorkflowHandle[object]) -> list[dict[str, Any]]:
 
 
 def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> Iterator[str]:
-    """The lines of the drawing. Each node is to the right of those whose values it gets."""
+    """The lines of the drawing. Each node is to the right of those whose values it gets.
+
+    In ``nodes``, each node must come after the nodes that its ``"after"`` names.
+    """
     depths: dict[str, int] = {}
     for node in nodes:
         depths[node["name"]] = 1 + max((depths.get(name, -1) for name in node["after"]), default=-1)

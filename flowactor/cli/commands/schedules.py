@@ -138,6 +138,7 @@ async def put(
     start = await client.call_json(
         workflow_type, arguments_json, queue=queue, key=queue_key, priority=priority
     )
+    # ``settings`` has NAME and the other options, which are named like the fields of ``Schedule``.
     schedule = Schedule(start=start, **settings)
     await client.schedules.put(schedule, paused=paused)
     _show(output, await client.schedules.describe(schedule))

@@ -120,6 +120,7 @@ async def _show_page(
     place = None
     if len(page.runs) == limit:
         last = page.runs[-1]
+        # Look whether another page follows, without counting the matches again.
         if (await selection.page(1, after=last, count_max=0)).runs:
             # The cursor for --after, which ``_place`` parses. Hex keeps dots out of the workflow
             # id.
@@ -149,6 +150,8 @@ def _show(
         rows = [row for run in runs for row in run_tables.failing_rows(run)]
         output.table("", run_tables.FAILING_COLUMNS, rows)
     else:
+        # These columns appear only if some run has a value. A run's successor is its fork, or the
+        # run that has taken over its workflow id. ``filing`` holds its search attributes.
         optional = {
             "successor": [run.fork_id or run.repair.replaced_by for run in runs],
             "error": [run.error_type.removeprefix("builtins.") for run in runs],

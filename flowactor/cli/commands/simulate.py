@@ -12,7 +12,8 @@ scenario, which has no other faults.
 - ``repeat`` simulates one seed, and prints its timeline.
 - ``strike`` simulates the quiet scenario (the *baseline*), and then each strike.
 
-*Marks* count the rare states that the simulations have reached.
+A failure ``is_refusal`` if the user's code leaves the simulation even without faults, so that
+nothing was tested. *Marks* count the rare states that the simulations have reached.
 """
 
 import os
@@ -368,6 +369,7 @@ class _Session:
                     shrinking, completed=told.executions, visible=True
                 ),
             )
+        # ``points`` counts the positions in the histories at which a fault could have struck.
         if not campaign.points and not campaign.failures:
             raise ConfigurationError(
                 "the workflow made no progress in any seed: nothing was tested"
@@ -509,6 +511,7 @@ class _Session:
                 lambda _: outcomes,
                 seconds=seconds_of_strikes(baseline),
                 script=lambda failure, strike: self.plan.script(scenario, failure, strike),
+                # The report lists every position that fails, even without --keep-going.
                 keep_going=True,
                 progress=lambda _: progress.advance(runs),
             )
@@ -619,7 +622,7 @@ def _exit(passed: bool) -> Exit:
 
 def _most(counted: Mapping[str, int]) -> str:
     """The most frequent items with their numbers, and how many more there are."""
-    told = sorted(counted.items(), key=lambda item: (-item[1], item[0]))
-    named = "; ".join(f"{what} ({number})" for what, number in told[:TOLD_MAX])
-    more = f"; {len(told) - TOLD_MAX} more" if len(told) > TOLD_MAX else ""
+    ranked = sorted(counted.items(), key=lambda item: (-item[1], item[0]))
+    named = "; ".join(f"{what} ({number})" for what, number in ranked[:TOLD_MAX])
+    more = f"; {len(ranked) - TOLD_MAX} more" if len(ranked) > TOLD_MAX else ""
     return named + more

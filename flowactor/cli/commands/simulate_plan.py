@@ -90,6 +90,7 @@ class SimulationPlan:
             UnknownWorkflowType: the app does not have the workflow.
             InvalidInput: the workflow does not accept the input; contains the path of the field.
         """
+        # Drawing a scenario imports the user's functions, and installing the fakes validates them.
         with faked(self.app, self.draw(0).fakes, self._worker_app):
             pass
         self.app.get(self._type()).run.encode_json(self.input)
@@ -122,6 +123,7 @@ class SimulationPlan:
         return evolve(scenario, acts=self._answered(scenario.acts, seed), **self._test_code())
 
     def _answered(self, acts: tuple[Act, ...], seed: int) -> tuple[Act, ...]:
+        """With ``--resolve``, add the acts that answer the runs' promises."""
         if not self.resolve:
             return acts
         value = json.loads(self.resolve, parse_float=parse_number)
@@ -139,6 +141,7 @@ class SimulationPlan:
             acts=self._answered(acts, seed),
             seconds=self.seconds,
             healing_seconds=self.healing_seconds,
+            # Do not shuffle the order of tasks. None would shuffle it everywhere.
             deviations=frozenset(),
             **self._test_code(),
         )

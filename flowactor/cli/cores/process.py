@@ -6,7 +6,7 @@ The supervisor runs the same command line for each process, with a *plan* (a JSO
 environment. There, ``find_supervisor`` returns a ``Supervised``.
 
 The process with index 0 uses the given address and directory, and the others join it. A process is
-*retired* if it is left over from a start with more cores.
+*retired* if it is left over from a start with more cores. It then runs only to hand over its data.
 
 The plan has three file descriptors. ``link`` is a socket on which the process sends reports, and
 receives one byte when it may start. ``table`` is the shared memory in which the processes count
@@ -87,6 +87,8 @@ def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> Non
         "drain": config.drain,
         "leave": config.leave,
     }
+    # With -I and -S, the supervisor sees only the standard library. Its arguments are the command
+    # line of each process.
     program = [sys.executable, "-I", "-S", supervisor.__file__, sys.executable, *sys.orig_argv[1:]]
     environment = {**os.environ, supervisor.VARIABLE: json.dumps(plan)}
     hold_signals()
@@ -162,12 +164,15 @@ class Supervised:
         os.kill(os.getpid(), signal.SIGKILL)
 
     async def _wait(self) -> None:
+        """Tell the supervisor that this process could start, and wait for its permission."""
         self.report("prepared")
         while not self._may_start:  # noqa: ASYNC110
             await trio.sleep(LOOK_SECONDS)
 
     def report(self, kind: str, details: object = None) -> None:
-        """Tell the supervisor; see ``supervisor.Process``."""
+        """Send a report to the supervisor, where it replaces any earlier report of its kind.
+        ``supervisor.Process`` lists the kinds.
+        """
         with suppress(OSError):
             self._link.sendall(json.dumps([kind, details]).encode() + b"\n")
 
@@ -179,8 +184,8 @@ class Supervised:
             error = only_error(raised) if isinstance(raised, BaseExceptionGroup) else raised
             if isinstance(error, FlowactorError):
                 index = self._core.index
-                number = getattr(error.__cause__, "errno", 0)
-                is_port = index and number == errno.EADDRINUSE
+                error_number = getattr(error.__cause__, "errno", 0)
+                is_port = index and error_number == errno.EADDRINUSE
                 hint = f" (--cores gives it the node's port + {index})" if is_port else ""
                 self.report("cause", f"{error}{hint}")
             raise
@@ -188,13 +193,17 @@ class Supervised:
     def _missing(self) -> list[tuple[int, str]]:
         """The number of each other process that should serve but does not, with the reason."""
         with suppress(OSError, ValueError):  # the supervisor may be writing the file
+            # The file is overwritten without being truncated, so only its first line is current.
             line = os.pread(self._causes, os.fstat(self._causes).st_size, 0).partition(b"\n")[0]
             wanted = {*range(1, self._core.count + 1)} - {self.number}
             return [(n, cause) for n, cause in json.loads(line) if cause and n in wanted]
         return []
 
     def own_part(self, whole: NodeConfig) -> NodeConfig:
-        """Return the settings of this process. Exits if it has retired.
+        """Return the settings of this process. Exits if it is retired and has no data left.
+
+        If a further process is no longer a member, this deletes its files, so that it can join
+        again as a new node.
 
         Raises:
             StorageError: its directory cannot be read.

@@ -14,8 +14,9 @@ and bound their ports. Until then, any error ends the command. Later, the comman
 process that refuses its data directory or keeps failing. It never ends for a process that a new
 machine has yet to add, because the cluster already counts on the first one.
 
-**Hangs.** A hung process is killed only if the others need its slots, or if it blocks the stop. Its
-slots are free only once it is dead, because it might wake up and continue its steps.
+**Hangs.** A hung process is killed only if the others need its slots for running steps, or if it
+blocks the stop. Its slots are free only once it is dead, because it might wake up and continue its
+steps.
 
 *Slots* limit how many steps run at once on the machine. The processes count them in a table in
 shared memory, where each has the row ``(taken, starving, heartbeat)``. ``starving`` is nonzero
@@ -245,6 +246,7 @@ class Supervisor:
         next_tick = time.monotonic() + 1
         while self._running or self._restarts:
             watch = select.poll()
+            # Read the new reports. A closed link is left out, because it would always be readable.
             links = [each.link.fileno() for each in self._running.values() if each.read_reports()]
             for source in (wakeups, *links, *self._pipes):
                 watch.register(source, select.POLLIN)
@@ -301,6 +303,7 @@ class Supervisor:
             fallback = self._last_ends.get(process.index, "it is starting")
             causes[process.index + 1] = process.reports.get("cause", fallback)
         with suppress(OSError):
+            # The end of a longer, earlier text may remain. Readers use only the first line.
             os.pwrite(self._causes_file.fileno(), json.dumps([*causes.items()]).encode() + b"\n", 0)
 
     def _proceed(self) -> None:
@@ -407,6 +410,7 @@ class Supervisor:
                 self._on_end(self._running.pop(process.child.pid), -signal.SIGKILL)
             return
         blocks_stop = self._seconds > self._stop_by
+        # The others let a starving process go first, so it blocks them even if it has no slots.
         blocks_others = is_any_starving and (taken or starving)
         # A step that keeps the GIL looks like a hang, so it gets more time with each attempt.
         patience = _PATIENCE_SECONDS << self._hangs[process.index]

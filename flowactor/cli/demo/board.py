@@ -55,6 +55,7 @@ class Board:
         order = self.orders.get(event.workflow_id)
         if order is None:
             return
+        # In the events of a step, ``detail`` is the step's name.
         match event.kind:
             case "started":
                 order.owner = event.node

@@ -26,7 +26,8 @@ LOG_LINE_LENGTH_MAX: Final = 300
 class DemoNode:
     """A node process on loopback. ``number`` is its node id once it is ready.
 
-    ``should_run`` is true from then until the demo kills or stops it.
+    ``should_run`` is true from then until the demo kills or stops it. ``effects`` is the file,
+    shared by all nodes, to which each execution of a step appends a line.
     """
 
     address: str

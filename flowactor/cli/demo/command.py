@@ -170,6 +170,7 @@ class Demo:
             recorded = [
                 Counter(await recorded_steps(client.get_handle(name))) for name in self.board.orders
             ]
+        # Each line identifies one step of one order, so a duplicate is a repeated execution.
         executed = Counter((await trio.Path(effects).read_text(encoding="utf-8")).split())
         return DemoSummary(
             orders=self.orders,

@@ -146,6 +146,7 @@ def _stop_when_closed(supervisor: socket.socket) -> None:
         supervisor.recv(1)
     os.kill(os.getpid(), signal.SIGTERM)
     threading.Event().wait(KILL_SECONDS)
+    # The supervisor gave this process its own session, so its id is also its process group's.
     os.killpg(os.getpid(), signal.SIGKILL)
 
 

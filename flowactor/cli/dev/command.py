@@ -131,7 +131,9 @@ class DevSupervisor:
         ours, theirs = trio.socket.socketpair()
         with ours:
             with theirs:
+                # The order must match the arguments of ``child.main``.
                 arguments = (theirs.fileno(), self.target, self.data, self.listen, self.web)
+                # Trio's sockets are non-blocking, but the child waits on its end in a thread.
                 os.set_blocking(theirs.fileno(), True)
                 process = self._process = await trio.lowlevel.open_process(
                     [

@@ -83,6 +83,7 @@ def load(target: Target) -> Loaded:
         raise ConfigurationError(
             f"{target.module} has no workflows: decorate an async function with @fa.workflow"
         )
+    # The only frame is the target's. An unknown line becomes 1, because 0 means "not stopped".
     return Loaded(app, (call.module_frames[0].lineno or 1) if call else 0)
 
 
