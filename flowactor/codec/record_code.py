@@ -34,7 +34,7 @@ Function = Callable[..., Any]
 MISFITS: Final = (TypeError, ValueError, LookupError)
 
 _CACHE_MAX: Final = 1000
-"""Maximum number of cached values of a class with ``recurs``."""
+"""How many decoded records are cached and shared for a class with ``@record(recurs=True)``."""
 _SHORT: Final = 24
 """Shorter arrays have a head of one byte."""
 

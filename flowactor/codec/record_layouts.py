@@ -135,7 +135,10 @@ def record(tag: int, *, recurs: bool = False) -> Callable[[type[T]], type[T]]:
 
 
 def since(level: int, default: Any, *, eq: bool = True) -> Any:
-    """A field that was added to a record at this level of a group, after the first release."""
+    """A field that was added to a record at this level of a group, after the first release.
+
+    A *level* is a version of the cluster's formats. Fields without ``since`` have level 1.
+    """
     return attrs.field(default=default, eq=eq, metadata={_SINCE: level})
 
 

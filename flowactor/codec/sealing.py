@@ -96,7 +96,8 @@ _UP_TO_KEY: Final = (
     re.escape(HEAD) + rb"(?:\xf7|\x58\x20.{32})\x84(?:[\x60-\x77]|\x78[\x18-\x40])"
     rb"(" + KEY_ID_PATTERN.encode() + rb"|)\x1a"
 )
-# Both sizes always take four bytes, so that one match finds every part.
+# Both sizes always take four bytes, so that one match finds every part. Between them is the array
+# of blob ids, each a string of 39 (0x27) characters.
 _ENVELOPE: Final = re.compile(
     _UP_TO_KEY
     + rb"(.{4})(?:\x80|\x9f(?:\x78\x27\w{39})++\xff)\x5a(.{4})([\x00\x01\x03]|\x02(?!\0\0)(..))",
@@ -400,7 +401,7 @@ class Sealer:
         base: bytes = b"",
     ) -> bytes:
         """Put ``body``, which represents ``plain`` in the format ``form``, into an envelope. It is
-        encrypted unless ``key_id`` is empty. For ``base``, see ``_header``.
+        encrypted unless ``key_id`` is empty. Blob ids that occur in ``base`` are not listed again.
         """
         header = partial(_header, _NO_FIRST + cbor2.dumps(key_id), plain, form, base=base)
         if ring is None or not key_id:
@@ -455,6 +456,7 @@ class Sealer:
         if not must_wrap and (is_start or not self.compress or len(data) < COMPRESS_BYTES_MIN):
             return data
         body = zlib.compress(data, _ZLIB_LEVEL)
+        # 0x60 is the empty key id.
         sealed = _header(_NO_FIRST + b"\x60", data, _ZLIB, len(body)) + body
         return sealed if must_wrap or len(sealed) < len(data) else data
 

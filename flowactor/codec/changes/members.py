@@ -108,6 +108,9 @@ def _successor(cls: Any, token: Token, members: Mapping[str, Token], match: Matc
     A member with the same name, or with a declared new name, wins. If the name is gone, a new
     member with the same value counts as a rename, unless it may have got that value by accident:
     from ``auto()``, or because other members have changed their values too.
+
+    ``match.renamed`` has the declared renames, and ``match.new`` the other names that only the
+    current enum has.
     """
     names = [name for name, each in members.items() if each == token]
     current = [match.renamed.get(name, name) for name in names]

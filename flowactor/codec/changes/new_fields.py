@@ -49,6 +49,7 @@ def _unset(plain: Any, other: Any) -> Any:
 
 
 def _is_model(plain: Any) -> bool:
+    """True for ``27([class name, NO_FIRST_FORM, parts])``, the CBOR tag that holds a model."""
     if not is_annotated(plain):
         return False
     _, first, parts = plain.value

@@ -70,6 +70,8 @@ class Parameters:
         Raises:
             TypeMismatch: an argument would be lost, or could belong to several parameters.
         """
+        # ``renamed`` and ``removed`` of a match are declared changes. ``gone`` and ``new`` are the
+        # remaining names that only the stored or only the current function has.
         match = match_names(stored, self.names)
         renamed = {**match.renamed, **self._replaced(stored, match)}
         if lost := [name for name in match.gone if name in given and name not in renamed]:

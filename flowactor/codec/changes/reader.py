@@ -365,6 +365,7 @@ class _Part:
                 self.old = types.by_name[self.name]
                 self.token = self._listed_token()
             if work and type(self.old) is StoredClass:
+                # Comparing two classes costs one unit for every four stored names.
                 work.spend(self.old.size // 4)
             if self._kind(self.old) == ENUM and self.name != self.old.name:
                 self.name, self.body = "", self.plain  # the name is the type of the member's value
@@ -717,6 +718,7 @@ class _Part:
             note_dropped()
         described = self._reading.types
         if lacks_fields and described is not None and described.is_protected and not is_view:
+            # The empty tuple is for a model's explicitly set fields, which ``_model`` fills in.
             self.kept = Kept(cls, {x: given[x] for x in match.gone}, (), stored, described)
         note_filled(cls, match.new)
         # If the value was stored as a dict, all its fields have the type of that dict's items.
@@ -734,7 +736,8 @@ class _Part:
         """Like ``_part``, but preserve the mark on a model's field that does not match its hint."""
         if not (is_annotated(plain) and plain.value[0] == UNDECLARED):
             return self._part(plain, old, keeps_type)
-        # It may hold the plain values of enums, in a model with ``use_enum_values``.
+        # Item 2 of the mark is the field's value. It may hold the plain values of enums, in a model
+        # with ``use_enum_values``.
         inner = self._part(plain.value[2], old, keeps_type=False)
         return annotated(UNDECLARED, NO_FIRST_FORM, inner)
 
@@ -753,6 +756,7 @@ class _Part:
         given = {} if self.body is NO_FIRST_FORM else dict(self.body)
         if isinstance(self.rest, ARRAYS):
             given.update(self.rest[0])
+        # All fields count as set explicitly. There are no extra fields or private attributes.
         return self._model(cls, type_name(cls), (given, [*given], None, None))
 
     def _object(self, hint: Any) -> Any:

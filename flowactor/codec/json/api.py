@@ -143,6 +143,7 @@ def _simplified(plain: Any, models: Sequence[Any]) -> Any:
         return {_key(key): _simplified(item, models) for key, item in plain.items()}
     if not isinstance(plain, CBORTag):
         return plain
+    # A tag holds ``[class name, value]``, or ``[class name, first, rest]`` if it is *annotated*.
     name, first, *rest = plain.value
     if is_annotated(plain):
         # ``first`` is the simple form of the value, if it has one, and ``rest`` has what it lacks.

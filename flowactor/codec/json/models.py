@@ -179,11 +179,11 @@ def schema_of(
             return [*map(linked, node)]
         if not isinstance(node, dict):  # the mapping of a discriminator has references, too
             return reference(node).get("$ref", "#") if is_reference(node) else node
-        found = {key: linked(item) for key, item in node.items() if key != _CLASS}
+        copied = {key: linked(item) for key, item in node.items() if key != _CLASS}
         if is_reference(node.get("$ref")):
-            del found["$ref"]
-            found |= reference(node["$ref"])
-        return found
+            del copied["$ref"]
+            copied |= reference(node["$ref"])
+        return copied
 
     if _CLASS not in root and is_reference(root.get("$ref")):  # the model is recursive
         root = parts[root["$ref"].removeprefix(_REFERENCE)]

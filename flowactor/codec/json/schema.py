@@ -237,6 +237,7 @@ class _Walk:
             return number
         if cls in _SINGLE:
             return dict(_SINGLE[cls])
+        # These standard types, such as ``Fraction``, may appear with or without their ``$type``.
         if cls in KINDS:
             plain = _fixed(number, number) if cls is complex else _KINDS.get(cls, _STRING)
             return {"anyOf": [plain, _typed(type_name(cls), plain)]}

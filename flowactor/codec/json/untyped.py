@@ -65,6 +65,7 @@ def to_json_form(plain: Any) -> Any:
     if isinstance(plain, CBORTag):
         name, inner = object_in(plain)
         return _typed_json(name, to_json_form(inner))
+    # ``TEXTS`` maps types such as ``datetime`` and ``Decimal`` to (name, to text, from text).
     if isinstance(plain, tuple(TEXTS)):
         return next(write(plain) for cls, (_, write, _) in TEXTS.items() if isinstance(plain, cls))
     return plain if isinstance(plain, BUILTIN) else str(plain)

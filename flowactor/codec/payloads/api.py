@@ -37,7 +37,8 @@ executing, or ``x`` outside workflow code. These fields of ``CALL`` also decide 
 
 **A change must preserve** these rules:
 
-- Each level keeps its bytes and its error messages, because histories contain both.
+- Each level keeps its bytes and its error messages, because histories contain both. ``worded``
+  returns the wording of a phrase for the run's level.
 - Generated code and cached copies give the same result as the reference
   (``tests/codec/shortcuts``).
 - A caller's bytes pass ``check_collections`` before they are parsed
@@ -516,6 +517,7 @@ def decode_arguments(
     if strict and parameters is not None and not any(map(is_json_like, hints.values())):
         tail = split_description(without_context(data))[1]
         has_only_names = tail == parameters.tail_with(b"")
+        # If decoding has converted nothing, ``quick_first_form`` can encode the values directly.
         is_wire = has_only_names and all(map(_is_wire_form, values, hints.values()))
         recent_values.checked(data, [*values], parameters, where, is_wire=is_wire)
     return values
@@ -652,7 +654,11 @@ def _by_position(
 def _copies_in(
     data: bytes, hints: Sequence[Any], *, in_array: bool = True
 ) -> list[tuple[recent_values.Copy, Any]]:
-    """Copies of the values in ``data``, if this process has just written it with the same hints."""
+    """Copies of the values in ``data``, if this process has just written it with the same hints.
+
+    A copy's ``argument`` is its position, and ``start`` the offset of its bytes. Each hint has one
+    generated writer, so the same writer means the same hint.
+    """
     return [
         (each, value)
         for each, value in recent_values.take(data)

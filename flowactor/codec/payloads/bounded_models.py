@@ -95,6 +95,7 @@ def _traits_of(cls: Any) -> _Traits:
     factories += [each.default_factory for each in cls.__private_attributes__.values()]
     return _Traits(
         has_own_code=is_overridden or any(node.get("custom_init") for node in nodes),
+        # A reference may also be to a model that is merely used twice, which only costs time.
         has_recursive_union=any(inner["type"] == "definition-ref" for inner in in_unions),
         has_factories=any(may_vary(each) for each in factories),
         fields=len(cls.model_fields),

@@ -119,6 +119,7 @@ def comparable(data: bytes) -> bytes:
 def _without_order(plain: Any) -> Any:
     """Remove the annotations that only give the order of a plain dict."""
     match plain:
+        # ``first`` is the dict with sorted keys.
         case CBORTag(value=["dict", first, {"order": _, **others}]) if not others:
             return _without_order(first)
         case CBORTag():

@@ -50,6 +50,7 @@ def without_context(data: bytes) -> bytes:
     if not data.startswith(_HEAD):
         return data
     start = _context_start(data)
+    # The byte before the context is ``_PAIR``.
     return data if start is None else data[len(_HEAD) : start - 1]
 
 
@@ -128,6 +129,7 @@ def split_json(text: str) -> tuple[str, Context]:
         return text, NO_CONTEXT
     first, _, arguments = text[1:].partition(_SEPARATOR)
     if len(first) > _JSON_PER_BYTE * MERGED_CONTEXT_BYTES_MAX:
+        # This always raises, before the oversized text is parsed.
         _check_size(len(first))
     try:
         return arguments, _checked(json.loads(first))

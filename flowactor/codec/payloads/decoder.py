@@ -17,6 +17,11 @@ The same hooks read stored values and untrusted input. For the latter, the ``che
 Both do nothing for stored values. Tests of the level preserve what older runs saw, because their
 replays must get the same values.
 
+``level_in_effect(LEVEL)`` is the format version (*level*) of the executing run, or the newest one
+outside workflow code. A class is *plain* if calling its constructor with an object's fields gives
+an equal object. ``CALL.is_result`` marks a function's result, whose maps are finished objects
+rather than input for a constructor.
+
 ``CALL.source`` is non-empty for untrusted input. ``announce(cls)`` lets the workflow engine make a
 class's methods iterate over sets deterministically, so it must precede the first object.
 ``self.converter`` is the cattrs object, whereas a ``Converter`` comes from the user's

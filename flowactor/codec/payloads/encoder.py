@@ -14,7 +14,10 @@ a dataclass or an attrs class, and a *model* is a Pydantic model.
 
 **When you change this module,** keep the bytes and the error messages of existing runs as they are,
 because their histories contain both. That is the purpose of level tests such as ``_is_faithful``.
-``shortcuts.writers`` must produce the same values.
+A *level* is a version of the format, and ``level_in_effect(CALL.level)`` is the executing run's.
+Outside workflow code, it is the level that the caller asked for if that is below 7, and otherwise
+the newest. ``worded`` keeps an older run's wording. ``shortcuts.writers`` must produce the same
+values.
 
 An encoder looks up the encoders of its parts (``hooks``) at its first call, so that types may be
 recursive. Several threads may do that at once, so the list is filled in a single assignment.
@@ -366,6 +369,7 @@ def _encode_any(value: Any) -> Any:
         return [_encode_any(item) for item in value]
     if kind is dict or (isinstance(value, dict) and not is_fielded(kind)):
         pairs = (value if kind is dict else _content(value)).items()
+        # ``freeze`` makes a wire form hashable.
         plain = {freeze(_encode_any(key)): _encode_any(item) for key, item in pairs}
         return _with_class(value, dict, plain)
     if isinstance(value, enum.Enum):
@@ -480,6 +484,7 @@ def _with_class(value: Any, declared: type | None, first: Any, **rest: Any) -> A
             raise TypeMismatch(text, unencodable=True)
         _noted(kind)
         if CALL.kept and kind is not declared:  # it may have been written without its kept fields
+            # Counting it as new makes ``KeptFields.check`` refuse a write that loses such fields.
             CALL.kept.new.add(type_name(kind))
     elif CALL.is_request:
         note_sent(kind)

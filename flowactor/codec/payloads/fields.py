@@ -269,7 +269,8 @@ def _declared_hints(cls: Any) -> dict[str, Any]:
 
 def field_hints(hint: Any) -> dict[str, Any]:
     """The types of the fields of a class with fields, by name. ``Box[int]`` has the fields of
-    ``Box`` with ``int`` in place of the type variable.
+    ``Box`` with ``int`` in place of the type variable. If any hint names something undefined, all
+    hints that are strings become ``Any``.
     """
     cls = origin_of(hint)
     try:
@@ -334,13 +335,13 @@ def _has_text(hint: Any) -> bool:
 def _variables(hint: Any) -> dict[Any, Any]:
     """The values of the type variables in a generic class and its bases."""
     cls = origin_of(hint)
-    found: dict[Any, Any] = {}
+    bound_types: dict[Any, Any] = {}
     parameters = getattr(cls, "__parameters__", ())
-    found.update(zip(parameters, typing.get_args(hint), strict=False))
+    bound_types.update(zip(parameters, typing.get_args(hint), strict=False))
     for base in getattr(cls, "__orig_bases__", ()):
         if typing.get_origin(base) not in (None, typing.Generic, typing.Protocol):
-            found.update(_variables(_filled_in(base, found)))
-    return found
+            bound_types.update(_variables(_filled_in(base, bound_types)))
+    return bound_types
 
 
 def _filled_in(hint: Any, variables: Mapping[Any, Any]) -> Any:

@@ -15,7 +15,7 @@ first form without knowing its types.
 
 ``first_form`` removes the annotations. It is used:
 
-- for runs that started below level 3, so that their replays produce the same bytes;
+- for runs that started below format level 3, so that their replays produce the same bytes;
 - for older groups and clients, which cannot read annotations. A value without a first form, such as
   a Pydantic model, is refused;
 - for the digest of a run's arguments, so that a repeated start matches in either form;

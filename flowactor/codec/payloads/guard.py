@@ -8,7 +8,9 @@ may run only if the class is *declared*: the app names it in a type hint, or lis
 A node decodes such a value once before it accepts it, inside ``from_caller``. Before each action
 that could run code of an undeclared class, or expand a few bytes to many objects, the decoder calls
 a function of this module, which refuses the value. Outside ``from_caller`` these functions do
-nothing, so recorded values are read as they were when they were written.
+nothing, so recorded values are read as they were when they were written. The one exception is that
+``check_hashing`` also counts keys inside ``with_work_limit``, which sets only the budget
+``CALL.work``.
 
 The decoder refuses to run a constructor, validator, default factory, property, ``__hash__`` or
 ``_missing_`` of an undeclared class, and to look up a name through a property or a lazy import. A

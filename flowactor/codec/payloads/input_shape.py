@@ -79,6 +79,7 @@ def _string_pattern() -> bytes:
 
 def _head_pattern(majors: tuple[int, ...]) -> bytes:
     """Matches a head of several bytes, which is all there is to a number."""
+    # The alternatives exclude each other, so their order affects only the speed.
     return b"|".join(_heads(majors, 24 + power) + b".{%d}" % 2**power for power in (3, 1, 0, 2))
 
 
@@ -260,6 +261,7 @@ def _excess_in_keys(data: bytes) -> str:
         ):
             # Parts follow: this is a tag, a non-empty collection, or a string in several chunks.
             stack.append(_Open(start, head, number))
+            # This only bounds the stack. The decoder enforces the exact limit on nesting.
             if len(stack) > 3 * _DEPTH_MAX:
                 return "it is nested too deeply"
             continue

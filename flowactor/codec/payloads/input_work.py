@@ -31,6 +31,7 @@ _TOO_MANY_FIELDS: Final = (
     f"its objects have more than {FIELDS_MAX} fields in total, including their defaults: store it"
     " with fa.Blobs and pass the reference"
 )
+# ``size_of`` skips the items of a longer collection at once if they are all numbers.
 _FEW: Final = 16
 _NUMBERS: Final = frozenset({int, float, bool, type(None)})
 _OWN_HASH: Final = 2**60

@@ -10,6 +10,9 @@ Such values are written as an annotation, ``27([type name, first form, rest])`` 
   other state. It is rebuilt without calling the subclass's constructor.
 
 ``class_for`` finds the class that a stored type name refers to.
+
+``check_methods`` refuses a client's value if those methods would run code of a class that the app
+has not declared. It does nothing for recorded values.
 """
 
 import collections
@@ -194,6 +197,7 @@ def read_with_zone(text: str, read: Callable[[str], Any]) -> Any:
     plain = read(text)
     made = plain.replace(tzinfo=_zone(key))
     # When clocks go back, a local time occurs twice. Another offset means its second occurrence.
+    # An offset that the zone does not have at that time is not refused: the local time wins.
     return made if made.utcoffset() == plain.utcoffset() else made.replace(fold=1)
 
 

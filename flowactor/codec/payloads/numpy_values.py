@@ -71,6 +71,7 @@ def as_builtin(value: Any, cls: type) -> Any:
     """The equal Python value for a scalar where ``bool``, ``int`` or ``float`` is declared. None if
     the value is something else.
     """
+    # NumPy's kinds are b for booleans, i and u for signed and unsigned integers, and f for floats.
     kinds = {bool: "b", int: "iu", float: "iuf"}.get(cls, "")
     if not is_supported(value) or type_name(type(value)) == ARRAY:
         return None

@@ -152,7 +152,8 @@ def slot_of(cls: Any, name: str) -> Any:
 
 def object_hints(cls: Any) -> dict[str, Any] | None:
     """The bare types of the fields of a plain dataclass or attrs class. None for any other class,
-    and if cattrs would have to decide what a type means.
+    and if cattrs would have to decide what a type means. A class is *plain* if calling its
+    constructor with an object's fields gives an equal object.
     """
     if not isinstance(cls, type) or base_of(cls) or is_enum(cls) or not layout_of(cls).is_plain:
         return None

@@ -340,6 +340,9 @@ def _object_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
 
 
 def _copier(cls: Any) -> Callable[[Any, _Parts], Any]:
+    """Return the copier for a class, or raise ``Unusual``. ``announce`` lets the workflow
+    engine make the class's methods iterate over sets in a fixed order.
+    """
     shape = shape_of(cls)
     if isinstance(cls, enum.EnumType):
         announce(cls)  # as decoding would

@@ -197,6 +197,7 @@ class _Readers:
         members = source.name({member.value: member for member in cls.__members__.values()})
         return [
             "x = plain",
+            # ``[::2]`` selects the name and the None.
             f"if is_annotated(x) and x.value[::2] == ({type_name(cls)!r}, None): x = x.value[1]",
             f"if (type(x) is str or type(x) is int) and x in {members}: return {members}[x]",
             _OTHER,
