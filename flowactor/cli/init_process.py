@@ -18,6 +18,7 @@ _FROM_TERMINAL: Final = 128
 def fork_if_init() -> None:
     """If this process has the id 1, continue in a child. Call it before any thread is started."""
     if os.getpid() == 1:
+        # The signals stay blocked across ``execv``, which ``sigwaitinfo`` in ``_serve`` relies on.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
         if child := os.fork():
             os.execv(sys.executable, [sys.executable, "-I", "-S", __file__, str(child)])  # noqa: S606

@@ -90,7 +90,8 @@ SECTIONS: Final = {
         "restore": "commands.restore:restore",
     },
 }
-"""The headings of ``flowactor --help``, each with its commands and where they are defined.
+"""The headings of ``flowactor --help``, each with its commands and where they are defined, as
+``MODULE:ATTRIBUTE`` below ``flowactor.cli``.
 
 After adding a command, run ``python -m tests.cli.generate``.
 """

@@ -50,6 +50,7 @@ class NodeFormatter(logging.Formatter):
             text = super().format(record).rstrip()
             head = f"{when} {level:7} [{self._core}]" if self._core else f"{when} {level:7}"
             if is_event:
+                # The engine has already escaped the control characters in an event's text.
                 return f"{head} {text}"
             first, *more = escaped_block(f"{escaped(record.name)}: {text}").split("\n")
             pairs = escaped("".join(f" {name}={value}" for name, value in context.items()))

@@ -90,6 +90,7 @@ def arguments(command: Callable[..., Any]) -> Callable[..., Any]:
     """Adds ``arguments_json``, a call's arguments. Several JSON values are one argument each."""
 
     def join(context: click.Context, parameter: click.Parameter, more: tuple[str, ...]) -> None:
+        """Merge further values into ``arguments_json``, which Click has parsed before."""
         if texts := [check_json(context, parameter, text) for text in more]:
             first = context.params["arguments_json"]
             context.params["arguments_json"] = f"[{', '.join([first, *texts])}]"

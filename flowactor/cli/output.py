@@ -128,15 +128,16 @@ def to_json(value: object, indent: int | None = None) -> str:
     strings.
     """
     encoding = getattr(sys.stdout, "encoding", None) or "ascii"
-    is_plain = not encoding.lower().startswith("utf")
+    needs_ascii = not encoding.lower().startswith("utf")
     try:
-        text = json.dumps(value, indent=indent, ensure_ascii=is_plain, allow_nan=False)
+        text = json.dumps(value, indent=indent, ensure_ascii=needs_ascii, allow_nan=False)
     except ValueError:
-        text = json.dumps(_finite(value), indent=indent, ensure_ascii=is_plain, allow_nan=False)
+        text = json.dumps(_finite(value), indent=indent, ensure_ascii=needs_ascii, allow_nan=False)
     return escaped_json(text)
 
 
 def _finite(value: Any) -> Any:
+    """Replace NaN and the infinities with strings, at any depth."""
     if isinstance(value, float) and not isfinite(value):
         if isnan(value):
             return "NaN"

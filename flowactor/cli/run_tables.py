@@ -271,6 +271,7 @@ def _row(lines: str, branch: Branch | None) -> Sequence[object]:
     """A row of the table of children. ``lines`` is the drawing of the tree to the left of the
     id.
     """
+    # This row only says how many children are not shown.
     if branch is None:
         return lines, "", "", ""
     kind = "?" if branch.run is None else branch.run.workflow_type

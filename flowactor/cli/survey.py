@@ -19,6 +19,7 @@ from flowactor.protocol.views import ClusterView
 PATIENCE_SECONDS: Final = 3.0
 """How long to wait for a better answer after the first one."""
 
+# This must equal the prefix of the error from ``connect``, which ``_explain`` strips.
 NOBODY: Final = "no node can be reached: "
 
 Answers = Mapping[str, ClusterView | FlowactorError]
@@ -84,8 +85,8 @@ def _is_enough(addresses: Sequence[str], answers: Answers) -> bool:
 
 def _views(addresses: Sequence[str], answers: Answers) -> list[ClusterView]:
     """The answers about the cluster of the first address that answered."""
-    told = [answers.get(address) for address in addresses]
-    views = [answer for answer in told if isinstance(answer, ClusterView)]
+    in_order = [answers.get(address) for address in addresses]
+    views = [answer for answer in in_order if isinstance(answer, ClusterView)]
     return [view for view in views if view.cluster == views[0].cluster]
 
 

@@ -106,6 +106,7 @@ async def list_runs(order: bytes, after: _Listed | None) -> list[_Listed]:
         )
         runs = expect(await sender.send_read(body, 0), SelectedRuns).runs
         # The caller's role was checked only for the types that the criteria name.
+        # Otherwise, leave out the built-in types that need more than the operator's role.
         allowed = [x for x in runs if criteria.types or role_for(x.workflow_type) is Role.OPERATOR]
         if allowed or not runs:
             return [(run.started_ns, run.workflow_id, run.run_id) for run in allowed]
@@ -161,6 +162,7 @@ async def _request(bulk: StartBulk, forks: BulkForks, ids: tuple[str, str]) -> M
     if bulk.action == "fork":
         return await forks.prepare(*ids)
     if bulk.action == "update":
+        # The operation's run id serves as the update id, so that each run applies it only once.
         return UpdateRunJson(*ids, bulk.run_id, bulk.name, bulk.arguments)
     if bulk.action == "signal" and bulk.payload:
         return SignalRun(*ids, bulk.name, bulk.payload)
@@ -201,6 +203,7 @@ class BulkRun:
         self.so_far.total = len(runs)
         for first in range(0, len(runs), BULK_AT_ONCE):
             part = runs[first : first + BULK_AT_ONCE]
+            # Sequence numbers begin at 1.
             self._count(part, await act_on_runs(order, first + 1, time_ns(), part))
         return self.so_far
 

@@ -334,6 +334,8 @@ class Client:
         call: Call = workflow if is_whole else typed_calls.call(workflow, *args, **options)
         if isinstance(workflow, str | Call):  # bad arguments would overwrite earlier valid ones
             await check_call(self._sender, call)
+        # A built-in actor for each workflow type and id collects the calls, and answers with the
+        # run's ids.
         workflow_id, run_id = await BuiltInActors(self._sender, DEBOUNCE_TYPE).update(
             f"{quote(call.name, safe='')}/{checked_name(id, 'debounce (its id)')}",
             "call",
@@ -433,7 +435,7 @@ class Client:
         """
         if key is not None and waiting_in is None and running_in is None:
             raise InvalidInput("a search by key needs a queue: add waiting_in or running_in")
-        is_term = isinstance(queue, QueueTerm)  # it may be any value of an attribute
+        is_term = isinstance(queue, QueueTerm)  # from a search, where it may mean an attribute
         name_of_queue: Callable[[object], str] = str if is_term else queue_name
         values, bounds = encode_conditions(attributes)
         criteria = Criteria(

@@ -2,6 +2,10 @@
 
 A history has no type hints, but it names its workflow, steps and handlers. If this process has
 imported that workflow, ``EventView.value`` can therefore return what the workflow itself sees.
+
+The names are parsed from ``EventView.detail``, so this module depends on its formats: ``"TYPE
+VERSION"`` for a start, ``"WORKFLOW_ID: TYPE"`` for the start of a child, a step's key, and ``"NAME
+(...)"`` for an update.
 """
 
 import re

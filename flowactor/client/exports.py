@@ -164,12 +164,14 @@ def read_histories(lines: Iterable[bytes]) -> Iterator[ExportedHistory | Malform
         if not block:
             first = number
         if stripped := line.strip():
+            # Normalize the line end, so that the digest still matches after a conversion to CRLF.
             block.append(stripped + b"\n")
     if block:
         yield _read(first, block)
 
 
 def _read(first: int, block: Sequence[bytes]) -> ExportedHistory | MalformedDataError:
+    """Parse the lines of one history. ``first`` is the number of its first line in the file."""
     try:
         return _history(block)
     except MalformedDataError as error:
@@ -255,4 +257,5 @@ def _row(line: bytes) -> HistoryRecord:
 
 
 def _tuples(value: Any) -> Any:
+    """Turn JSON arrays back into the tuples of which records consist."""
     return tuple(map(_tuples, value)) if type(value) is list else value

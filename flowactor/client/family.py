@@ -43,11 +43,11 @@ async def read_tree(client: Client, run: RunView, widest: int | None = None) -> 
 
 async def with_origins(client: Client, run: RunView) -> list[RunView]:
     """A run, the run that it was forked from, and so on, as far as they still exist."""
-    line = [run]
+    lineage = [run]
     with suppress(NotFound):
-        while (origin := line[-1].repair.forked_from) and len(line) < _RUNS_MAX:
-            line.append(await client.get_handle(origin.workflow_id, origin.run_id).describe())
-    return line
+        while (origin := lineage[-1].repair.forked_from) and len(lineage) < _RUNS_MAX:
+            lineage.append(await client.get_handle(origin.workflow_id, origin.run_id).describe())
+    return lineage
 
 
 def _chosen(children: tuple[ChildView, ...], count: int) -> list[ChildView]:
@@ -59,6 +59,7 @@ def _chosen(children: tuple[ChildView, ...], count: int) -> list[ChildView]:
 
 
 async def _describe(client: Client, branch: Branch) -> None:
+    """Fill in ``branch.run`` and ``branch.status``. After an error, ``run`` stays None."""
     try:
         branch.run = await client.get_handle(
             branch.child.workflow_id, branch.child.run_id

@@ -36,6 +36,8 @@ class ImportPlan:
         info = history.info
         start = _start_of(history)
         past = history.activations()
+        # A stamp is a row's log time and the run's owner then. The last time is when the run
+        # closed.
         stamps = history.stamps or tuple(_estimated_stamps(history))
         details = history.details or _estimated_details(history, stamps[-1][0])
         self._rows: Final = tuple(
@@ -58,6 +60,7 @@ class ImportPlan:
             info.workflow_type,
             info.version,
             info.started_ns,
+            # The run's final position. It counts the activations before a continue-as-new too.
             start.position + len(past),
             details,
             digest.digest(),

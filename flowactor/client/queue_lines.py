@@ -59,6 +59,7 @@ async def lines_of(client: Client, run: RunView) -> dict[str, Line]:
     """
     keys = defaultdict[str, list[str]](list)
     found = dict[tuple[str, str], Line]()
+    # Each item of ``in_line`` is (step key, id of the queue's shard, key in the queue).
     distinct_lines = list(dict.fromkeys((shard, key) for _, shard, key in run.in_line))
     for shard, key in distinct_lines[:_LINES_MAX]:
         keys[shard].append(key)
@@ -72,23 +73,23 @@ async def longest_lines(client: Client, queue: QueueView, prefix: str, limit: in
     """Among the keys with a prefix, the ``limit`` keys with the largest backlog, and then the first
     ``limit`` keys that have their own limits or are held back.
     """
-    own = (
+    special = (
         await client.queues.keys(queue.name, prefix=prefix, limit=limit)
         if queue.has_key_limits
         else ()
     )
-    own_keys = tuple(view.key for view in own)
+    special_keys = tuple(view.key for view in special)
     shards = [f"{QUEUE_TYPE}/{shard_id(queue.name, number)}" for number in range(queue.actors)]
     counts: dict[str, Counter[str]] = defaultdict(Counter)  # the backlog by shard and key
     try:
         for shard in shards if queue.waiting else ():
-            body = ReadBacklog(shard, "", prefix, limit, own_keys)
+            body = ReadBacklog(shard, "", prefix, limit, special_keys)
             counts[shard].update(dict(expect(await client._sender.read(body), Backlog).counts))
         total = sum(counts.values(), Counter[str]())
-        keys = [*dict.fromkeys((*(key for key, _ in total.most_common(limit)), *own_keys))]
+        keys = [*dict.fromkeys((*(key for key, _ in total.most_common(limit)), *special_keys))]
         lines_by_shard = [await _read(client, shard, keys) for shard in shards if keys]
     except (NotFound, Refused):  # some nodes are too old to count
-        return [Line(view) for view in own]
+        return [Line(view) for view in special]
     lines = []
     # Each shard has returned one line for each key. Work without a key ("") is in every shard.
     for key, *shard_lines in zip(keys, *filter(None, lines_by_shard), strict=True):
@@ -104,6 +105,7 @@ async def longest_lines(client: Client, queue: QueueView, prefix: str, limit: in
 
 
 async def _read(client: Client, shard: str, keys: list[str]) -> list[Line]:
+    """Return one line for each key, in order, or none if the queue is not declared there."""
     actors = BuiltInActors(client._sender, QUEUE_TYPE)
     _, actor_key = actor_of(shard)
     return [Line(*each) for each in await actors.query(actor_key, "view_limits", keys)]

@@ -68,6 +68,8 @@ class Queues:
                 " concurrency and rate apply to the whole queue, so change them without a key"
             )
         view = await self.describe(queue)
+        # The shards get a whole ``Queue``, and the names of the limits that they should take from
+        # it.
         changed = evolve(view.queue, **limits)
         if key is not None:
             await self._tell(view, "change_key", (checked_key(key), changed, [*limits]))
@@ -79,6 +81,7 @@ class Queues:
     async def reset(self, queue: Queue | str, *, key: str) -> bool:
         """Give a key the queue's limits again. Returns False if it had no limits of its own."""
         view = await self.describe(queue)
+        # An empty list of names removes the key's own limits.
         return await self._tell(view, "change_key", (checked_key(key), view.queue, []))
 
     async def keys(

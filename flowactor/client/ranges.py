@@ -74,6 +74,7 @@ def encode_conditions(
         return encode_attributes(given), ()  # which says what is wrong
     ranges = {name: value for name, value in given.items() if isinstance(value, Range)}
     bounds = (
+        # Encode the bound like a stored value: take the value of the only (name, value) pair.
         Bound(name, operator, encode_attributes({name: bound})[0][1])
         for name, each in ranges.items()
         for field, operator in OPERATORS.items()

@@ -86,6 +86,8 @@ def parse_terms(text: str, now: datetime) -> dict[str, Any]:
         if operator == "=":
             into[key] = _value(name, value, now)
         else:
+            # A quote directly after the operator keeps a bound such as '100' from becoming a
+            # number.
             is_quoted = re.match(r"[^<>]*[<>]=?['\"].", written) is not None
             bound = _bound(term, operator, value, is_quoted, now)
             into[key] = _narrowed(into.get(key), term, operator, bound)

@@ -74,6 +74,7 @@ class Selection:
         applies to failed runs, ``"delete"`` to closed runs, and all other actions to open runs.
         ``"redeliver"`` and ``"discard"`` apply only to failing ones.
         """
+        # The decisions "reuse" and "rerun" are narrower still: they apply to parked runs.
         return Selection(self._sender, reached_by(self._criteria, action))
 
     async def begin(
@@ -198,6 +199,8 @@ class Selection:
     async def _act(self, action: str, progress: Progress | None, **given: Any) -> int:
         check_progress(progress)  # before the action, which cannot be taken back
         cluster = Cluster(self._sender)
+        # Starts that still wait in an outbox have no run yet, so the action misses them. Ask both
+        # before and after it, because they may be delivered or discovered in between.
         warning = await outbox_warning(cluster, action)
         operation = await self.begin(action, **given)
         report = await operation.wait(progress)

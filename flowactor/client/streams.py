@@ -56,6 +56,7 @@ class EventStream(AsyncIterator[EventView]):
         self, sender: RequestSender, after: Iterable[EventPlace], *, from_now: bool
     ) -> None:
         self._sender = sender
+        # ``_places`` advances as the reader takes events, so it can lag behind ``_page_end``.
         self._places = {place.group: place for place in after}
         self._page_end = tuple(self._places.values())  # where the current page ends
         self._from_now = from_now

@@ -150,6 +150,7 @@ class WorkflowHandle(Generic[R]):
         """
         call = typed_calls.handler_call(HandlerKind.SIGNAL, signal, args)
         first = typed_calls.start_of(start, self.id, self._sender.entropy)
+        # With a start, address the workflow id's current run, which may be the new one.
         run_id = "" if first else self.run_id
         signal_id = checked_signal_id(id)
         self._sender.change(
@@ -358,12 +359,12 @@ class WorkflowHandle(Generic[R]):
         failed_step = step_name(repair, "repair")
         check_options(matching, step, failed_step)
         view = self.describe()
-        name = view.workflow_id if id is None else id
-        *children, own = self._plan_forks(view, step, name, version, matching, failed_step)
+        fork_id = view.workflow_id if id is None else id
+        *children, own = self._plan_forks(view, step, fork_id, version, matching, failed_step)
         for child in children:
             self._sender.change(child)
         started = expect(self._sender.change(own), Started)
-        return WorkflowHandle(self._sender, name, started.run_id, self._result_type)
+        return WorkflowHandle(self._sender, fork_id, started.run_id, self._result_type)
 
     def _plan_forks(
         self, view: RunView, step: str, name: str, version: int, matching: str, repair: str = ""
@@ -477,6 +478,7 @@ class WorkflowHandle(Generic[R]):
         return self._export(opened=False)
 
     def _export(self, *, opened: bool) -> ExportedHistory:
+        """With ``opened``, the node decrypts and decompresses the values."""
         return self._sender.run(read_history, self.id, self.run_id, opened=opened)
 
     def stream(self, stream: Stream[T], *, after: int = 0, follow: bool = True) -> StreamReader[T]:

@@ -58,6 +58,7 @@ class EventStream(Iterator[EventView]):
         self, sender: BlockingSender, after: Iterable[EventPlace], *, from_now: bool
     ) -> None:
         self._sender = sender
+        # ``_places`` advances as the reader takes events, so it can lag behind ``_page_end``.
         self._places = {place.group: place for place in after}
         self._page_end = tuple(self._places.values())  # where the current page ends
         self._from_now = from_now
@@ -96,12 +97,14 @@ def newest_events(
     sender: BlockingSender, workflow_id: str, run_id: str, limit: int
 ) -> tuple[EventView, ...]:
     """The last ``limit`` events of a run, oldest first."""
-    body = GetHistory(workflow_id, run_id, 0, limit, newest=True)
+    body = GetHistory(workflow_id, run_id, after=0, limit=limit, newest=True)
     events = expect(sender.read(body), EventPage).events
     types = EventTypes()
+    # ``attach`` lets events decode their values. For that, it must first see the run's first event,
+    # which names the workflow.
     if any(event.payload for event in events) and events[0].kind != "started":
         with suppress(NotFound):  # the run has just been deleted
-            body = GetHistory(workflow_id, events[0].run_id, 0, 1)  # it names the workflow
+            body = GetHistory(workflow_id, events[0].run_id, after=0, limit=1)
             types.attach(expect(sender.read(body), EventPage).events)
     types.attach(events)
     return events
@@ -112,7 +115,7 @@ def read_logs(sender: BlockingSender, workflow_id: str, run_id: str) -> RunLogs:
     logs = expect(sender.read(ReadLogs(workflow_id, run_id)), RunLogs)
     failures: list[Failure | None] = []
     with suppress(NotFound):  # the lines in memory outlast their run
-        body = GetHistory(workflow_id, run_id, 0, _LOGGED_EVENTS_MAX, newest=True)
+        body = GetHistory(workflow_id, run_id, after=0, limit=_LOGGED_EVENTS_MAX, newest=True)
         failures += [event.failure for event in expect(sender.read(body), EventPage).events]
         run = expect(sender.read(DescribeRun(workflow_id, run_id)), RunView)
         failures += [step.last_failure for step in run.steps]  # the history may have a summary

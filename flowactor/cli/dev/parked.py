@@ -1,4 +1,8 @@
-"""Tells the developer which runs the current code has parked, and which have recovered."""
+"""Tells the developer which runs the current code has parked, and which have recovered.
+
+A run is *parked* if it cannot continue, for example because edited code no longer matches its
+history.
+"""
 
 from collections.abc import Iterator, Sequence
 from textwrap import indent
@@ -30,6 +34,7 @@ class ParkedRuns:
         before = self._known
         self._known = {run.run_id: run for run in parked}
         reasons = {run.run_id: run.reason for run in before.values()}
+        # A run that is now parked for a different reason is reported again.
         new = [run for run in parked if reasons.get(run.run_id) != run.reason]
         still = [run for run in parked if reasons.get(run.run_id) == run.reason]
         released = [run for run in before.values() if run.run_id not in self._known]

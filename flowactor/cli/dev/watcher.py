@@ -82,6 +82,7 @@ class Watcher:
 
     def add(self, path: Path, stamp: str) -> None:
         """Watch a file that had this stamp when it was read."""
+        # Keep the first stamp, so that an edit between two reads still counts as a change.
         self._stamps.setdefault(path, stamp)
 
     async def wait_for_changes(self) -> list[Path]:

@@ -1,8 +1,8 @@
 """Makes a backup: has each group copied, cuts all logs at one instant, and stores both.
 
-``cluster/api/backup*.py`` are the nodes' side, and ``backup_cut`` there explains why the result is
-consistent. Everything here runs in the event loop of the connection, except for the user's progress
-callback.
+The *cut* is the last log index of each group at that instant. It is consistent because there was a
+moment at which all logs ended exactly there. ``cluster/api/backup*.py`` are the nodes' side.
+Everything here runs in the event loop of the connection, except for the user's progress callback.
 
 1. **Copy.** Each group's leader copies its state file in the background, and keeps its log from
    that index on.
@@ -10,8 +10,9 @@ callback.
    reports its term and last index. When all leaders have answered, the node releases them. A hold
    ends by itself after ``BACKUP_HOLD_SECONDS``.
 3. **Confirm.** Each leader checks that its log did not grow until the release, passes a read
-   barrier in the same term, and waits until it has applied the index. Group 0 must name exactly the
-   groups that were cut. Otherwise the cut is repeated with the same copies, up to ten times.
+   barrier in the same term, and waits until it has applied the index. The management group (group
+   0) must name exactly the groups that were cut. Otherwise the cut is repeated with the same
+   copies, up to ten times.
 4. **Store.** The client reads the entries between each copy and the cut, and then the copies. At
    most 2 MiB of a copy are in flight, and less on a slow link.
 
@@ -131,7 +132,7 @@ async def make_backup(
     dry_run: bool = False,
     take_over_blobs: bool = False,
 ) -> Backup:
-    """See ``Client.backup``."""
+    """Take a backup, and delete obsolete backups and blobs. ``Client.backup`` has the options."""
     keep = checked_keep(keep)
     grace_seconds = checked_grace(blob_grace)
     if take_over_blobs and not blobs:
@@ -362,13 +363,18 @@ class _Attempt:
             token=self._entropy.token_hex(2),
         ) as writer:
             await writer.announce()
-            parts = {group: writer.group(group, each.start) for group, each in copied.items()}
-            for group, part in parts.items():  # first, because the logs grow until they are read
-                await self._store_entries(self._copies[group], ends[group], part)
-            for group, part in parts.items():
+            group_writers = {
+                group: writer.group(group, each.start) for group, each in copied.items()
+            }
+            for (
+                group,
+                group_writer,
+            ) in group_writers.items():  # first, because the logs grow until they are read
+                await self._store_entries(self._copies[group], ends[group], group_writer)
+            for group, group_writer in group_writers.items():
                 each = copied[group]
-                await self._store_state(self._copies[group], part)
-                await part.finish(
+                await self._store_state(self._copies[group], group_writer)
+                await group_writer.finish(
                     Image(each.start.index, each.size_bytes, each.digest), ends[group]
                 )
                 await self._drop(self._copies[group])

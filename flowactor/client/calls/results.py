@@ -39,6 +39,7 @@ ANSWER_SECONDS: Final = 1.0
 
 async def start_and_wait(sender: RequestSender, start: StartRun) -> Ended:
     """Implement ``Client.execute`` in the channel's event loop, so the caller wakes only once."""
+    # The node waits briefly, so it can answer the start of a short run with its result.
     answer = await sender.send_change(start, "", waits=True)
     if isinstance(answer, Ended):
         return answer
@@ -52,6 +53,8 @@ async def wait_for_end(
     """Implement ``WorkflowHandle.wait`` in the channel's event loop."""
     deadline = trio.current_time() + seconds
     with nullcontext() if seconds == inf else trio.move_on_at(deadline + ANSWER_SECONDS):
+        # ``state`` is set before the first await, because the timeout may end this block at any
+        # await.
         is_last = False
         is_parked = False
         state = "it is still running"

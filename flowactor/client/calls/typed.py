@@ -2,6 +2,9 @@
 
 Arguments are encoded with the type hints of the function. A wrong argument is therefore rejected
 before anything is sent, with the path of the field.
+
+``payloads.for_request`` calls an encoder so that a node can read the result without running the
+code of undeclared classes.
 """
 
 from collections.abc import Callable, Collection, Coroutine, Mapping
@@ -131,6 +134,7 @@ def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | No
         given.name,
         given.version,
         attach_context(given.arguments),
+        # The node that receives the request fills in its own id here.
         NodeId(0),
         given.timeout_ns,
         filing=given.filing,
@@ -141,6 +145,9 @@ def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | No
 def call_to_start(workflow: Any, args: tuple[Any, ...], given: Any, **named: object) -> Call:
     """Like ``workflow_call``, but also accepts the result of ``call``. The workflow's keyword
     arguments are removed from the options in ``given``. ``named`` has the other options.
+
+    An option that has the name of one of the workflow's parameters causes a warning. It can raise
+    ``TypeError`` instead if the workflow would get no argument at all.
     """
     if not isinstance(workflow, Call):
         used = {name: value for name, value in named.items() if value_of(value)} | given

@@ -69,6 +69,7 @@ async def send_update(
                 error.args = (f"{error}; {_advice(body.id)}",)
             raise
         state = expect(answer, UpdateState)
+        # Stay with the run that has accepted the update. ``_poll`` fills in the time to wait.
         get = GetUpdate(body.workflow_id, state.run_id, body.id, 0)
         if found := state.answer or await _poll(sender, get, deadline):
             return found

@@ -109,10 +109,11 @@ async def _connected(
         network = redirected
         addresses = addresses[:1]
         hello_fields = {}
+    # The dialer writes each node's feature level here, and the channel adapts its requests to it.
     levels: dict[str, int] = {}
     dial = dial_one_cluster(network, levels, hello_fields, on_greeted)
-    kind = _ChannelOutsideTests if CLIENT_REDIRECTION.active is None else RemoteChannel
-    channel = kind(addresses, dial, entropy.seed(), levels)
+    channel_class = _ChannelOutsideTests if CLIENT_REDIRECTION.active is None else RemoteChannel
+    channel = channel_class(addresses, dial, entropy.seed(), levels)
     async with trio.open_nursery() as nursery:
         if connect_timeout is None:
             nursery.start_soon(channel.run_lazily)

@@ -47,12 +47,12 @@ def checked_options(
     for name, seconds in (("connect", connect_timeout), ("request", request_timeout)):
         if not seconds >= 0:  # unlike ``seconds < 0``, this also rejects NaN
             raise ConfigurationError(f"{name}_timeout must be 0 seconds or more, not {seconds!r}")
-    known = parse_addresses(addresses)
+    parsed_addresses = parse_addresses(addresses)
     # A token read from a file ends with a newline. A blank token must not count as "no token".
     token = token and (token.strip("\ufeff \t\r\n") or token)
     if token and not re.fullmatch(r"[A-Za-z0-9_]+", token):
         raise ConfigurationError("the token contains invalid characters: copy it again")
-    if token and tls is None and not all(map(is_loopback, known)):
+    if token and tls is None and not all(map(is_loopback, parsed_addresses)):
         raise ConfigurationError(
             "without TLS the token could be intercepted on the network: use a certificate"
             " (tls=, --tls)"
@@ -62,7 +62,7 @@ def checked_options(
         from flowactor.transport.system import open_tls
 
         encryption = open_tls(Path(tls))
-    return ConnectOptions(known, connect_timeout, request_timeout, encryption, token)
+    return ConnectOptions(parsed_addresses, connect_timeout, request_timeout, encryption, token)
 
 
 def parse_addresses(given: str | Sequence[str]) -> tuple[str, ...]:

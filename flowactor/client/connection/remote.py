@@ -214,8 +214,8 @@ class RemoteChannel(Channel):
             turn += 1
             # A frozen node must leave enough time for another one to answer.
             first_round = failures < len(self._addresses)
-            share = len(self._addresses) if first_round else 1
-            connection = await self._connect(address, CONNECT_TIMEOUT_SECONDS / share)
+            time_shares = len(self._addresses) if first_round else 1
+            connection = await self._connect(address, CONNECT_TIMEOUT_SECONDS / time_shares)
             if connection is not None:
                 link = self._switch_to(_Link(address, connection))
                 nursery.start_soon(self._serve_link, link)
@@ -282,6 +282,8 @@ class RemoteChannel(Channel):
             batch = [pending for pending in wanted if len(pending.data) < LARGE_BYTES_MIN]
             batch = batch + large[:1]
             link.outbox = large[1:]
+            # Count before sending. If the connection breaks midway, the node may have received the
+            # request, so its outcome must be reported as unknown.
             for pending in batch:
                 pending.sent += 1
             for frame in frames.pack([pending.data for pending in batch]):
@@ -305,7 +307,11 @@ class RemoteChannel(Channel):
                 self._assign(link, pending)
 
     def _assign(self, link: _Link, pending: _Pending) -> None:
-        """Send a request, unless the node's version does not support it."""
+        """Send a request, unless the node's version does not support it.
+
+        A *level* is the version of the protocol that a node knows. ``for_level`` removes optional
+        fields that it could not decode, and ``check_level`` refuses whatever it still lacks.
+        """
         level = self._levels.get(link.address, LEVEL)
         if (readable := pending.request.for_level(level)) is not pending.request:
             pending.data = records.encode(readable)

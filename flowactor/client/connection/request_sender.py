@@ -4,17 +4,18 @@ Each call has a single deadline, and every attempt of a change carries the same 
 pair, so the cluster applies the change at most once. A call ends in one of three ways: it succeeds,
 it is refused, or its outcome is unknown.
 
-Only a limited number of changes are sent at a time. The others wait here, where they cost the node
-nothing and do not delay reads on the same connection. A change that waits for a stopped group does
-not count, so it does not hold up the changes for other groups.
-
-This module also creates the tracing span of a request, and has a fast path for variable writes from
-a client in the node's own process (``DirectChange``).
-
 Each attempt gets a third of the call's deadline. If a node is unavailable or silent, the request
 moves to the next address. ``outcome_unknown`` is false for reads, and whenever no attempt can have
 entered the log. If an earlier attempt may have been applied, the outcome stays unknown even if a
 later attempt is refused.
+
+A *window* limits how many changes are sent at a time. The others wait here, where they cost the
+node nothing and do not delay reads on the same connection. A change that waits for a *stopped*
+group (a Raft group that is unavailable) does not count, so it does not hold up the changes for
+other groups.
+
+This module also creates the tracing span of a request, and has a fast path for variable writes from
+a client in the node's own process (``DirectChange``).
 
 **Rejected alternatives.**
 
@@ -120,7 +121,7 @@ _ATTRIBUTES: Final = {
 
 
 class ValidatorRefused(UpdateFailed):
-    """An update was refused before it entered the log. ``client.updates`` handles this."""
+    """An update was refused before it entered the log. ``calls.updates`` handles this."""
 
     def __init__(self, message: str, cause: Failure) -> None:
         super().__init__(message, refused=True)
@@ -440,6 +441,7 @@ class RequestSender:
     def _request(
         self, session: ClientSession, sequence: int, body: Mutation, trace: str, wait_ms: int = 0
     ) -> Request:
+        """Build the first attempt of a change. Its number is 0 until the channel assigns one."""
         return Request(
             0,
             self._attempt_ms,
@@ -511,7 +513,7 @@ class RequestSender:
         ``first`` is the answer to an attempt that has already been made. The request gives up its
         ``place`` in a window if its group is stopped.
         """
-        unknown = False
+        may_be_applied = False
         pause = PAUSE_SECONDS_MIN
         extensions_left = STANDSTILLS_MAX
         began = asked_at = trio.current_time()
@@ -537,7 +539,7 @@ class RequestSender:
                     deadline = -math.inf  # leaves no time for another attempt
                 raise _to_error(answer)
             except FlowactorError as error:
-                unknown = error.outcome_unknown = unknown or error.outcome_unknown
+                may_be_applied = error.outcome_unknown = may_be_applied or error.outcome_unknown
                 seconds = _pause_when_busy(request, pause) if is_busy else pause
                 now = trio.current_time()
                 # The attempt took far longer than its own timeout, so this process was probably
@@ -548,7 +550,7 @@ class RequestSender:
                     deadline = max(deadline, now + self.timeout)
                 left = deadline - now - seconds
                 if is_busy and left < self._reserve_seconds:
-                    if unknown:  # ``Overloaded`` would say that nothing has happened
+                    if may_be_applied:  # ``Overloaded`` would say that nothing has happened
                         raise DeadlineExceeded(_BUSY_AND_UNKNOWN) from None
                     raise
                 is_retryable = is_busy or isinstance(error, Unavailable | DeadlineExceeded)

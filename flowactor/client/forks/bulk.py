@@ -5,7 +5,8 @@ order's fork would start the shipment from the beginning, unless the shipment's 
 run that is open or has completed. So ``prepare`` forks the shipment first. Sorting the selection
 would not be enough, because runs are handled 50 at a time, and each group has its own clock.
 
-There is one exception. A child is not forked if a saga or ``before`` has moved the fork point of a
+There is one exception. A *fork point* is where a fork leaves the history of its *origin*, the run
+that it repeats. A child is not forked if a saga or ``before`` has moved the fork point of a
 selected parent to before the child's start. The parent's fork then starts the child again, for
 example after repeating a refunded payment.
 """
@@ -112,6 +113,7 @@ class BulkForks:
             return fork
         newest = await self._relatives.check_forks(view)
         children = {send.target: None for send in restarted_children(origin)}
+        # These children must not run before the fork has reached them, so they are not forked here.
         later = children_after(origin, "")
         await self._fork_children([x for x in children if x not in later], (*above, workflow_id))
         # ``joins`` has the runs that now continue the children's work, so it is read after their
@@ -186,14 +188,14 @@ class BulkForks:
             return set()
         async with self._reading:
             if parent.run_id not in self._restarts:
-                found: set[str] = set()
+                child_ids: set[str] = set()
                 run = WorkflowHandle[Any](self._sender, parent.workflow_id, parent.run_id, Any)
                 if await self._is_selected(parent):
                     with suppress(NotFound):  # it has not called that step
-                        found = children_after(
+                        child_ids = children_after(
                             self._with_cause(await run.export()), self._bulk.name
                         )
-                self._restarts[parent.run_id] = found
+                self._restarts[parent.run_id] = child_ids
             return self._restarts[parent.run_id]
 
     async def _fork_child(self, workflow_id: str, above: tuple[str, ...]) -> None:
@@ -224,6 +226,7 @@ class BulkForks:
             )
 
     async def _is_selected(self, run: RunView) -> bool:
+        """True if the run matches the operation's criteria now."""
         criteria = self._bulk.criteria
         if not run.workflow_id.startswith(criteria.id_prefix):
             return False
@@ -235,6 +238,7 @@ class BulkForks:
 
 def _awaited_children(fork: ForkRun) -> list[str]:
     """The workflow ids of the children whose start the fork repeats."""
+    # ``plan.again`` has the keys of the kept messages that the fork sends again.
     again = dict(fork.plan.again)
     sends = (command for command in fork.plan.commands if isinstance(command, Send))
     return [s.target for s in sends if s.key in again and isinstance(s.message, StartChild)]

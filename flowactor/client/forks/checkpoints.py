@@ -6,7 +6,12 @@ recorded results (its checkpoints), and its original idempotency key, by which t
 recognize the payment. ``inherited_checkpoints`` and ``with_resumed_steps`` provide them.
 
 In this module, ``origin`` is the stored rows of the origin's history, and ``history`` is the same
-history as a list of activations.
+history as a list of *activations*, the turns of the workflow code. The fork receives the events of
+the first ``point.received`` activations. An earlier call's ``first_key`` is the prefix of its
+original idempotency key.
+
+A step that a saga has compensated must get neither checkpoints nor its old key. The service would
+take the new payment for the refunded one (``tests/features/repair``).
 """
 
 from collections.abc import Iterable, Sequence
@@ -55,6 +60,7 @@ def inherited_checkpoints(
     for row in recorded:
         digest = digests.get(row.step, row.arguments)
         if row.step in steps and row.arguments in (b"", digest):
+            # Attempt 0 marks an inherited result. ``previous`` referred to a row of the origin.
             inherited.append(evolve(row, attempt=0, previous=0, arguments=digest))
     return tuple(inherited)
 

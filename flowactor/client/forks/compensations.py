@@ -47,7 +47,7 @@ class _Saga(NamedTuple):
     Attributes:
         mark: recorded when compensation began. Its ``scope`` is the path of the saga's task, and
             its ``first`` is a command's number, not a position. If ``covered`` is not empty, it
-            lists exactly which calls have a compensation.
+            lists exactly which calls have a compensation, as ranges of command numbers in a task.
         first: the activation that issued the first command that may have been compensated.
         failed, finished: the activations in which compensation began and ended. If it never ended,
             ``finished`` is the length of the history.
@@ -134,18 +134,18 @@ class Compensations:
         Raises:
             InvalidInput: that point is unknown, or uncompensated work would be repeated.
         """
-        undone = [saga for saga in self._sagas if saga.first <= failed <= saga.finished]
-        if not undone:
+        relevant = [saga for saga in self._sagas if saga.first <= failed <= saga.finished]
+        if not relevant:
             return None
-        first = min(kept, *(saga.first for saga in undone))
+        first = min(kept, *(saga.first for saga in relevant))
         for saga in reversed(self._sagas):  # compensations after the fork point are not kept
             if saga.failed >= first:
                 first = min(first, saga.first)
-                undone.append(saga)
-        for saga in undone:
+                relevant.append(saga)
+        for saga in relevant:
             self._check_explained(saga)
-        last = max(failed, *(saga.finished for saga in undone))
-        return first, self._steps_to_redo(undone, first, last)
+        last = max(failed, *(saga.finished for saga in relevant))
+        return first, self._steps_to_redo(relevant, first, last)
 
     def _steps_to_redo(self, undone: Sequence[_Saga], first: int, last: int) -> tuple[StepKey, ...]:
         """The sagas' steps in activation ``first``, if a parallel branch needs to keep it.
@@ -356,6 +356,7 @@ def _is_automatic(command: Command) -> bool:
 
 
 def _parse_site(path: tuple[int, ...], site: str) -> _CallSite:
+    """Parse a recorded ``FUNCTION:LINE``. An unknown line becomes 0."""
     function, _, line = site.rpartition(":")
     return _CallSite(path, function, int(line) if line.isdecimal() else 0)
 
@@ -372,6 +373,7 @@ def _site_of(effect: RecordedEffect) -> _CallSite:
 def _names(calls: Sequence[RecordedEffect]) -> str:
     """List the first few calls as ``before=`` accepts them. A bare name means the last call."""
     names = (
+        # ``key[2]`` is the occurrence, which ``describe_key`` omits for a first call.
         describe_key(each.key) + ("#0" if each.is_step and not each.key[2] else "")
         for each in calls
     )

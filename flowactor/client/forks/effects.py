@@ -126,6 +126,7 @@ def check_repeats(origin: Iterable[HistoryRecord], plan: ForkPlan, before: str) 
         is_asked = is_named or is_after_chosen_point
         if call.retry.at_most_once and not is_asked:
             # Suggest this fork's own point, because a later point might skip compensated steps.
+            # That is the call itself if it is pending there, and otherwise the first call after it.
             first = call if call.step in kept else next(c for c in repeated if c.step not in kept)
             raise InvalidInput(
                 f"the fork would run the at-most-once step {key} again, and the run may have had"
@@ -138,5 +139,5 @@ def _name_of(call: ScheduleStep, calls: list[ScheduleStep]) -> str:
     """The value of ``before`` for this call. A name alone means the last call of its step."""
     if sum(other.name == call.name for other in calls) == 1:
         return call.name
-    scope, name, occurrence = call.step
-    return f"{describe_key((scope, name, 0))}#{occurrence}"
+    path, name, occurrence = call.step
+    return f"{describe_key((path, name, 0))}#{occurrence}"

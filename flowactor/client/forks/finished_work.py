@@ -6,6 +6,9 @@ history up to Bob's payment, which is the *fork point*. The calls from there on 
 calls*: Bob's without an outcome, so that it is repeated, and Cid's with its result. If that retry
 fails before it reaches Cid, his call is *unclaimed*, and is passed on to the next retry.
 
+**Why.** A retry must start before the failure, but the run may have finished other calls after it.
+Refusing all such retries would also refuse every run that has an ``except`` or ``finally`` block.
+
 An earlier call's ``first_key`` lets its receiver recognize a repetition: it is the prefix of a
 step's idempotency key, or the id of an update. It is cleared if the retry must not reuse it.
 ``joins`` maps the workflow id of an unfinished child to the run that continues the child's work.
@@ -14,10 +17,9 @@ An *activation* is one turn of the workflow code, and its *position* is its inde
 call's *key* is ``(task path, name, occurrence)``. An effect's ``number`` is its index among the
 run's commands, but an earlier call's ``number`` is its index in the list that the fork gets.
 
-**Why.** A retry must start before the failure, but the run may have finished other calls after it.
-Refusing all such retries would also refuse every run that has an ``except`` or ``finally`` block.
-
-**The flags of an earlier call:**
+**Matching.** A retry that matches by *arguments* reuses the first finished call with equal
+arguments. *Checked* matching asks the user where it cannot tell calls apart, and *strict* matching
+also asks about calls that may have needed the failed work. An earlier call has these flags:
 
 - ``is_reused``: the fork does not do its work again.
 - ``is_kept``: it was issued before the fork point, but the fork executes it again.
@@ -236,6 +238,8 @@ class RunWork:
             if call.is_reused and call.target in restarted:
                 continue  # the restarted child needs this message again
             passes_on_key = call.first_key and call.key not in resumed
+            # List a call if a call of its name is reused, or if it has checkpoints or a key to pass
+            # on.
             if _name_of(call) in reused_names or call.key in self.checkpointed or passes_on_key:
                 wanted.append(call)
         return tuple(evolve(call, number=number) for number, call in enumerate(wanted))
@@ -415,8 +419,8 @@ def _cleanup(end: Command | None, events: Sequence[RunEvent]) -> set[StepKey]:
             e.outcome.failure for e in events if isinstance(e, ReplyReceived) and e.key in calls
         ]
         errors += [e.failure for e in events if isinstance(e, StepEnded) and e.step in calls]
-        last = {(x.error_type, x.message) for x in (end.failure, end.failure.cause) if x}
-        if any(error and (error.error_type, error.message) in last for error in errors):
+        final_errors = {(x.error_type, x.message) for x in (end.failure, end.failure.cause) if x}
+        if any(error and (error.error_type, error.message) in final_errors for error in errors):
             return set()
     return calls
 

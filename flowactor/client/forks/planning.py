@@ -15,15 +15,19 @@ The default point here is ``ForkPoint(1, repeats=True)``. The fork keeps one act
 ``reserve``, and calls ``charge`` anew. A point can also name steps to ``redo``: their calls are
 kept, but they are executed again.
 
-``RunWork`` lists the origin's steps and messages (``effects``), and the ``outcomes`` of the
-completed ones. ``joins`` maps the workflow id of an unfinished child to the run that continues its
-work.
+``point.received`` counts the activations whose events the fork gets in full, and
+``point.reaches(position)`` tests for one of them. ``point.keeps(effect)`` means that the fork
+relies on the origin's call instead of repeating it.
 
 ``fork_point`` chooses where the fork leaves that history, and ``fork_request`` builds the request.
 The fork keeps the activations before that point. Anything the code is waiting for at that point
 keeps its later outcome if it succeeded, and is started again otherwise. A *retry* is a fork without
 ``before``. It also reuses the calls that finished after the point (``finished_work``), and the
 client refuses it if it would repeat the work of a child or of another fork (``relatives``).
+
+``RunWork`` lists the origin's steps and messages (``effects``), and the ``outcomes`` of the
+completed ones. ``joins`` maps the workflow id of an unfinished child to the run that continues its
+work.
 
 A node replays the plan, and one operation writes it as the new run's history, so that history must
 fit into one operation. Until the ``Forked`` event, the code sees the original run's ids, so that
@@ -47,10 +51,6 @@ order, return an outdated child's result, or apply an update twice:
 **Costs.** Runs that started below level 6 have no marks, so their default fork is refused if they
 may have run compensations. Older clients plan forks by the old rules. Nodes remove the marks and
 the scheduled time from exports for these clients, and restore the time in their forks.
-
-**Fork points.** ``point.received`` counts the activations whose events the fork gets in full, and
-``point.reaches(position)`` tests for one of them. ``point.keeps(effect)`` means that the fork
-relies on the origin's call instead of repeating it.
 
 **A change must preserve** these rules (``tests/features/repair``). A retry does not keep a
 compensated call, and does not silently repeat a finished one. Every step or message that the kept
@@ -217,7 +217,8 @@ def fork_request(
     matching: str = "checked",
 ) -> ForkRun:
     """The request for a fork with these ids. ``version`` 0 is the origin's version. ``answers``
-    are the stored answers of the origin's updates. For ``joins`` see ``Relatives.children``.
+    are the stored answers of the origin's updates. ``joins`` has the run that continues each
+    unfinished child, by workflow id.
 
     Raises:
         InvalidInput, NotFound: the run cannot be forked, or not at that point.
@@ -228,13 +229,13 @@ def fork_request(
     plan = _with_answers(_plan(origin, before, forked, joins, matching), origin, answers)
     # Refuse to repeat an at-most-once call, unless ``before`` asks for that.
     check_repeats(origin.rows, plan, before)
-    recorded = sum(len(each.value) for each in plan.checkpoints)
+    computed = sum(len(each.value) for each in plan.checkpoints)
     plan = _as_sent(plan)
     if (size := len(encode(plan))) > FORK_BYTES_MAX:
         problem = f"the fork would keep {size} bytes of history, but the limit is {FORK_BYTES_MAX}"
-        if recorded:
+        if computed:
             raise InvalidInput(
-                f"{problem}. The results of fa.compute in unfinished steps take {recorded} bytes."
+                f"{problem}. The results of fa.compute in unfinished steps take {computed} bytes."
                 " Fork before an earlier step or start a new run, which both repeat those calls"
             )
         raise InvalidInput(f"{problem}: fork before an earlier step")
@@ -576,6 +577,7 @@ def _plan(
         for one in history[: point.position]
     ]
     # Count the inherited events that the origin's code had already received.
+    # Compare by identity, because two signals can be equal.
     handled = {id(event) for one in history[point.position :] for event in one.events}
     if replayed := sum(id(event) in handled for event in inbox):
         forked = evolve(forked, replayed=replayed + 1)  # this event is among them
@@ -660,13 +662,15 @@ def _check_unexplained(
     A newsletter that fails for its last three readers and then raises its own error would be
     retried for the very last one. A node cannot notice that, because the retry does make a call.
     """
-    kept = unexplained_failures(history, point)
-    if not kept:
+    failures = unexplained_failures(history, point)
+    if not failures:
         return
     repeated = {name for _, name, _ in failed_calls(history[point.received :])}
-    if not any(name in repeated for _, name, _ in kept):
+    if not any(name in repeated for _, name, _ in failures):
         return
-    problem = f"the retry of {workflow_id!r} repeats only the last failure. {repair_advice(kept)}"
+    problem = (
+        f"the retry of {workflow_id!r} repeats only the last failure. {repair_advice(failures)}"
+    )
     if matching == "strict":
         raise InvalidInput(f"{problem}. If the last one is enough, pass before={_FAILURE!r}")
     _warn("%s", problem)  # it is right for a loop that tries one thing several times
@@ -858,7 +862,10 @@ class _Waits:
                 self.update_ids.pop(event.key, None)
 
     def _is_inherited(self, event: RunEvent) -> bool:
-        """True for external input, and for the success of something the code is waiting for."""
+        """True for external input, and for the success of something the code is waiting for.
+
+        This also notes refused messages in ``_refused``, so that they are sent again.
+        """
         match event:
             case events.StepCompleted():
                 return event.step in self._steps

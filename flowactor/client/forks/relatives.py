@@ -145,7 +145,11 @@ class Relatives:
         return joins, list(failed.values())
 
     async def _finished_in(self, start: Send, parent: RunWork, seen: set[RunId]) -> str:
-        """Describe the work that a child or its forks have finished. Empty if there is none."""
+        """Describe the work that a child or its forks have finished. Empty if there is none.
+
+        ``parent`` is the work of the run that has sent ``start``. ``seen`` collects the runs that
+        have been searched, which are not searched again.
+        """
         assert isinstance(start.message, StartChild), "only a start has a child"
         child = await self.find(start.target)
         if child is None or child.workflow_type != start.message.workflow_type:
