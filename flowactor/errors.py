@@ -40,6 +40,7 @@
     |-- StepError                  a failed step, raised in the workflow where it was awaited
     |   |-- StepFailed             the step raised a type that this process does not know
     |   |-- StepOutcomeUnknown     an at-most-once step was interrupted, and is not run again
+    |   |-- WorkerLost             the worker or executor of an attempt failed or is unreachable
     |   `-- StepTimedOut           ``kind`` names the timeout that expired
     |-- NonRetryableError          for users to raise or subclass in a step: no more attempts
     |   `-- BlobLost               a blob is missing from its store, or damaged

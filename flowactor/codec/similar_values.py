@@ -59,7 +59,9 @@ class CandidateValue(NamedTuple):
 
 
 def _sample_offsets(size: int) -> range:
-    """Divide a value into equal sections, and return an offset near the end of each."""
+    """Divide a value into equal sections, and return an offset near the end of each. A section must
+    have at least ``3 * _SAMPLE_BYTES`` bytes, or the first offset is negative.
+    """
     step = size // _SAMPLES
     return range(step - 3 * _SAMPLE_BYTES, size, step)[:_SAMPLES]
 
@@ -84,6 +86,7 @@ def most_similar(value: bytes, candidates: Sequence[CandidateValue]) -> Candidat
             shared = each.shared_bytes(value, anywhere=each is newest_first[0] or each in closest)
             if shared > bytes_to_beat:
                 best = each
+                # An older candidate has to share a sixteenth more.
                 bytes_to_beat = shared + shared // (2 * _SAMPLES)
     return best
 

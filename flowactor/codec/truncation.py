@@ -26,7 +26,7 @@ def shortened(text: str, bytes_max: int) -> str:
 
 
 def shown(value: object) -> str:
-    """The beginning of a value's ``repr``, for an error message."""
+    """The first 80 characters of a value's ``repr``, for an error message."""
     try:
         # ``CALL.work`` is set while a client's value is checked, which must stay cheap.
         text = repr(_clipped(value, [80]) if CALL.work else value)
@@ -57,4 +57,5 @@ def _clipped(value: Any, room: list[int]) -> Any:
         )
     if kind is CBORTag:
         return CBORTag(value.tag, _clipped(value.value, room))
+    # A ``Stored`` pairs a value with the type that it was written with, and prints as that value.
     return _clipped(value.plain, room) if kind is Stored else value

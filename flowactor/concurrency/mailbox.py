@@ -135,6 +135,7 @@ class Mailbox(Generic[M]):
         A *turn* is a ``with TURN`` block, which runs deferred calls before it ends. Within a turn,
         the first message for an open mailbox in ``serve`` defers one call for the whole batch.
         """
+        # ``TURN.depth`` is 0 outside a turn.
         if self._handle is None or not TURN.depth or not self._room:
             self._reschedule()
         elif len(self._queue) == 1:

@@ -66,7 +66,10 @@ class Window:
         return False
 
     def leave(self, key: Hashable) -> None:
-        """End the work, or remove it from the queue. Unknown keys are ignored."""
+        """End the work, or remove it from the queue. Unknown keys are ignored.
+
+        This also admits the queued work that fits now, and calls its callbacks before it returns.
+        """
         self.size -= self._admitted.pop(key, 0)
         if not self._waiting:
             return

@@ -58,8 +58,8 @@ def snapshot(value: Any, outer: tuple[int, ...] = ()) -> DepsSnapshot:
     opaque = DepsSnapshot(cls, is_data=False)
     if id(value) in outer or len(outer) > _DEPTH_MAX or isinstance(value, _CODE):
         return opaque
-    is_declared = isinstance(value, dict | list) or _has_fields(cls)
-    if not is_declared:
+    is_structured = isinstance(value, dict | list) or _has_fields(cls)
+    if not is_structured:
         with suppress(fa.InvalidInput):
             return DepsSnapshot(cls, data=encode_value(value, None, "deps"))
     if (live_parts := _parts_of(value)) is None:
@@ -69,7 +69,7 @@ def snapshot(value: Any, outer: tuple[int, ...] = ()) -> DepsSnapshot:
         parts[key] = snapshot(part, (*outer, id(value)))
         # An ordinary object with a part that is not data, such as a client, is ignored as a whole.
         # ``deps`` itself (where ``outer`` is empty) may mix data and clients.
-        if outer and not is_declared and not parts[key].is_data:
+        if outer and not is_structured and not parts[key].is_data:
             return opaque
     return DepsSnapshot(cls, parts, is_data=all(each.is_data for each in parts.values()))
 
@@ -86,9 +86,9 @@ def _parts_of(value: Any) -> dict[Any, Any] | None:
         return dict(enumerate(value))
     state = object.__getstate__(value) if not isinstance(value, tuple) else None
     attributes, slots = state if isinstance(state, tuple) else (state, None)
-    found = {**(attributes or {}), **(slots or {})}
-    found.pop("__pydantic_fields_set__", None)
-    return found or None
+    parts = {**(attributes or {}), **(slots or {})}
+    parts.pop("__pydantic_fields_set__", None)
+    return parts or None
 
 
 def changes(

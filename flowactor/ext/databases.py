@@ -180,7 +180,7 @@ class SessionSettings:
         """
         now = self._read([*self._before, "synchronous_commit"])
         # Set each one twice: the old value for the session, then the step's value for the rest of
-        # this transaction.
+        # this transaction. The last argument of ``set_config`` is true for the latter.
         changes = []
         for name, old in reversed(self._before.items()):
             if now[name] not in (None, old):
@@ -194,6 +194,7 @@ class SessionSettings:
             self.is_changed = was_changed
 
     def _read(self, names: Sequence[str]) -> dict[str, str | None]:
+        # With ``true``, an unknown setting gives NULL instead of an error.
         columns = ", ".join(f"current_setting({_literal(name)}, true)" for name in names)
         return dict(zip(names, self._query(f"SELECT {columns}")[0], strict=True))
 

@@ -268,7 +268,7 @@ def _add(entries: dict[Any, Any], key: Any, entry: _Watched | _Written) -> None:
 
 
 def forget(scheduler: object) -> None:
-    """Forget the values of a run."""
+    """Forget the values of a run. Call this before its scheduler's ``id`` can be reused."""
     for key in [*_WATCHED]:
         scheduler_id, _ = key
         if scheduler_id == id(scheduler):

@@ -129,6 +129,7 @@ def _long_floats(values: Sequence[float]) -> bytes:
 def _shortest_float(value: float) -> bytes:
     """Encode a float canonically, which means in 16 or 32 bits if that loses nothing."""
     data = _DOUBLE(0xFB, value)
+    # A float that fits into 32 bits has zeros in the lowest 29 bits of its 64-bit form.
     may_be_shorter = data.endswith(b"\0\0\0") or not math.isfinite(value)
     return dumps(value, canonical=True) if may_be_shorter else data
 
@@ -457,6 +458,7 @@ class _Writers:
         """Lines for a pydantic model, which also record which fields were set explicitly."""
         hints = model_hints(cls)
         frame = lru_cache(_CACHE_MAX)(partial(self._model_frame, type_name(cls), frozenset(hints)))
+        # The usual case: every field was set, and there are no extra or private values.
         all_set = frame(frozenset(hints), False)
         body = [
             "fields, given = value.__dict__, value.__pydantic_fields_set__",

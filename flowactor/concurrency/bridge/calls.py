@@ -8,7 +8,8 @@ For example, an asyncio task calls a client that lives in a node's Trio thread:
 
 A loop's ``inbox`` is a thread-safe queue of function calls: ``put`` adds one, and ``flush`` wakes
 the loop. No caller may be left waiting when the portal closes, so a caller checks ``is_closed``
-after it has queued its call. ``FORKS.depth`` changes in the child of an ``os.fork``.
+after it has queued its call. A call may thus be refused twice, which is harmless, because only the
+first outcome of a reply counts. ``FORKS.depth`` changes in the child of an ``os.fork``.
 """
 
 from _queue import SimpleQueue  # gevent replaces the class in ``queue``

@@ -100,7 +100,7 @@ class TrioLoop(EventLoop, trio.abc.Instrument):
         return Promise()
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002
-        """See ``trio.abc.Instrument``."""
+        """Wake the loops that were called during this pass. Trio calls this before it polls."""
         if self._to_flush:
             for crossing in self._to_flush:
                 crossing.flush()

@@ -102,6 +102,8 @@ class OwnThread(Generic[T]):
             run_trio(self._main, clock=SteadyClock())
         except BaseException as error:  # noqa: BLE001  # ``check`` raises it
             self._error = error
+        # In this order, whoever waits for ``opened`` after a failed entry sees that the thread has
+        # ended.
         self.ended.set()
         self.opened.set()
 

@@ -8,6 +8,7 @@ uses its terms:
 - A *permit* allows a body to start. The body needs it only for its first moments of CPU time.
 - A *gate* is a one-time hook in the body's thread, in which it can be paused (see ``pauses``).
 - A *slice* is the time since the body last waited.
+- The *switch interval* is how long a thread waits for the GIL before it asks its holder to yield.
 - A *credit* is time that the body lost waiting for the GIL. It extends the step's timeouts.
 """
 
@@ -93,7 +94,9 @@ class PacedBody:
         """True if the body should not be interrupted inside these blocks just yet. It has entered
         one of them since its last pause, so it may be holding a lock for a moment.
 
-        A body is never spared twice in a row, so it cannot avoid pausing forever.
+        A body is never spared twice in a row, so it cannot avoid pausing forever. Each call records
+        its answer in ``_was_spared``, and a False answer also sets ``places``. So ask only once per
+        gate.
         """
         self._was_spared = self.is_interrupted and not (self._was_spared or blocks <= self.places)
         if not self._was_spared:

@@ -11,6 +11,9 @@ the interval was 5 ms or 50 ms. So bodies pause in a *gate*, a hook that fires o
 - While more bodies compute than the node can bear, all but ``PERMITS_MIN`` get gates.
 - While the engine is stuck in a long pass, all computing bodies get gates.
 
+``PERMITS_MIN`` and ``PERMITS_MAX`` bound how many bodies should compete for the GIL at once. The
+bodies and the pacer change the collections here without a lock, so iterate only over copies.
+
 Nobody can tell which locks a paused body holds, so there are two precautions. Only a few bodies can
 hold a lock, so those in a function, or in a ``with`` or ``try`` block, that few others are in are
 *favored*: they continue out of turn. And while another thread is blocked and not known to be idle,

@@ -92,6 +92,7 @@ def is_idle(innermost: FrameType) -> bool:
     for frame in frames_from(innermost):
         if top_package(frame) not in {"queue", "threading"}:
             line = linecache.getline(frame.f_code.co_filename, frame.f_lineno or 0)
+            # In ``concurrent.futures``, ``run`` is the frame that executes a job.
             is_pool = top_package(frame) == "concurrent" and frame.f_code.co_name != "run"
             return is_pool or top_package(frame) in _WAITING_FOR_WORK or "sleep(" in line
         if frame.f_code.co_qualname.startswith(("Barrier.", "Event.", "Thread.", "_shutdown")):

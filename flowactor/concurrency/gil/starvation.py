@@ -50,6 +50,7 @@ def starved_seconds(
     late = after.time - before.time - slept
     # The part of the delay in which no thread of the process was computing.
     unused = late - (after.cpu_time - before.cpu_time)
+    # The sleep itself counts as a wake-up, so equal numbers mean that the system does not count.
     if unused < STARVED_GAP_SECONDS or after.wakeups == before.wakeups:
         return 0.0
     # Each additional wake-up stands for one switch interval spent waiting for the GIL.

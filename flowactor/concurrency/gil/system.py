@@ -1,6 +1,7 @@
 """The watchdog's access to the system: real time, CPU usage, and a hook on another thread.
 
-Python 3.12 has ``sys.monitoring`` for such hooks. Python 3.11 has only a function in its C API.
+The *watchdog* (``watch``) finds threads that hold the GIL for too long. Python 3.12 has
+``sys.monitoring`` for such hooks. Python 3.11 has only a function in its C API.
 
 A thread cannot be paused from outside. So a ``LineHook`` makes the thread itself call a function,
 which may block. There are two implementations:
@@ -265,6 +266,7 @@ else:
 
         def detach(self) -> None:
             """Let the thread run at full speed again."""
+            # The thread removes its trace function itself, in the next call of ``__bool__``.
             self._is_attached = False
 
         def __bool__(self) -> bool:

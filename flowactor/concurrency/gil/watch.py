@@ -1,8 +1,9 @@
 """Pauses code that holds the GIL in one long call after another.
 
-A call in C, such as ``json.loads`` of a large string, cannot be interrupted. The engine releases
-the GIL for each system call, and would have to wait for one such call each time, about a hundred
-times for a run of one step. So a thread that has held the GIL for long is made to pause.
+A call in C, such as ``json.loads`` of a large string, cannot be interrupted. The *engine*, which is
+the node's event loop, releases the GIL for each system call, and would have to wait for one such
+call each time, about a hundred times for a run of one step. So a thread that has held the GIL for
+long is made to pause.
 
 A watchdog thread notices that it wakes up late. It then traces the lines of the threads that run
 users' code. Each line, and each of its own wake-ups, records a *sample*. If two samples are far
@@ -333,6 +334,7 @@ class _GilWatch:
                     self.traced.remove(thread)
                     thread.detach_if_unused()
             if is_late:
+                # Exemptions are ignored only once in each streak of late wake-ups.
                 self._trace_busy_threads(sample.time, exempts=late_streak != _LATE_IN_A_ROW)
             self._report()
         self._is_sampling = False

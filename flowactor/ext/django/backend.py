@@ -51,7 +51,9 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _ARGUMENTS: Final[Any] = Annotated[tuple[Job], JSON_LIKE]
-"""The hint with which the input of a task's run is read."""
+"""The hint with which the input of a task's run is read. With ``JSON_LIKE``, a subclass of ``str``,
+``int`` or ``float`` that this process cannot import is read as its plain value.
+"""
 _RESULT_ID: Final = re.compile(r"[!-~]{1,200}")
 """``enqueue`` chooses 32 hexadecimal digits, but schedules and callers of ``start`` do not."""
 _DELAY_SECONDS_MAX: Final = 70 * 365 * 86_400

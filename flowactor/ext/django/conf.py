@@ -138,6 +138,7 @@ def get_client() -> "fa.sync.Client":
 
     Inside ``testing.local_node``, it is the client of the test's node.
     """
+    # ``NODES`` holds the node of ``testing.local_node`` while that runs, and is otherwise empty.
     client = under_test.NODES[-1].client if under_test.NODES else None
     if client is None:
         config = load()

@@ -5,6 +5,9 @@ for the ORM calls of an async step, and the shared connections of a test.
 
 A worker process unpickles the hooks before it imports a step, and the hook uses that moment to call
 ``django.setup()``.
+
+``django_surroundings`` applies ``FORCE_SCRIPT_NAME``, and reuses the cache backends of earlier
+steps. ``under_test.NODES`` is empty except inside ``testing.local_node``.
 """
 
 import asyncio

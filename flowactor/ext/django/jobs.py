@@ -9,6 +9,8 @@ A *misfit* means that a job's arguments do not match the task's parameters. Ther
   context, so ``fitted_at_enqueue`` is False. The task is called anyway, and fails as usual.
 - The call was right, but this process has another version of the task. The job then waits for a
   deploy, without using up its attempts (``_wait_for_code``).
+
+``portable`` checks that a value is JSON, and returns an equal value that any process can read.
 """
 
 import socket
@@ -255,6 +257,7 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         finish(TaskResultStatus.FAILED)
         raise
     finish(TaskResultStatus.SUCCESSFUL)
+    # The settings give this task no retries, so a later error must not repeat its finished work.
     if options.policy is None:
         decide_retry(is_retried=False)  # an ``around`` hook could still raise an error
     return progress.value

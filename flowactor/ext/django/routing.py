@@ -21,7 +21,7 @@ def deciding_alias(using: str | None) -> str | None:
         ImproperlyConfigured: ``using`` names a database without flowactor's tables.
     """
     if using is not None:
-        tables_of(using)
+        tables_of(using)  # only to raise if it has no tables
         return using if _is_in_transaction(using) else None
     databases = conf.load().databases
     # Databases with an outbox come first. The others are searched too, so that ``tables_of`` can

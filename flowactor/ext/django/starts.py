@@ -187,12 +187,14 @@ def _start(client: fa.sync.Client, row: outbox.Start) -> fa.AlreadyExists | None
     """Start the run as the relay does. Returns the reason if the row has to wait."""
     # The policies are ``if_running`` and ``if_closed``. ``obstacle`` returns an error if the run
     # that has the id keeps this row from starting.
+    # The cluster remembers its reply to a start with policies, so that check must come first.
     if row.policies:
         with suppress(fa.NotFound):
             if obstacle := row.obstacle(client.get_handle(row.id).describe()):
                 return obstacle
     run = row.send(client)
-    # Another run id means that the cluster has answered with an existing run.
+    # ``row.run_id`` is the id of the run that this row would create. Another run id means that the
+    # cluster has answered with an existing run.
     if not row.policies and run.run_id != row.run_id:
         with suppress(fa.NotFound):
             return row.obstacle(run.describe())

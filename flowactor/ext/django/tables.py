@@ -64,7 +64,7 @@ class Tables:
         return rows
 
     async def use(self, function: Callable[[outbox.Tables], R], /) -> R:
-        """See ``outbox.UseTables``. A round of the relay keeps one thread and one connection."""
+        """Run ``_call`` in a thread. A round of the relay keeps one thread and one connection."""
         return await sync_to_async(self._call)(function)
 
     def _call(self, function: Callable[[outbox.Tables], R]) -> R:
@@ -101,7 +101,7 @@ class Tables:
 
     @asynccontextmanager
     async def listen(self) -> AsyncIterator[waking.Wait]:
-        """See ``waking.Listen``. This uses the relay's own connection."""
+        """Provide a function that waits for new rows. It uses the relay's own connection."""
         async with waking.hearing(await sync_to_async(self._subscribe)()) as wait:
             yield wait
 
@@ -142,12 +142,12 @@ class Tables:
                 connection.on_commit(wake, robust=True)
 
     def check_server(self) -> None:
-        """See ``databases.check_server``."""
+        """Warn once if the server is untested, or does not make its commits durable."""
         connection = connections[self.alias]
         databases.check_server(connection.vendor, repr(self.alias), partial(raw_query, connection))
 
     def has(self, table: outbox.Table) -> bool:
-        """See ``outbox.Tables``. Some databases, such as another system's, are never migrated."""
+        """True if the table exists. Some databases are never migrated."""
         connection = connections[self.alias]
         name = _name(table)
         # A missing table is looked up again each time, because a migration may have added it.
@@ -163,7 +163,7 @@ class Tables:
         order: Sequence[str] = (),
         limit: int | None = None,
     ) -> Sequence[Sequence[Any]]:
-        """See ``outbox.Tables``."""
+        """Return these columns of the rows that meet all conditions."""
         sql = _Statement(connections[self.alias])
         chosen = ", ".join(
             f"LENGTH({sql.column(outbox.PAYLOADS[table])})"
@@ -186,12 +186,12 @@ class Tables:
         )
 
     def count(self, table: outbox.Table, *where: outbox.Condition) -> int:
-        """See ``outbox.Tables``."""
+        """Count the rows that meet all conditions."""
         sql = _Statement(connections[self.alias])
         return int(sql.read("SELECT COUNT(*) FROM", sql.rows(table, where))[0][0])
 
     def insert(self, table: outbox.Table, rows: Sequence[Mapping[str, Any]]) -> None:
-        """See ``outbox.Tables``."""
+        """Insert one or more rows, which must all have the same columns."""
         self._before_write()
         rows = [{**_DEFAULTS.get(table, {}), **row} for row in rows]
         names = list(rows[0])
@@ -204,14 +204,14 @@ class Tables:
             sql.write("INSERT INTO", sql.rows(table), f"({columns}) VALUES", tuples)
 
     def update(self, table: outbox.Table, *where: outbox.Condition, **values: Any) -> int:
-        """See ``outbox.Tables``."""
+        """Set columns, and return the number of matching rows."""
         self._before_write()
         sql = _Statement(connections[self.alias])
         changes = ", ".join(f"{sql.column(x)} = {sql.listed([new])}" for x, new in values.items())
         return sql.write("UPDATE", sql.rows(table), "SET", changes, sql.where(where))
 
     def delete(self, table: outbox.Table, keys: Sequence[str], *where: outbox.Condition) -> None:
-        """See ``outbox.Tables``."""
+        """Delete the rows that have these keys and meet all conditions."""
         self._before_write()
         connection = connections[self.alias]
         # With several keys, MySQL may scan the table and wait for other transactions' rows.
@@ -222,7 +222,7 @@ class Tables:
             sql.write("DELETE FROM", sql.rows(table, [("key", "in", batch), *where]))
 
     def commit_durably(self) -> None:
-        """See ``outbox.Tables``."""
+        """On PostgreSQL, make this transaction's commit wait for the disk."""
         self._before_write()
         if (connection := connections[self.alias]).vendor == "postgresql":
             raw_query(connection, databases.COMMIT_DURABLY)

@@ -28,6 +28,7 @@ class Command(BaseCommand):
     def run_from_argv(self, argv: list[str]) -> None:
         """Leave the whole command line to flowactor, including ``--help`` and the exit code."""
         try:
+            # The first two words are "manage.py" and "flowactor".
             _run(list(_without_django_options(argv[2:])))
         except ImproperlyConfigured as error:
             self.stderr.write(f"ImproperlyConfigured: {error}")
