@@ -310,5 +310,6 @@ def checkpoint_scope() -> CheckpointScope | None:
     outer = step_info().checkpoints
     if outer is None:
         return None
+    # In a task of a graph, this is that task's own scope. Otherwise it is ``outer`` itself.
     inner = outer.here()
     return CheckpointScope(inner, "" if inner is outer else inner.prefix)

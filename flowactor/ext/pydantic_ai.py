@@ -213,6 +213,7 @@ class _ToolCalls:
             results += tuple(self._scope.upcoming(f":{call_id}"))
         records = [each[_CHANGES] for each in results if _has_changes(each)]
         for record in sorted(records, key=lambda record: record["number"]):
+            # Skip the records of another response that has used the same tool call id.
             if record["response"] == self._id:
                 before = snapshot(self._deps) if record["unfinished"] else None
                 apply_changes(self._deps, record["changes"])
@@ -331,6 +332,7 @@ async def _send_text(
                 info = fa.step_info()  # its key names the model request
                 branch_path, _, _ = info.step
                 scope = ".".join(map(str, branch_path))
+                # The part of the key after its first slash names the call within its branch.
                 request = f"{scope}/{info.idempotency_key.partition('/')[2]}"
                 TEXT.send(Text(request, info.attempt, text))
             yield event

@@ -1,4 +1,7 @@
-"""Retries by rules that steps do not have: linear waits, random additions, conditions."""
+"""Retries by rules that steps do not have: linear waits, random additions, conditions.
+
+Error messages can be part of a history, so ``worded`` gives older runs a phrase's old wording.
+"""
 
 import datetime as dt
 import functools
@@ -61,6 +64,7 @@ class BackOff:
             if not has_level(FAITHFUL_VALUES):
                 raise
             wait = maximum if initial else 0.0
+        # With a ``chance`` of 0, nothing is added, whatever ``jitter`` is.
         return min(wait, maximum) + (chance and chance * jitter)
 
 

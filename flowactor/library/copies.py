@@ -4,6 +4,9 @@ Without copies, a node that changes its input would affect other nodes that rece
 object. ``copy.deepcopy`` alone is not enough, because *shared* parts, such as a lock or a handle,
 must keep their identity. Its ``memo`` maps the ``id`` of each original to its copy, so entering a
 part there as its own copy makes ``deepcopy`` leave that part alone.
+
+``ISOLATED_NODES`` is the feature level that introduced these copies. A run keeps the level at which
+it started, so that its replays behave the same after an upgrade.
 """
 
 import copy

@@ -9,7 +9,9 @@ A context field keeps the updates that an earlier branch may still precede, and 
 one does. An update becomes permanent when no work before it is left.
 
 Merging in log order would make results depend on the speed of the branches, so a field has to opt
-in with ``in_log_order``. A merge rule never gets an object that may be merged again.
+in with ``in_log_order``. A merge rule never gets an object that may be merged again: ``isolated``
+makes a deep copy. Runs that started below the feature level ``ISOLATED_NODES`` keep their shallower
+copies, so that their replays get the same values.
 """
 
 import copy
@@ -274,6 +276,7 @@ def _field(rule: Any, value: Any) -> _Latest | _Ordered:
         return _Latest(value)
     if isinstance(rule, _InLogOrder):
         return _Logged(value, rule.rule)
+    # Only the initial value is tested. The updates are assumed to be integers too.
     if type(value) is int and rule in _COMMUTATIVE:
         return _Logged(value, rule)
     return _Ordered(value, rule)

@@ -234,6 +234,7 @@ def react(
         while times is None or changes < times:
             result = await function(value)
             if [result] != seen:
+                # Keep a deep copy, because the result may be modified after it is passed on.
                 seen = [isolated(result)]
                 changes = changes + 1
                 pass_on(Next(result))

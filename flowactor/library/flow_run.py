@@ -17,6 +17,9 @@ A flow ends when no work is left. A value that no edge takes raises ``FlowStalle
 lost silently. Joins do not count in the context, because two steps that finish together would both
 see one value missing.
 
+``isolated`` makes a deep copy, so that nodes cannot change each other's values. ``Branches`` is a
+nursery that raises its first error instead of an exception group.
+
 **What a change must preserve.** The successors of a piece of work must be registered before
 ``_end`` releases its joins, or a join would run with values missing. The order in which branches
 start decides the keys of their steps, which replays must reproduce. See

@@ -238,6 +238,7 @@ class Graph(Generic[I]):
         """
         self._check_open()
         self._check_owned(values)
+        # Node 0 is the input, which every graph has.
         if not values or len(self._nodes) == 1:
             raise ConfigurationError(f"{self.name} has no nodes")
         self._check_reached(values)
@@ -257,6 +258,7 @@ class Graph(Generic[I]):
     def _check_reached(self, values: Sequence[Any]) -> None:
         """Check that each node leads to a result."""
         reached = {node_of(value).number for value in nodes_in(tuple(values))}
+        # ``after`` has the numbers of a node's arguments, which are lower, so one pass is enough.
         for node in reversed(self._nodes):
             if node.number in reached:
                 reached.update(node.after)

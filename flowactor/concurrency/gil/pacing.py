@@ -19,7 +19,7 @@ The pacer's thread runs only while more than ``PERMITS_MIN`` bodies are in progr
 wakes up and measures them is called a *look*.
 
 A body that uses hardly any CPU time for several looks is *polling*, and does not count as
-computing. Its timeouts do not run while it is held back (``set_waiting``).
+computing. A timeout does not run while the pacer holds its body back (``set_waiting``).
 
 There is no lock here, because the engine would have to queue for it behind every thread. All shared
 state changes through atomic operations, and a race at worst grants one permit too many.

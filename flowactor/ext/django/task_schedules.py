@@ -37,6 +37,7 @@ def task_call(task: "Task[..., Any]", args: Sequence[Any], kwargs: Mapping[str, 
             f"fa.call cannot apply the run_after of {task.module_path}: pass delay= to the start"
         )
     try:
+        # ``NOT_ENQUEUED`` is a constant placeholder for the time, which each run fills in.
         job = job_of(task, args, kwargs, NOT_ENQUEUED)
     except (TypeError, ValueError) as error:
         raise fa.InvalidInput(

@@ -42,7 +42,8 @@ def task_workflow(config: conf.Config) -> object:
 
     def step_for(job: Job, *, checks_arguments: bool) -> fa.Step[[Job], Any]:
         task = callable_task(job, checks_arguments=checks_arguments)
-        # Another process would see neither a test's transaction nor its mocks.
+        # ``NODES`` is empty except inside ``testing.local_node``. Another process would see neither
+        # a test's transaction nor its mocks.
         may_use_process = not under_test.NODES
         key = (job.task, job.queue, may_use_process)
         if key not in steps:
@@ -111,7 +112,7 @@ def _recorded_policy(options: TaskOptions) -> fa.RetryPolicy:
     """
     unseen: list[type[Exception]] = [fa.StepTimedOut]
     if options.process:
-        unseen.append(fa.Unavailable)
+        unseen.append(fa.Unavailable)  # the error for a process that has died
     not_retried = [error for error in unseen if not options.retries(error)]
     policy = options.policy or fa.RetryPolicy()
     return attrs.evolve(

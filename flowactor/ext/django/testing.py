@@ -71,7 +71,8 @@ class LocalNode:
                     (tables, table, key, error) for tables, table, key, error in remaining if error
                 )
                 self._raise_refusal(*next(failed, remaining[0]))
-            # Let the relay retry the rows without waiting for their backoff.
+            # Let the relay retry the rows without waiting for their backoff. ``IS_WAITING`` leaves
+            # out the rows that it has given up.
             for tables, table, key, _ in remaining:
                 tables.update(table, ("key", "exact", key), IS_WAITING, due=0)
             before = remaining

@@ -130,6 +130,7 @@ def _real_transaction(alias: str) -> Iterator[None]:
     connection.ensure_connection()
     is_sqlite = connection.vendor == "sqlite"
     with databases.syncing_sqlite(connection.connection) if is_sqlite else nullcontext():
+        # Django's ``durable`` refuses an enclosing ``atomic`` block. It has no effect on syncing.
         with transaction.atomic(alias, durable=True):
             yield
         if is_manual:

@@ -185,6 +185,7 @@ async def _waiting(saver: BaseCheckpointSaver[Any], state: StateSnapshot) -> dic
     for task in state.tasks:
         if task.interrupts and task.result is None:
             writes = await _writes_of(saver, state)
+            # A write is (task id, channel, value), and a task's ``RESUME`` value lists its answers.
             answers = sum(len(value) for *key, value in writes if key == [task.id, RESUME])
             inner = (
                 await _waiting(saver, task.state) if isinstance(task.state, StateSnapshot) else {}
@@ -197,6 +198,8 @@ async def _waiting(saver: BaseCheckpointSaver[Any], state: StateSnapshot) -> dic
 
 async def _is_at_breakpoint(graph: _Graph, state: StateSnapshot) -> bool:
     """True if an earlier attempt has stopped here, or would have. Continuing would run past it."""
+    # "loop" marks a checkpoint that the graph's execution wrote, unlike one for an input or an
+    # update.
     if (state.metadata or {}).get("source") != "loop":
         return False
     if _includes(graph.interrupt_before_nodes, state):

@@ -256,4 +256,5 @@ def _writer() -> Writer:
     if not fa.in_step():
         return "", 1
     info = fa.step_info()
+    # ``name`` is the step's whole key, so it differs between two calls of one step.
     return f"{info.run_id}:{info.name}", info.attempt

@@ -183,6 +183,7 @@ class GraphThread:
             size += delta.size if delta else len(data)
             if blobs and size > PAGE_BYTES:
                 break
+            # A key begins with its namespace.
             blobs.append(self._whole(key[0], blob))
         return blobs
 

@@ -240,6 +240,7 @@ def requeue(tables: Tables, origin: str, missing: range, counter: int, now: floa
         ("last", "gt", missing.start - 1),
         ("last", "lt", missing.stop),
     ]
+    # ``SIZE`` is a computed column: the length of the payload.
     page = tables.select("journal", ["last", SIZE], *where, order=["last"], limit=PAGE_ROWS)
     if not page:
         return missing.stop

@@ -49,6 +49,8 @@ async def prune_batch(client: fa.Client, use_tables: UseTables, before: float) -
         tables.update("steps", ("key", "in", sorted(needed)), at=system.now())
 
     is_old: Condition = ("at", "lt", before)
+    # After a restore, a run's start may be back in the outbox. The cluster does not know that run
+    # yet, but the run will need its rows.
     has_begun: Condition = ("workflow_id", "not in", Subquery("starts", "id"))
     rows = await use_tables(
         lambda tables: load(

@@ -137,6 +137,7 @@ def read_batch(
     has_more_starts = len(starts) == limit or len(_within_bytes(starts)) < len(starts)
     if has_more_starts:
         starts = _from_all_lanes(tables, where, starts, limit)
+    # The second argument is how many rows of one id or line are read at most.
     reader = _Predecessors(tables, 2 * limit + 1, has_messages, unordered)
     rows = reader.added_to([*messages, *starts])
     _load_payloads(tables, _within_bytes(rows, 3 * BATCH_BYTES))
@@ -176,6 +177,7 @@ def _from_all_lanes(
     """
     lanes = _lanes(tables, limit)
     chosen = list[Pending]()
+    # The lanes of negative priorities sort after ``LOW_LANES``.
     low = {lane: end for lane, end in lanes.items() if lane > keys.LOW_LANES}
     usual = {lane: end for lane, end in lanes.items() if lane not in low}
     if not (low and usual):
@@ -260,7 +262,7 @@ class _Predecessors:
             last_by_id = {each.id: each for each in ordered}
             for last in last_by_id.values():
                 rows = self._ids[last.id]
-                has_refusal = last.id in self._refused_ids  # a later row may be its remedy
+                has_refusal = last.id in self._refused_ids  # a later row may resolve the refusal
                 needed.update(x for x in rows if has_refusal or x.position <= last.position)
                 # Messages may have to wait for the first start, even if it was written later.
                 starts = [x for x in rows if x.table == "starts"]

@@ -9,7 +9,8 @@ Each execution of the step is a ``Round`` of about five seconds:
 
 The cluster stores a *counter* that rises with each batch, and the *journal* table keeps each
 delivered row with that counter. A restored cluster has an old counter, which tells it what to
-deliver again.
+deliver again. Counters are comparable only within one *origin*, an id that a cluster shares with
+all clusters that were restored from it.
 
 No transaction spans both the database and the cluster. So ``deliver_batch`` first *marks* its rows
 as attempted, then *sends* them, and finally *settles* them, which moves the delivered rows to the
@@ -360,6 +361,7 @@ class Round:
         """Return the lease. If there is none, insert ``first``, unless another relay is faster."""
         if not (found := await self._use(lambda x: load(x, "lease", Lease))):
             try:
+                # The constant primary key keeps the table to one row.
                 await self._use(lambda x: x.insert("lease", [{"key": 1, **asdict(first)}]))
             except Exception:  # each library has its own error for a duplicate key
                 if not (found := await self._use(lambda x: load(x, "lease", Lease))):

@@ -202,6 +202,7 @@ def seconds_of(name: str, span: object, *, may_be_infinite: bool = False) -> flo
     value = math.nan  # fails every comparison below, so other types are refused
     if isinstance(seconds, int | float) and not isinstance(seconds, bool):
         value = float(seconds)
+    # The limit is about 30 years.
     if not (0 <= value < 1e9 or (may_be_infinite and value > 0)):
         raise fa.InvalidInput(
             f"{name} is {span!r:.80}, but it must be a timedelta or a non-negative number of"

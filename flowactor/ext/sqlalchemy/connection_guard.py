@@ -96,5 +96,6 @@ class ConnectionGuard:
         return self._connection.exec_driver_sql(statement).all()
 
     def _notice(self, _connection: object, _cursor: object, statement: str, *rest: object) -> None:
+        """Listen to ``before_cursor_execute``, and note the settings that a statement changes."""
         parameters = rest[0]
         self._settings.notice(statement, parameters)

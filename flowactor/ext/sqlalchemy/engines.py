@@ -45,8 +45,8 @@ def home_options(
     schemas = dict(engine.get_execution_options().get("schema_translate_map") or {})
     if engine.dialect.name == "postgresql" and not schemas.get(table.schema, table.schema):
         known = _HOMES.setdefault(engine.pool, {})
-        if found := known.get(table.name) or _find_home(engine, table.name, connection):
-            known[table.name] = schemas[table.schema] = found
+        if home_schema := known.get(table.name) or _find_home(engine, table.name, connection):
+            known[table.name] = schemas[table.schema] = home_schema
     elif engine.dialect.name in databases.MYSQL and not schemas.get(table.schema, table.schema):
         schemas[table.schema] = engine.url.database or None  # a tenant is selected with USE
     return {"schema_translate_map": schemas}

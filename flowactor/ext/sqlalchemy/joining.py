@@ -100,6 +100,7 @@ class JoinedSession:
         the connection, because it may use the session at once, for example to select a tenant.
         """
         factory = self._factory.session_factory if is_scoped(self._factory) else self._factory
+        # Both ``sessionmaker`` and ``async_sessionmaker`` have ``kw``.
         if hasattr(factory, "kw") or not inspect.signature(factory).parameters:
             return factory()
         return factory(bind=self._bind, join_transaction_mode=_IN_SAVEPOINT)

@@ -39,7 +39,7 @@ class Tables:
     _tables: Mapping[outbox.Table, sql.Table]
 
     def has(self, table: outbox.Table) -> bool:
-        """See ``outbox.Tables``. A database without any outbox makes the relay fail."""
+        """True if the table exists. "starts" is assumed to, so the relay fails without it."""
         definition = self._tables[table]
         connection = self._connection
         schema = connection.schema_for_object(definition)
@@ -53,7 +53,7 @@ class Tables:
         order: Sequence[str] = (),
         limit: int | None = None,
     ) -> Sequence[Sequence[Any]]:
-        """See ``outbox.Tables``."""
+        """Return these columns of the matching rows. A leading "-" in ``order`` descends."""
         by_name = self._tables[table].c
         sort_keys = [
             by_name[name[1:]].desc() if name.startswith("-") else by_name[name] for name in order
@@ -68,16 +68,16 @@ class Tables:
         return self._connection.execute(query.order_by(*sort_keys).limit(limit)).all()
 
     def count(self, table: outbox.Table, *where: outbox.Condition) -> int:
-        """See ``outbox.Tables``."""
+        """Count the rows that meet all conditions."""
         query = sql.select(sql.func.count()).select_from(self._tables[table])
         return self._connection.execute(query.where(*self._where(table, where))).scalar_one()
 
     def insert(self, table: outbox.Table, rows: Sequence[Mapping[str, Any]]) -> None:
-        """See ``outbox.Tables``."""
+        """Insert one or more rows."""
         self._connection.execute(self._tables[table].insert(), rows)
 
     def update(self, table: outbox.Table, *where: outbox.Condition, **values: Any) -> int:
-        """See ``outbox.Tables``."""
+        """Set columns, and return the number of matching rows."""
         if "error" in values and self._connection.dialect.name in databases.MYSQL:
             # A table of version 0.4.0 may have a character set that would refuse the whole batch.
             values["error"] = values["error"].encode("ascii", "backslashreplace").decode()
@@ -85,7 +85,7 @@ class Tables:
         return self._connection.execute(statement.values(values)).rowcount
 
     def delete(self, table: outbox.Table, keys: Sequence[str], *where: outbox.Condition) -> None:
-        """See ``outbox.Tables``."""
+        """Delete the rows that have these keys and meet all conditions."""
         definition = self._tables[table]
         statement = definition.delete().where(*self._where(table, where))
         if self._connection.dialect.name not in databases.MYSQL:
@@ -96,7 +96,7 @@ class Tables:
             self._connection.execute(one, [{"one": key} for key in keys])
 
     def commit_durably(self) -> None:
-        """See ``outbox.Tables``."""
+        """On PostgreSQL, make this transaction's commit wait for the disk."""
         if self._connection.dialect.name == "postgresql":
             self._connection.exec_driver_sql(databases.COMMIT_DURABLY)
 
@@ -137,7 +137,9 @@ class Tables:
 
 
 def force_index(_connection: object, _cursor: object, statement: str, values: Any, *_: Any) -> Any:
-    """A listener for ``before_cursor_execute``. See ``databases.with_forced_index``."""
+    """A listener for ``before_cursor_execute`` that makes MySQL's UPDATE use the index on ``key``.
+    A scan would wait for the rows of other transactions.
+    """
     return databases.with_forced_index(statement, "ix_flowactor_messages_key"), values
 
 

@@ -1,4 +1,4 @@
-"""Lets a commit wake the relay. See ``outbox.waking``.
+"""Lets a commit wake the relay, which delivers the outbox, through PostgreSQL's NOTIFY.
 
 SQLAlchemy has no event after the commit of a connection. So the notification is sent when the
 connection returns to its pool, which a session does as soon as it has committed.
@@ -41,7 +41,9 @@ def _notify(driver: Any, record: Any, state: Any) -> None:
 
 @asynccontextmanager
 async def listen(engine: Any) -> AsyncIterator[waking.Wait]:
-    """See ``waking.Listen``. The connection is outside the engine's pool, which may be small."""
+    """Provide a function that waits for new rows. Its connection is outside the engine's pool,
+    which may be small.
+    """
     sync_engine = getattr(engine, "sync_engine", engine)
     if sync_engine.dialect.driver not in ("psycopg", "psycopg2", "asyncpg"):
         yield anyio.sleep_forever
