@@ -85,6 +85,7 @@ class ConnectionAcceptor:
         self._marking: Final = marking
         self._serve: Final = serve
         self._observer: Final = observer
+        # The foreign cluster that was reported last.
         self._reported_cluster = ""
         self.clients = 0
 
@@ -105,6 +106,8 @@ class ConnectionAcceptor:
         except OtherCluster as error:
             self._report_foreign_node(connection.remote, hello, error.theirs)
             return
+        # A third role, ``KNOCK``, only asks whether it is still a member. The greeting has answered
+        # it.
         if theirs.role != CLIENT:
             self._links.greeted(theirs)
         if theirs.role == PEER:

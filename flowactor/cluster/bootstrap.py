@@ -204,9 +204,9 @@ def check_peers(membership: NodeIdentity, peers: tuple[str, ...], where: str) ->
     """
     known = membership.addresses
     founders = [known[node] for node in membership.founders if node in known]
-    left = len(membership.founders) - len(founders)  # founders that have left; address unknown
+    departed = len(membership.founders) - len(founders)  # founders that have left; address unknown
     given = set(peers)
-    are_founders = given.issuperset(founders) and len(given) == left + len(founders)
+    are_founders = given.issuperset(founders) and len(given) == departed + len(founders)
     if given and not are_founders and given != set(known.values()):
         raise ConfigurationError(
             f"the cluster of {where} was founded with the peers {', '.join(founders) or '(none)'},"
@@ -224,10 +224,9 @@ class Bootstrap:
     node with another directory from then on. For the same reason, nodes that lost their directories
     cannot found the cluster again: the other founders refuse them.
 
-    A founder may be too late to meet all others, because one of them is lost. It takes part once
-    more than half of the others do, and report the same directories, including its own. This is
-    safe: if another directory had ever voted in its place, all but one node of a majority would
-    know that directory, and too few nodes would be left to make a matching report.
+    ``try_to_finish`` handles a founder that meets all others, and ``on_report`` a late founder.
+    Neither may settle ``done`` before the directories are durable
+    (``tests/cluster/test_bootstrap.py``).
 
     A node that joined later gets all directories when it is admitted, and later ones from the
     management group.
@@ -271,6 +270,7 @@ class Bootstrap:
                 " votes and acknowledgements: start it with its own directory, or, if that is"
                 " lost, let it join as a new node"
             )
+        # ``founding`` is the peer's ``digest``, or empty if it has none.
         if theirs.founding:
             self._digests_heard.add(theirs.founding)
         if self.digest and theirs.founding not in ("", self.digest):

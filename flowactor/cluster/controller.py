@@ -1,5 +1,5 @@
 """The node controller: carries out the steps that the reconciler (``flowactor.placement``) finds
-for this node.
+for this node. A *step* here is an action such as opening a replica, not a workflow's step.
 
 The *topology* says which nodes exist, and which of them should hold a replica of each Raft group.
 It is the state of the *management group*, which every node follows. For example, when the topology
@@ -9,7 +9,8 @@ group. The two controllers never talk to each other.
 
 Each tick of the management group checks which replicas to open or close, and which nodes to declare
 lost. Each tick of a group that this node leads checks its next configuration and its report. Every
-change of the topology checks everything. A group with work to do does not rest.
+change of the topology checks everything. A group with work to do keeps getting ticks, whereas an
+idle group *rests*.
 
 All decisions follow from the current state. The controller itself remembers only when it last
 proposed an operation and how long a group has had its number of runs. So after a crash or a change
@@ -83,7 +84,8 @@ class NodeController:
     """Keeps this node, and the groups that it leads, in line with the topology.
 
     Args:
-        node: this node, with its ``disk`` and ``address``.
+        node: this node, with the id of its data directory (``disk``), its ``address``, and the
+            ``incarnation`` that identifies this process.
         labels: what it announces about itself, such as its zone.
         founding: returns the operation that founds the cluster; None on nodes that joined, and
             before the founders have met.
@@ -248,6 +250,8 @@ class NodeController:
         record = topology.nodes.get(self._node)
         if record is None or record.disk != self._disk or record.state.is_gone:
             return
+        # ``feature_level`` is the version of the rules in force. ``common_level`` is the highest
+        # one that all nodes have announced.
         may_rise = topology.common_level > topology.feature_level
         level, hold_labels = to_announce(topology, self._level)
         # Keep the labels that this process got when it was admitted.
@@ -344,12 +348,12 @@ class NodeController:
         """Return the nodes that this leader of the management group has not heard from for a lease.
         Nodes that are not members of it yet are silent without a connection.
         """
-        heard = dict(self._management.progress().peers)
+        peers = dict(self._management.progress().peers)
         now_ns = self._clock.monotonic_ns()
         silent = []
         for node in self.topology.nodes:
-            if node in heard:
-                if heard[node].ticks_silent >= self._lease_ticks:
+            if node in peers:
+                if peers[node].ticks_silent >= self._lease_ticks:
                     silent.append(node)
             elif self._connected(node):
                 self._disconnected_ns.pop(node, None)

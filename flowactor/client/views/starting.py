@@ -36,6 +36,7 @@ def queue_key(view: QueueKeyView) -> dict[str, Any]:
 
 
 def schedule(view: ScheduleView) -> dict[str, Any]:
+    """A schedule's settings and state as one flat object. Only a queued call has a ``place``."""
     shown = asdict(view.schedule) | asdict(view)
     call = view.schedule.call
     del shown["schedule"], shown["start"]
@@ -73,6 +74,7 @@ def bounds(view: ScheduleView) -> str:
 
 def backfill_span(given: Schedule, start: date, end: date) -> tuple[datetime, datetime]:
     """The first and the last moment of a backfill, in UTC. Raises ``InvalidInput``."""
+    # A value that is not a date passes this check, and is rejected below.
     if any(getattr(each, "year", YEARS[0]) not in YEARS for each in (start, end)):
         raise InvalidInput(f"a backfill must be within the years {YEARS[0]} to {YEARS[-1]}")
     zone = zone_named(given.timezone)

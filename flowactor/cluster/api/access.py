@@ -6,6 +6,9 @@ its caller may see encrypted values.
 
 Only a certificate with the role ``node`` can relay requests. ``type_rights`` restricts an account
 to its workflow types, and ``built_in_rights`` has the role of each built-in workflow.
+
+``body.needs`` is the role that a request's class requires. ``account.types`` is empty unless the
+account is restricted to some workflow types.
 """
 
 from collections.abc import Callable
@@ -106,6 +109,7 @@ class Access:
 
     async def _serve_operator(self, request: Request) -> Answer:
         """Like ``serve``, but raise ``Forbidden`` for a built-in workflow with a higher role."""
+        # Test this again, because ``TypeRights`` also sends its own reads through here.
         if request.body.needs is Role.OPERATOR:
             what = _name_of(type(request.body).__name__)
             try:

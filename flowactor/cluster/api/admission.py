@@ -57,7 +57,8 @@ REASONS: Final = {
 
 def refusal_for_space(body: object, full: tuple[NodeId, ...]) -> Rejected | None:
     """The refusal of a request to a group that these nodes' disks have stopped. Deleting and the
-    other controls of runs are allowed, also in bulk. See ``machine.full_disks``.
+    other controls of runs are allowed, also in bulk. The group stops while a reserve is left, so
+    that such requests can still free space.
     """
     cleans_up = (
         isinstance(body, RunControl | CancelOnce)
@@ -106,6 +107,7 @@ class Admission:
         if window is None:
             window = Window(LARGE_IN_FLIGHT_BYTES_MAX if is_large else CHANGES_ACTIVE_MAX)
             self._windows[group, is_large] = window
+        # This identifies the change in its window. Leaving is harmless if it is not inside.
         key = object()
         weight = size if is_large else 1
         # Through this variable, the handler of a small change can leave the window early.

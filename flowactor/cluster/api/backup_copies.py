@@ -149,11 +149,13 @@ class _Copy:
                 # A failed copy also stays registered, so that ``keep`` can report its error.
                 await trio.sleep_forever()
         finally:
+            # This does nothing if the promise is already settled.
             self._copied.fail(self._lost("it was dropped"))
             self._delete()
 
     async def _make(self) -> Copied:
         group = self._group
+        # The state file lags behind the machine in memory, and only the file is copied.
         if group.state.applied_index < group.applied:
             with trio.move_on_after(RESEND_SECONDS):  # an older state only needs more entries
                 await group.next_flush()

@@ -23,6 +23,9 @@ that call other groups through a client. A cut by log time depends on the clocks
 **Costs.** Writes pause for a round trip, and for at most 250 ms. If a leader is more than about 200
 ms of round trip away from the client's node, a busy cluster may find no cut. Each leader needs free
 disk space for one copy of its state. Every backup is a full one.
+
+**A change must preserve** the order: no release is sent before every hold has been answered
+(``tests/features/backups/test_making.py``).
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -112,6 +115,7 @@ async def release(group: GroupActor[Any], term: int, index: int, seconds: float)
     Raises:
         Unavailable: no majority confirmed the leader within ``seconds``.
     """
+    # Check this first, because the log may grow as soon as writes resume.
     has_lasted = _has_lasted(group, index)
     group.resume_writes()
     if not await _is_confirmed(group, term, index, seconds):

@@ -92,6 +92,7 @@ class BackupService:
         return Leader(key, group.leader, groups)
 
     async def _confirm_leader(self, group: GroupActor[Any], seconds: float) -> None:
+        """Catch up with a leader that a majority confirms, or raise ``Unavailable``."""
         try:
             await group.barrier(seconds)
         except Unavailable:
@@ -151,6 +152,7 @@ class BackupService:
 
     async def _relay(self, request: Request, node: NodeId, group: GroupId) -> Answer:
         """Relay a request, after waiting for a connection for at most half of its timeout."""
+        # It was already relayed straight to its target, so it must not travel further.
         if request.hops:
             raise Refused(f"a request for node {node} was relayed to node {self._node}")
         deadline = trio.current_time() + min(_RECONNECT_SECONDS, request.timeout_ms / 2000)

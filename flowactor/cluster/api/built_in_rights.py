@@ -53,7 +53,10 @@ async def check_built_ins(account: Account, request: Request, serve: Serve, what
 
 
 def _named_types(body: Any) -> Iterator[str]:
-    """The workflow types that the request itself shows it to be about."""
+    """The workflow types that the request itself shows it to be about.
+
+    An empty string stands for no type, and needs only the role ``operator``.
+    """
     for part in (body, getattr(body, "start", None)):
         yield getattr(part, "workflow_type", "")
         yield _type_of_id(getattr(part, "workflow_id", ""))
@@ -132,6 +135,7 @@ async def _stored_types(request: Request, serve: Serve) -> list[str]:
 
 def _scheduled_by(handler_name: str, arguments: bytes | str) -> list[str]:
     """The types that the schedules in the arguments of a message would start."""
+    # Even an empty app has the built-in actors.
     actor = App([]).get(SCHEDULE_TYPE, ACTOR_VERSION)
     handler = actor.updates.get(handler_name) or actor.signals.get(handler_name)
     if handler is None:

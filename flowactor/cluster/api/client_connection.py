@@ -71,6 +71,7 @@ async def refuse_unanswered(
     again could not tell that its changes may have been applied.
     """
     answers = [
+        # The last argument is ``outcome_unknown``.
         encode(Response(number, Rejected(type(error).__name__, str(error), is_change)))
         for number, is_change in unanswered.items()
     ]
@@ -113,7 +114,7 @@ class ClientConnection:
     Attributes:
         capacity: acquired for each request, released when its answer is sent. A request that waits
             for something acquires it when that has happened, so that it does not delay others.
-        unanswered: see ``serve_client``.
+        unanswered: if given, maps the number of each request in progress to True for a change.
     """
 
     def __init__(
@@ -165,8 +166,8 @@ class ClientConnection:
         """Answer a request and queue the answer.
 
         If the queue is full, the answer is discarded, and the request is served again when there is
-        room, one request at a time. Repeating a request is harmless, while keeping all answers
-        would need too much memory.
+        room, one request at a time. Repeating a request is harmless, because a change has a
+        sequence number and is applied once, while keeping all answers would need too much memory.
         """
         answer = await self._respond(request)
         if self.is_full:
@@ -213,6 +214,7 @@ class ClientConnection:
             await self._waiting.park()
 
     def _put(self, request: Request, answer: bytes) -> None:
+        """Queue an answer. The caller must hold ``capacity``, which ``sent`` releases."""
         if self.unanswered is not None:
             self._queued.append(request.number)
         self._unsent_bytes += len(answer)

@@ -86,14 +86,14 @@ class ClusterStatus:
         for group in groups:
             for node, state in _members_of(group):
                 workflows.setdefault(node, set()).update(state.workflows)
-        is_stalled = _stalled_seconds(max(group.write_ticks for group in groups))
+        stalled_seconds = _stalled_seconds(max(group.write_ticks for group in groups))
         space = DiskSpace(*self._disk_space())
         # The disk counts as being in trouble only once a write has been waiting for a while.
         return ReplicasView(
             self._node,
             tuple(_group_view(group, self._hidden) for group in groups),
             tuple((node, tuple(sorted(known))) for node, known in sorted(workflows.items())),
-            ("full" if self._is_disk_full() else "stalled") if is_stalled else "",
+            ("full" if self._is_disk_full() else "stalled") if stalled_seconds else "",
             tuple(self._missing()),
             low_space=space if space.is_low else None,
         )
@@ -184,6 +184,7 @@ def _runs_owned(
 
 def _roles(configuration: Configuration) -> Mapping[NodeId, str]:
     """Return the role of each member of a group."""
+    # During a change of membership, ``outgoing`` has the old voters, which still vote.
     voters = dict.fromkeys((*configuration.voters, *configuration.outgoing), "voter")
     return {**dict.fromkeys(configuration.learners, "learner"), **voters}
 

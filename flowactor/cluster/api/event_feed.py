@@ -58,6 +58,7 @@ class EventFeed:
         """Return the next events of all groups, and the places to continue from."""
         deadline = trio.current_time() + asked.wait_ms / 1000
         answers = await self._ask_all(request, evolve(asked, wait_ms=0))
+        # ``from_now`` only asks for the current place in each group, so it does not wait.
         while not asked.from_now and _must_wait(answers) and trio.current_time() < deadline:
             left_ms = int((deadline - trio.current_time()) * 1000)
             answers = await self._ask_all(request, evolve(asked, wait_ms=left_ms))

@@ -64,11 +64,13 @@ class Inspector:
     ) -> Answer:
         """Join the answers of this node and, if the request wants that, of all ``nodes``."""
         if isinstance(body, CheckReady | CheckSafeToStop):
+            # A relayed check (``hops`` above 0) covers only this process, or the processes of a
+            # machine would ask each other forever.
             return await self._checks.check(body, whole_machine=not request.hops)
         if isinstance(body, ReadMetrics):
             return MetricsPage(await self._metrics())
         answers: dict[NodeId, Answer] = {}
-        asked = sorted({self._node, *(nodes if body.everywhere else ())})
+        wanted_nodes = sorted({self._node, *(nodes if body.everywhere else ())})
         is_routine = isinstance(body, DescribeWorkers | DescribeKeys)
 
         async def ask(node: NodeId) -> None:
@@ -81,16 +83,16 @@ class Inspector:
                     answer = await peers.relay(node, onward)
                 answers[node] = _compared(answer, sent_ns, self._clock.now_ns())
 
-        to_ask = asked
+        to_ask = wanted_nodes
         if is_routine:  # every status asks for these, and must not wait for a dead node
             await ask(self._node)
-            to_ask = [node for node in asked if node != self._node and peers.is_alive(node)]
+            to_ask = [node for node in wanted_nodes if node != self._node and peers.is_alive(node)]
         if to_ask:
             with trio.move_on_after(_ANSWER_SECONDS):
                 async with trio.open_nursery() as nursery:
                     for node in to_ask:
                         nursery.start_soon(ask, node)
-        by_node = [(node, answers.get(node)) for node in asked]
+        by_node = [(node, answers.get(node)) for node in wanted_nodes]
         if isinstance(body, ReadLogs):
             return _joined_logs(by_node)
         if isinstance(body, DescribeWorkers):

@@ -5,7 +5,10 @@ replica gets there in a moment however busy the group is, whereas its lag in ent
 
 ``/ready`` uses a read barrier on this node's replicas, and ``/safe-to-stop`` asks the other voters
 for their applied index and lets them probe each other. Both run only on request, and do not wake a
-quiet group.
+*quiet* group, which is one that is idle and has stopped its heartbeats.
+
+A wrong "safe" can make a rolling restart stop a group. So a voter counts only after it has answered
+and caught up (``tests/cluster/api/test_node_checks.py``).
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -150,10 +153,14 @@ class NodeChecks:
         """True if the node's readiness depends on its replica of the group."""
         if group == MANAGEMENT_GROUP:
             return True
+        # ``slots`` has the id of the group that serves each hash slot.
         is_in_use = group in self._topology.slots or not self._was_ready
         return is_in_use and self._node in self._voters(group)
 
     async def _check_replica(self, group: GroupActor[Any], problems: dict[GroupId, str]) -> None:
+        """Add the replica's problem to ``problems``, or note in ``_caught_up_at`` that it is up to
+        date. A replica that has caught up recently may lag without being a problem.
+        """
         key = group.group
         status = group.progress()
         voters = self._voters(key)
@@ -186,6 +193,8 @@ class NodeChecks:
         electorates: dict[GroupId, list[set[NodeId]]] = {}
         for key, group in groups.items():
             configuration = group.status.configuration
+            # ``outgoing`` is empty unless the membership is changing. Then both sets need a
+            # majority.
             new, old = configuration.voters, configuration.outgoing
             if key in assigned or self._node in (*new, *old):
                 electorates[key] = [{*voters, self._node} for voters in (new, old) if voters]

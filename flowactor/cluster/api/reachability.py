@@ -1,8 +1,8 @@
 """Knows which nodes and groups this node can reach, and where to relay a request.
 
-A request for a stopped group is refused at once, with ``try_again``. If it waited for its timeout
-instead, it would keep its place among its client's outstanding changes, and soon no request for any
-other group could be sent.
+A group is *stopped* if it has no majority. A request for such a group is refused at once, with
+``try_again``. If it waited for its timeout instead, it would keep its place among its client's
+outstanding changes, and soon no request for any other group could be sent.
 """
 
 import math
@@ -74,6 +74,7 @@ class Reachability:
         leader = self._leaders().get(group)
 
         def rank(node: NodeId) -> tuple[bool, float, bool]:
+            # All nodes that are no longer avoided get the same rank here.
             avoided_until = max(self._avoided_until.get(node, -math.inf), now)
             return not self.is_up(node), avoided_until, node != leader
 

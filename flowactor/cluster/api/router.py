@@ -178,7 +178,8 @@ class Router:
         """Begin a change of a variable without a task, as a shortcut for clients in this process.
 
         Return a function that stops waiting, or None if the caller must use ``request`` instead.
-        See ``client.connection.request_sender.DirectChannel``.
+        ``done`` later gets the answer, or None if the change was not applied and needs ``request``
+        after all.
         """
         body = request.body
         if not isinstance(body, VariableChange) or not self._founded.done:
@@ -237,6 +238,7 @@ class Router:
         return "" if service is None or service.group.leader else service.explain_timeout(0)
 
     def _group_of(self, request: Request) -> GroupId:
+        """Choose the group that should answer, according to this node's topology."""
         if request.group:
             return GroupId(request.group)
         if isinstance(request.body, requests.DescribeMove):

@@ -26,7 +26,8 @@ async def select_everywhere(
 ) -> Answer:
     """Return the next runs of all groups, and the sums of their counts.
 
-    While a slot changes its group, two answers may have it, or none. Then all are asked again.
+    While a slot changes its group, two answers may have it, or none. Then all are asked again,
+    until the caller's timeout cancels this.
     """
     while True:
         answers = []
@@ -78,6 +79,7 @@ async def join_pages(body: ListRuns, parts: Sequence[Request], serve: Serve) -> 
     """Return the page that ``body`` selects from the lists of ``parts`` together."""
     page_end = body.offset + body.limit
     total = 0
+    # A run can appear twice, if new runs shift the offsets or its hash slot moves meanwhile.
     runs_by_id: dict[RunId, RunView] = {}
     for part in parts:
         assert isinstance(part.body, ListRuns)

@@ -55,37 +55,37 @@ class TokenConnection:
             raise Refused(self.refusal)
 
     async def receive(self) -> bytes:
-        """See ``Connection``."""
+        """Return the next frame, if the token is still valid when it arrives."""
         frame: bytes = await self._connection.receive()
         await self._require_rights()
         return frame
 
     async def send(self, frame: bytes) -> None:
-        """See ``Connection``."""
+        """Send a frame, if the token is still valid."""
         await self._require_rights()
         await self._connection.send(frame)
 
     async def aclose(self, reason: str = "") -> None:
-        """See ``Connection``."""
+        """Close the connection. This needs no rights."""
         await self._connection.aclose(reason)
 
     @property
     def remote(self) -> str:
-        """See ``Connection``."""
+        """The address of the other side."""
         return str(self._connection.remote)
 
     @property
     def can_send_now(self) -> bool:
-        """See ``SendsAtOnce``."""
+        """True if ``send_now`` may be called. This is also its only check of the token."""
         return getattr(self._connection, "can_send_now", False) and self.check(self._file.current())
 
     def send_now(self, frame: bytes) -> bool:
-        """See ``SendsAtOnce``."""
+        """Take a frame without waiting. False if a part of it waits for the next ``send``."""
         return bool(self._connection.send_now(frame))
 
     @property
     def frames_per_pass(self) -> int:
-        """See ``WebSocketConnection``."""
+        """How many buffered frames ``receive`` returns before other tasks run."""
         return getattr(self._connection, "frames_per_pass", 1)
 
     @frames_per_pass.setter
@@ -95,7 +95,7 @@ class TokenConnection:
 
     @property
     def on_progress(self) -> Callable[[], None]:
-        """See ``WebSocketConnection``."""
+        """Called whenever a further part of a large frame has arrived."""
         return getattr(self._connection, "on_progress", lambda: None)
 
     @on_progress.setter

@@ -3,6 +3,10 @@
 Lists and events are filtered. A request about one run is checked against the type of that run.
 Requests that concern all types are refused. Importing this module fails if a request belongs to
 none of these categories.
+
+In ``TypeRights.request``, the order of the cases matters: starts and forks also have a run's ids,
+so they must precede the case that looks up an existing run. An empty list of types selects all
+types, so it must be replaced with the account's types.
 """
 
 from hashlib import blake2b
@@ -175,6 +179,7 @@ class TypeRights:
         fork's history, so it could otherwise forge messages to runs of any type.
         """
         self._check(request, fork.start.workflow_type)
+        # ``plan.again`` has the keys of the messages that the fork sends again.
         again = dict(fork.plan.again)
         for send in fork.plan.commands:
             if isinstance(send, Send) and send.key in again:

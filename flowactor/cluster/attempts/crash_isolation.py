@@ -7,12 +7,13 @@ run causes it. Such a turn is called a *trial*. Runs that are not suspected neve
 A trial lasts for a whole attempt, because surviving for a while proves nothing. The newest run goes
 first, since the older ones were executing before the crashes began. So that an endless step cannot
 block the others, the next suspect joins it after ``TRIAL_SECONDS``. If the process dies then, no
-run is parked. Instead there is a *retrial*: the suspect that joined last goes first, and the wait
-doubles. Once the wait is longer than the culprit needs, the culprit is the last to join, and then
-crashes alone.
+run is parked. Instead there is a *retrial*: the suspect that joined last gets a higher *retrial
+number* and goes first, and the wait doubles. Once the wait is longer than the culprit needs, the
+culprit is the last to join, and then crashes alone.
 
 The *flight recorder* is a file with an entry for each step function (*body*) in progress, which the
-node reads after a crash. ``RunState.suspicion`` rises with the crashes that a run may have caused.
+node reads after a crash. ``RunState.suspicion`` rises with the crashes that a run may have caused,
+and reaches ``SUSPICION_TRIED`` after two probable ones.
 """
 
 from collections.abc import AsyncIterator, Callable, Collection
@@ -43,8 +44,9 @@ class IsolationTrial:
     """The turn of one run.
 
     Attributes:
-        rank: the waiting trial with the highest rank is next.
-        retrial: the highest ``Retrial`` among the suspects when it began.
+        rank: the run's retrial number, start time and id. The waiting trial with the highest rank
+            is next.
+        retrial: the highest retrial number among the suspects when it began.
         entries: the flight recorder's entries of its step bodies.
         bodies: how many of them have not ended.
         state: ``IN_PROGRESS``, or ``PASSED`` if the next run did not wait for its end.

@@ -63,6 +63,7 @@ class TrackedCalls:
         """Record that a step body starts. Return the call to make instead, and a function to call
         when the body has ended.
         """
+        # A plain step is a ``def``, which runs in a thread. ``call.on`` is a step's label, if any.
         recorder = self._recorder
         # A body in a process of its own cannot kill this one. Nor is a real step in a simulation
         # to blame for the crashes that are aimed at it.

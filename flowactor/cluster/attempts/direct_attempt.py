@@ -28,7 +28,8 @@ OnEnd = Callable[[StepKey, int, object, Outcome | None], None]
 
 
 class DirectAttempt:
-    """One attempt. Creating it starts the step's body.
+    """One attempt. Creating it starts the step's body. Call ``then`` once afterwards, because
+    nothing else finishes an attempt that is not cancelled.
 
     Args:
         due: the run and its pending step.

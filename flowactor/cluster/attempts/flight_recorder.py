@@ -6,17 +6,23 @@ death to their groups, which count the reports and park a run that keeps killing
 
 The notes need no sync: the kernel keeps them when a process dies. They cost a few bytes per call.
 
-Each suspect gets points (``machine.ownership``), and is parked at 12 points without an ``Advance``
-in between:
+Threads cannot be told apart, so after two crashes the suspects take turns (``crash_isolation``).
+A run's turn is its *trial*, which has *passed* once the next suspect no longer waits for it. If the
+process dies while trials overlap, there is a *retrial*: the suspect that began last gets a higher
+retrial number, and therefore goes first next time.
 
-- Workflow code or an async step that was *running* gets 4. Because of the GIL, this is rarely more
-  than one. Worker threads then get 1.
-- Otherwise, code in worker threads gets 4, because one of them probably killed the process. A crash
-  counts half if unsuspected threads were also running.
+Each suspect gets points (``machine.ownership``), and is parked at 12 points without a recorded
+activation (``Advance``) in between:
+
+- Workflow code or an async step that was *running* gets 4, or 2 if a thread's trial was in
+  progress. Because of the GIL, rarely more than one runs. Worker threads without a trial get 1.
+- Otherwise, code in worker threads gets 4, because one of them probably killed the process. A
+  thread whose trial was in progress gets only 2 beside threads without a trial. A thread whose
+  trial had passed gets 2, or nothing if another thread's trial was in progress.
 - Otherwise, async steps that were *waiting* get 1. The process was probably killed from outside.
 
-Threads cannot be told apart, so after two crashes the suspects take turns (``crash_isolation``).
 A crash during the steps of several suspects never parks any of them (``suspects_among``).
+``tests/cluster/attempts/test_flight_recorder.py`` checks the blame.
 
 Until the report is applied, the node does not replay suspected workflow code. A run that is parked
 this way is never replayed, even for a query.
@@ -113,7 +119,7 @@ def pack(
     trial: int = IsolationTrial.NONE,
     retrial: int = 0,
 ) -> bytes:
-    """The entry of a note; see ``Note``."""
+    """Encode the fields of a ``Note`` as an entry. ``is_shared`` stays 0 until a verdict."""
     return _ENTRY.pack(work, trial, retrial, 0, group, run_id.encode(), step.encode())
 
 
@@ -122,7 +128,8 @@ def blame(notes: Sequence[Note]) -> list[int]:
 
     - If code was running, it is the culprit: threads share a lock, so seldom more than one runs.
       But a worker thread may have interrupted it, above all one on trial. Other threads are
-      ``HARDLY`` suspected. That makes them wait for the replays in the next process.
+      ``HARDLY`` suspected. Any suspicion makes a plain step wait until the next process has
+      replayed its runs, so that another crash tells threads and workflow code apart.
     - Otherwise it is in one of the worker threads. Of these, a run on trial is suspected instead of
       those that passed theirs. Beside runs that need no trial, either may be the culprit.
     - If no thread was at work, something killed the process from outside, or a body left a task or

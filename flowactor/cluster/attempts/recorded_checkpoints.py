@@ -27,8 +27,9 @@ _PAGE_BYTES: Final = 32 * 1024
 
 
 class RecordedCheckpoints:
-    """Implements ``Recorded``. An attempt starts with a log entry that follows all accepted reports
-    of earlier attempts, so the local replica has all their checkpoints.
+    """Gives an attempt the checkpoints of earlier attempts (the protocol ``Recorded``). An attempt
+    starts with a log entry that follows all accepted reports of earlier attempts, so the local
+    replica has all their checkpoints.
     """
 
     __slots__ = ("_call", "_digest", "_group", "_run_by_size", "_run_id")
@@ -50,7 +51,8 @@ class RecordedCheckpoints:
     def page(
         self, cursor: int | None, done: Callable[[CheckpointPage | UnsealError], object]
     ) -> None:
-        """Read checkpoints, newest first. A cursor is the number of a history row.
+        """Read checkpoints, newest first. A cursor is the number of a history row, or None for the
+        first page. ``done`` gets the values and the next cursor, which is 0 at the end.
 
         Raises:
             Refused: the group's level is too low for checkpoints.

@@ -85,6 +85,7 @@ class StepReports:
     )
 
     def __init__(self, runner: StepRunner, proposals: PendingProposals, side: UserCode) -> None:
+        # Leads to the thread of the run's workflow code and back. Only ``EarlierValues`` needs it.
         self._side: Final = side
         self.runner: Final = runner
         # Shared with the run's actor. The key of a report is its ``AttemptReports``, and the key of
@@ -311,6 +312,7 @@ class StepReports:
         no longer running according to the applied state.
         """
         for key in self._proposals.pending():
+            # Only outcomes may have tuples as keys in the shared ``_proposals``.
             if isinstance(key, tuple):
                 step, attempt = key
                 pending = run.steps.get(step)

@@ -152,6 +152,7 @@ class StepRunner:
         self._serve: Final = serve
         self._executor: Final = executor
         self._slots: Final = self._executor.slots
+        # Without a flight recorder nothing is kept, so the group id does not matter.
         self._calls: Final = calls or TrackedCalls(GroupId(0))
 
     @property
@@ -545,6 +546,7 @@ class StepRunner:
                 if (current := due()) is None:
                     return None
                 if remote.is_adoption or self.large_values.has_room_for_results:
+                    # None stands for the trial: a body on a worker cannot crash this process.
                     given = (call, *current, remote, None, reports)
                     if is_once:
                         outcome = await self._execute_once(starts(), due, *given)
@@ -634,6 +636,8 @@ def idempotency_key(run: RunState, step: StepKey, prefix: str) -> str:
     A name may contain any character, so all parts are always present: a run id is hexadecimal and
     ends at the first colon, a scope has no slash, and the occurrence starts after the last ``#``.
     Since level 7, ``prefix`` replaces the run id and the scope, which a restore can change.
+
+    The format must never change, because external services compare keys across upgrades.
     """
     scope, name, occurrence = step
     if prefix:

@@ -1,8 +1,9 @@
 """The group actor: one Raft group on this node, and the state machine that its log drives.
 
 The Raft *core* is pure: it takes events and returns *effects*, such as messages to send and entries
-that are now committed. This actor feeds the core and carries out its effects. A client's change,
-called an *operation*, takes this path when it arrives at a follower:
+that are now committed. One such call is a *step* of the core, which is unrelated to a workflow's
+steps. This actor feeds the core and carries out its effects. A client's change, called an
+*operation*, takes this path when it arrives at a follower:
 
 1. ``submit`` puts it into the mailbox, and ``process`` forwards it to the leader.
 2. The leader's ``process`` combines it with other operations into one log entry.
@@ -141,7 +142,7 @@ class GroupActor(Generic[M]):
         log: the durable log of all groups.
         send: queues a message for a peer; never blocks.
         clock: the clock of this node.
-        confirmed_ns: see ``LogClock``, which stamps batches.
+        confirmed_ns: returns the time that the wall clocks of a majority have reached, or 0.
         callbacks: the callbacks of the actors on top.
         on_failure: called with disk errors.
         observer: receives events about leadership, log and state.
@@ -595,9 +596,9 @@ class GroupActor(Generic[M]):
     def _try_to_defer(self, effects: Effects) -> bool:
         """Postpone applying the committed entries, and return True, if a message should go first.
 
-        A leader first announces the commit of a large entry to the peers that have operations in
-        it. A follower first acknowledges the entries that it is writing, unless one of its own
-        operations or reads may be waiting for this commit.
+        A leader first announces the commit of an entry with many operations to the peers that have
+        operations in it. A follower first acknowledges the entries that it is writing, unless one
+        of its own operations or reads may be waiting for this commit.
         """
         if effects.status_changed or self._deferred_entries.entries:
             return False
@@ -610,6 +611,7 @@ class GroupActor(Generic[M]):
             return True
         if effects.write is None or self.known or len(self._proposals) or self._reads.is_waiting:
             return False
+        # Wait for this batch and the next one, which usually brings the end of the write.
         self._deferred_entries.keep(effects.committed, batches=2)
         return True
 

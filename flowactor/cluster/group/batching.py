@@ -1,9 +1,11 @@
 """Combines operations into few log entries, and chooses the moment to apply committed entries.
 
-An entry costs each node a message, a disk sync and several wake-ups, however few operations it
-contains. ``NextEntry`` collects the operations for the leader's next entry, ``BatchStamps`` gives
-each entry its log time, and ``DeferredEntries`` lets urgent messages leave before an entry is
-applied.
+A ``batch`` argument is the input that the group's actor handles at once, whereas a *stamped batch*
+is the content of one log entry. An entry is *large* here if it has many operations, whatever its
+size in bytes. An entry costs each node a message, a disk sync and several wake-ups, however few
+operations it contains. ``NextEntry`` collects the operations for the leader's next entry,
+``BatchStamps`` gives each entry its log time, and ``DeferredEntries`` lets urgent messages leave
+before an entry is applied.
 
 Operations that arrive while an entry is in flight share the next entry. Batches therefore grow with
 the load, and a single request never waits for a timer. After a large entry with forwarded
@@ -184,11 +186,14 @@ class BatchStamps:
     A batch fires all timers that are due at its stamp, so a timer needs a batch of its own only if
     it is due after the last stamp. If an empty batch leaves some over, the machine reports them as
     due right after its stamp.
+
+    ``_last_ns`` is the stamp of the latest batch, or 0 if there is none or it may be lost.
     """
 
     def __init__(self, clock: LogClock) -> None:
         self._clock: Final = clock
         self._last_ns = 0
+        # The cache of ``next_due_ns``: an applied index (at first none), and the result for it.
         self._due: tuple[int, int | None] = (-1, None)
 
     def next_due_ns(self, machine: StateMachine, applied: int) -> int | None:
@@ -230,8 +235,8 @@ class BatchStamps:
 class DeferredEntries:
     """Committed entries that are applied a moment later, so that a message can leave first.
 
-    Messages leave at the end of a turn, and a large entry takes milliseconds to apply. Other nodes
-    are waiting for two kinds of messages during that time:
+    Messages leave only when the actor yields to the event loop, and a large entry takes
+    milliseconds to apply. Other nodes are waiting for two kinds of messages during that time:
 
     - A follower's acknowledgement. Under load, a follower learns of a commit with the next entry.
       Unless it has operations or reads in progress, it applies that commit after the group's next

@@ -7,7 +7,11 @@ Each kind has a generator below, which ``findings_of`` lists.
 The cost depends on the number of queues and failing schedules, not on the number of runs. Queues
 and schedules are read from the rows of their actors (``flowactor.library``), so this works without
 a leader, and also when the actor itself is stuck. Strings such as "recent" and "arrivals" below are
-the names of those actors' attributes.
+the names of those actors' attributes. Renaming such an attribute can silently hide a finding
+(``tests/features/test_problems.py``).
+
+A *dormant* run is open but not in memory. ``machine.dormant`` counts such runs by *labels*, such as
+their version or their error. A *relay* delivers the rows of an outbox in an application's database.
 """
 
 from collections import Counter
@@ -182,6 +186,7 @@ def _ignored_declarations(machine: Machine) -> Iterator[Finding]:
     for actor, release in sorted(ignored.items()):
         kind, name = actor_of(actor)
         noun = "schedule" if kind == SCHEDULE_TYPE else "queue"
+        # The detail is the release with which the declaration would take effect.
         yield Finding(Cause.IGNORED, f"{noun} {name}", 1, str(release + 1))
 
 

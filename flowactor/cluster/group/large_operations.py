@@ -83,6 +83,7 @@ class LargeOperations:
         size = sum(len(operation.data) for operation in self._in_flight)
         while self._waiting and may_send:
             size += len(self._waiting[0].data)
+            # One operation may always be in flight, however large it is.
             if self._in_flight and size > LARGE_IN_FLIGHT_BYTES_MAX:
                 break
             operation = self._waiting.popleft()
@@ -168,6 +169,7 @@ def _has_large(batch: BatchInput) -> bool:
 
 
 def _contains(entry: bytes, operation: bytes) -> bool:
+    """True if the entry has the operation. A miss is harmless, because the operation expires."""
     if len(entry) < len(operation):
         return False
     start = entry.find(operation[:_PREFIX_BYTES])
