@@ -57,8 +57,8 @@ class GroupRuntime:
         step_client: returns the client that step bodies may use.
         recorder: records which user code is running, in case the process crashes.
         idle: decides which idle runs of the node are dropped.
-        warm_seconds: see ``YoungRuns``.
-        code: runs the code of workflows.
+        warm_seconds: how long a new run must stay open before this node becomes its standby.
+        code, receivers: run the code of workflows, and know the signatures of calls by name.
         spans: records the spans of runs.
     """
 

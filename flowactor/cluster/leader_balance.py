@@ -48,6 +48,7 @@ class LeaderBalance:
         soon. ``local`` is None unless this node leads the group.
         """
         topology = self._topology()
+        # No node has the id 0, so a group without a preferred leader returns below.
         node = self.preferred().get(group.group, NodeId(0))
         process = group.machine.nodes.get(node)
         if process is None or not process.alive or process.draining:

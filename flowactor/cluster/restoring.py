@@ -7,8 +7,9 @@ member, so that the group can continue. The other nodes delete their replicas of
 new ones from the source, like nodes that join.
 
 The nodes whose directories are missing are removed from the topology. The cluster gets a new id, so
-such a directory cannot come back and vote. All marks are deleted. The first term is higher than any
-in which a node may have voted.
+such a directory cannot come back and vote. All *marks*, the counters by which peers recognize an
+old copy of a directory, are deleted. The first term is higher than any in which a node may have
+voted.
 
 ::
 
@@ -21,6 +22,8 @@ their own, or contain entries that the chosen log lacks. Each state is written a
 is deleted, so other nodes get a snapshot and never replay the old entries. Groups are marked as
 ``kept``, so that the planner does not merge them while there are few nodes. A node refuses to start
 while it finds the plan.
+
+``tests/cluster/test_restoring.py`` checks the restore.
 """
 
 import json
@@ -127,6 +130,7 @@ class Plan:
     addresses: Mapping[NodeId, str] = Factory(dict)
 
     def __str__(self) -> str:
+        """The form in which the plan is stored in the directories. It must match ``parse``."""
         sources = {str(group): node for group, node in self.sources.items()}
         addresses = sorted(self.addresses.items())
         return json.dumps([self.cluster, self.term, self.nodes, sources, *addresses])
@@ -355,6 +359,8 @@ def restore(disks: Mapping[NodeId, Disk], plan: Plan, done: Callable[[NodeId], N
             disk.remove(MARKS_FILE)
             restored = evolve(identities[node], addresses=addresses, disks=disk_ids)
             remember(disk, identity_facts(restored))
+            # This must come last. It removes these two entries, and marks the directory as
+            # finished.
             change_cluster(disk, plan.cluster, node, (RESTORING, OUTDATED))
         done(node)
     return lost_slots

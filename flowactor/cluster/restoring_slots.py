@@ -5,8 +5,10 @@ can then be in two groups or in none, and the topology may name yet another. So 
 states decide: a slot goes to the group with its newest complete copy, and the other groups delete
 theirs. A slot without any copy starts again empty.
 
-The groups are changed only by the ordinary operations of a move. After an interruption, the next
-run comes to the same decisions.
+The groups are changed only by the ordinary operations of a move: the source freezes the slots
+(``FreezeSlots``), the target expects, imports and activates them, and the source deletes its rows
+(``ForgetSlots``). ``ReleaseMove`` calls a move off on either side. Later moves have higher ids.
+After an interruption, the next run comes to the same decisions.
 """
 
 from collections.abc import Iterator, Mapping
@@ -49,6 +51,7 @@ def settle_slots(topology: Topology, groups: Mapping[GroupId, StoredGroup]) -> i
     for key, group in groups.items():
         if operations := list(_end_moves(key, machines[key], owners, new_move_ids)):
             group.append(operations)
+        # Each operation may delete only a part of the rows.
         while machines[key].moves:
             group.append([ForgetSlots(move) for move in sorted(machines[key].moves)])
     lost = tuple(slot for slot in ALL_SLOTS if owners[slot] == NOBODY)
@@ -92,6 +95,7 @@ def _end_moves(
         is_leaving = move.phase is MigrationPhase.LEAVING
         if move.phase is MigrationPhase.FORGETTING:
             continue
+        # The source still serves the slots, and no rows have been copied yet.
         if move.phase is MigrationPhase.FINISHING:
             yield ReleaseMove(number, move.slots)
         # Keep the slots by calling off an outgoing move, or by completing an incoming one.
@@ -111,6 +115,7 @@ def _end_moves(
 
 def _serve_empty(move: int, slots: tuple[Slot, ...], group: GroupId) -> list[MoveOperation]:
     """Return a move that brings slots without any rows to a group."""
+    # The progress after a single, empty page.
     done = CopyProgress(1, b"", page_check(NOTHING_YET, (), b"", complete=True), complete=True)
     return [
         ExpectSlots(move, slots, NOBODY, group),

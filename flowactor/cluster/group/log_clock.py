@@ -1,9 +1,10 @@
 """Log time: the clock for timers, timeouts and expiries in the replicated state.
 
-It starts from the stamp of the last committed batch and advances with this node's monotonic clock.
-A follower counts from the arrival of that batch, because it may learn of the commit a tick later.
-It never goes back and never stops. Wall clocks can only move it forward, and only to a time that a
-majority of them has reached.
+The leader *stamps* each batch of operations with log time. Log time starts from the stamp of the
+last committed batch and advances with this node's monotonic clock. A follower counts from the
+arrival of that batch, because it may learn of the commit a tick later. Stamps never go back,
+although ``now_ns`` may when a follower adopts a stamp that arrived late. Log time never stops. Wall
+clocks can only move it forward, and only to a time that a majority of them has reached.
 
 While voters change, both sets need such a majority. A voter without a recent report counts as
 behind all others, which can delay timers but never fires them early. A request for a session
@@ -80,6 +81,7 @@ class LogClock:
         """The stamp for a new batch: log time, moved forward to the confirmed wall clock time."""
         before_ns = self.now_ns()
         wall_ns = self._confirmed_ns()
+        # A new group starts at 0, so its first stamp is not reported as a leap.
         is_leap = self._stamp_ns > 0 and wall_ns - before_ns > _LEAP_NS
         self.follow(max(before_ns, wall_ns))
         if is_leap:

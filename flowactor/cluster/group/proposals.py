@@ -44,7 +44,8 @@ class PendingOperation:
         sent_ns: when it was last sent to the leader, on the monotonic clock.
         deadline_ns: the latest deadline of its clients, on the monotonic clock.
         appended_term: the term in which this node, as leader, appended it; 0 if it was forwarded.
-        times_sent: how often it was sent.
+        times_sent: how often it was sent. This must never be too low, because ``overloaded`` takes
+            1 as proof that it is in no log.
         promise: settled with the reply.
         users: the number of waiting clients.
         maybe_applied: a snapshot has replaced entries that may have contained it.
@@ -61,7 +62,11 @@ class PendingOperation:
 
 
 class Proposals:
-    """Pending operations by (session, sequence). Duplicate requests share one outcome."""
+    """Pending operations by (session, sequence). Duplicate requests share one outcome.
+
+    ``leading_term`` is the current term if this node leads the group, and otherwise 0. Failing a
+    promise does not remove its operation. That happens when its last client calls ``leave``.
+    """
 
     def __init__(self) -> None:
         self._pending: dict[Key, PendingOperation] = {}

@@ -7,6 +7,9 @@ A read passes through three stages. *New*: requested by this node, or by a peer 
 leads. *Asked*: a request to the leader's core is in flight. *Indexed*: the leader returned a read
 index, which this node has yet to apply. All new reads share one request, known by its token. When a
 request can no longer be answered, this node's reads become new again, and peers must ask elsewhere.
+
+A read must never join a request that was sent before the read began. That request's index might
+lack a write that has been acknowledged since.
 """
 
 import heapq

@@ -81,7 +81,7 @@ class NodeContext:
         on_tick: called on every tick of a group, after the group's own callbacks.
         on_migration: called soon after a group has reached the next stage of a slot migration.
         is_busy: whether the node has pending work for a group that needs ticks.
-        quiet_ticks: see ``RaftConfig``.
+        quiet_ticks: the idle ticks before a leader stops its group's heartbeats; 0 for never.
         level: the highest feature level that this node supports.
     """
 
@@ -224,7 +224,7 @@ class Replicas:
             replica.group.receive(sender, envelope)
 
     def on_node_change(self, node: NodeId, silent_ticks: int) -> None:
-        """Tell all groups that a node failed or came back (see ``GroupActor.on_node_change``)."""
+        """Tell all groups that a node failed or came back. A group wakes if that concerns it."""
         for replica in self._replicas.values():
             replica.group.on_node_change(node, silent_ticks)
 
@@ -249,6 +249,8 @@ class Replicas:
         if is_new_disk and founders:
             initial = _InitialState(founders, all_slots=True)
             store.found(GroupId(1), Configuration(founders, context=encode(initial)))
+        # A group's generation numbers its state files. The log keeps it even for a deleted group,
+        # which is how ``_left`` survives a restart.
         generations = store.generations()
         self._left.update(generations.keys() - set(store.groups()))
         remove_leftovers(self._context.disk, generations)
@@ -279,11 +281,11 @@ class Replicas:
 
     def _open(self, group: GroupId, generation: int) -> None:
         context = self._context
-        management = group == MANAGEMENT_GROUP
+        is_management = group == MANAGEMENT_GROUP
         states = StateFiles(
             context.disk,
             group,
-            MANAGEMENT_TABLES if management else EXECUTION_TABLES,
+            MANAGEMENT_TABLES if is_management else EXECUTION_TABLES,
             self._state_worker,
             on_failure=context.on_failure,
             generation=generation,
@@ -292,7 +294,7 @@ class Replicas:
         cache_bytes_max = context.compaction.cache_bytes_max
         restored = self._store.recover(group, states.current.applied_index, cache_bytes_max)
         restore = (
-            ManagementMachine if management else machine_factory(restored, self._context.level)
+            ManagementMachine if is_management else machine_factory(restored, self._context.level)
         )
         machine = restore(states.current)
         config = context.raft(
@@ -344,7 +346,7 @@ class Replicas:
             runs = machine.open_by_type.total() if isinstance(machine, Machine) else 0
             context.observer(Recovered(group, actor.applied, last_index, runs))
         replica = self._replicas[group] = Replica(actor, states, callbacks, self._nursery, probe)
-        if not management:
+        if not is_management:
             self._groups = {**self._groups, group: replica.group}
             self._attach(replica)
 

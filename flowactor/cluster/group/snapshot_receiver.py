@@ -84,6 +84,7 @@ class SnapshotReceiver:
         """Whether the core may process this message. It may install only a snapshot that is here,
         so any other message counts as lost on the network.
         """
+        # The core does not install a snapshot that it has already passed, so it needs no file.
         if install.snapshot.index <= commit_index:
             return True
         held = self._offer if self._phase is _Phase.HELD else None
@@ -117,6 +118,8 @@ class SnapshotReceiver:
         is_new_snapshot = previous is None or previous.digest != offer.digest
         if is_new_snapshot or self._phase is _Phase.IDLE:
             self._phase = _Phase.BEGINNING
+            # If jobs of the previous transfer still use the file, the last of them calls
+            # ``_begin``.
             self._attempts += 1
             if not self._jobs:
                 self._begin()

@@ -187,7 +187,10 @@ class SnapshotSender:
         self._requested.update(dict.fromkeys(peers))
 
     def tick(self, peers: Mapping[NodeId, PeerStatus]) -> None:
-        """Continue all transfers and begin new ones; ``peers`` is the leader's view of them."""
+        """Continue all transfers and begin new ones; ``peers`` is the leader's view of them.
+
+        A peer's ``match_index`` is the last entry that it is known to have.
+        """
         self._allowance = self._transfer_rate().tick_bytes_max
         now_ns = self._clock.monotonic_ns()
         for peer, transfer in list(self._transfers.items()):
@@ -421,6 +424,7 @@ class SnapshotSender:
         self._pump(peer, transfer)
 
     def _give_up(self, peer: NodeId, reason: str) -> None:
+        """End a failed transfer. Staging None tells the core, which may request another one."""
         del self._transfers[peer]
         self._not_before_ns[peer] = self._clock.monotonic_ns() + _PAUSE_NS
         self._observer(SnapshotFailed(self._group, peer, reason))

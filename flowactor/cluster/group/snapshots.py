@@ -93,7 +93,7 @@ class Snapshots:
         )
 
     def admits(self, message: Message, commit_index: int) -> bool:
-        """Whether the core may process this message (see ``SnapshotReceiver.admits``)."""
+        """False for an ``InstallSnapshot`` that needs a file which is not complete here."""
         if isinstance(message, InstallSnapshot):
             return self._receiver.admits(message, commit_index)
         return True
@@ -135,6 +135,7 @@ class Snapshots:
         held_index = self._sender.held_index
         for index in kept:
             held_index = index if held_index is None else min(index, held_index)
+        # The index up to which the policy wants to delete entries, or None if it wants nothing.
         target = self._compaction.target(size, applied, peers.values(), held_index)
         if target is None:
             return False

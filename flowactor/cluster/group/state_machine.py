@@ -79,7 +79,11 @@ def reply_key(operation: AwaitedOperation) -> tuple[SessionId, int]:
 def apply_entry(
     machine: StateMachine, entry: Entry, known: Mapping[bytes, Advance]
 ) -> ApplyResult | None:
-    """Apply a committed log entry to the machine. Returns None if the entry has no content."""
+    """Apply a committed log entry to the machine. Returns None if the entry has no content.
+
+    ``known`` has activations that this node has proposed, by their encoding, which saves decoding
+    them. The result is also None if the management machine ignores a joint configuration.
+    """
     match entry.kind:
         case EntryKind.PAYLOAD:
             return machine.apply(entry.index, entry.term, decode_batch(entry.data, known))

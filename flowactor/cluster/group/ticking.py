@@ -77,6 +77,8 @@ class Ticking:
         self.rests = rests
         wake_ns = None if rests else self._next_ns
         if left_ns is not None:
+            # Even a resting group checks a distant timer regularly, because log time can leap
+            # forward.
             latest_ns = now_ns + _REST_NS if wake_ns is None else wake_ns
             wake_ns = min(latest_ns, now_ns + max(0, left_ns))
         self.wake_ns = wake_ns

@@ -1,7 +1,7 @@
 """Connections to the other nodes. Each pair of nodes has one, shared by all groups and requests.
 
-The node with the lower id dials. If the other node has no connection for a while, it probes: it
-connects, learns whether it is still a member, and hangs up.
+The node with the lower id dials. If the other node has no connection for a while, it *probes*: it
+connects with the role ``KNOCK``, learns whether it is still a member, and hangs up.
 
 A connection sends all queued messages in one frame, drops the oldest beyond its limit, and
 reconnects forever with backoff. It never blocks anything else: a failure only loses messages, from
@@ -14,9 +14,8 @@ to keep. The usual rules for that lose messages or flap.
 listener cannot replace a dead connection until the other side notices, which TCP's user timeout
 bounds.
 
-A probe is a hello with the role ``KNOCK``. A *mark* is a counter in a node's data directory, by
-which peers recognize an old copy of it. ``TakenOut`` is a peer's answer that this node was removed,
-or has such a copy.
+A *mark* is a counter in a node's data directory, by which peers recognize an old copy of it.
+``TakenOut`` is a peer's answer that this node was removed, or has such a copy.
 """
 
 from collections.abc import Callable, Container, Mapping
@@ -455,6 +454,7 @@ class PeerConnections:
                             for envelope in frames.unpack(frame, PeerMessage):
                                 self._dispatch(link, envelope, nursery, serve)
             finally:
+                # If a newer connection has replaced this one, the link's state belongs to that one.
                 if link.connection is connection:
                     self._disconnected(link)
 

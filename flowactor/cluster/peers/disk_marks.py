@@ -10,7 +10,8 @@ node states its mark in every hello and sends each new one to the peers that it 
 store the latest. A node with a lower count, or with the same count and another word, is refused
 before any Raft message. It is told the expected mark, and stops permanently if it has never had
 that one. A copy passes if no mark was written after it was taken. A hello that the network has
-delayed is refused in the same way, so only the node itself ever reports an old copy.
+delayed is refused in the same way, but the node then finds that its current mark is not behind, and
+connects again. So only the node itself ever reports an old copy.
 
 For example:
 
@@ -20,8 +21,9 @@ For example:
 4. The peer refuses it and names the mark 9. Node 1 sees that it has lost data, and stops.
 
 The peers that know the latest mark may be down when an old copy starts, and others let it in. So
-each new mark is sent together with all known marks of other nodes. A node that finds a mark of its
-own there which it has never had stops too. Nodes of level 1 have no marks and are always accepted.
+each new mark is sent together with the known marks of the sender's other partners in voting. A node
+that finds a mark of its own there which it has never had stops too. Nodes of level 1 have no marks
+and are always accepted.
 
 **Why marks.** A copy has the same directory id as the original. Terms and commit indexes cannot
 reveal it either, because a follower that was merely down also has lower ones. The random word
@@ -78,7 +80,7 @@ class DiskMarks:
         node: the id of this node.
         disk: stores the marks.
         word: a random word for this process.
-        send: sends marks to all connected peers that support them.
+        send: sends marks to the connected peers that may vote with this node or share its machine.
         on_outdated: called with the expected mark if this node's own directory is an old copy.
         on_failure: called with disk errors.
 

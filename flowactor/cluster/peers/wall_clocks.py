@@ -84,6 +84,7 @@ class WallClocks:
             return heartbeat
         wall_ns = self._clock.now_ns()
         now_ns = self._clock.monotonic_ns()
+        # Without an earlier reading, the zeros make it look as if the clock had been set.
         stated_ns, at_ns = self._stated.get(node, (0, 0))
         passed_ns = now_ns - at_ns
         if passed_ns < _INTERVAL_NS and abs(wall_ns - stated_ns - passed_ns) < NANOSECONDS:

@@ -90,7 +90,11 @@ class CodeClient(Protocol):
         """The code disagrees with the committed history."""
 
     def on_blocked(self, reason: str, *, counts: bool) -> None:
-        """The code has blocked its thread, and was interrupted."""
+        """The code has blocked its thread, and was interrupted.
+
+        If the interruption ``counts``, it uses up one of the run's tries before it is parked. It
+        does not count for a query, for postponed code, or if the history changed during a replay.
+        """
 
     def wake(self) -> None:
         """Take a turn soon."""
@@ -103,7 +107,8 @@ class CodeSession:
         continues: the last activation was cut short and needs no event to continue.
         calls: how to execute steps that have not begun yet.
         activating: the activation in progress.
-        activations_max: at least the number of activations in the history.
+        activations_max: an upper estimate of the activations in the history, not a limit. A replay
+            sets it to its number of rows. The longer the history, the later an idle run is evicted.
 
     Args:
         source: None if this node does not have the code. The session then stays closed.
@@ -170,7 +175,10 @@ class CodeSession:
         self.calls.clear()
 
     def release(self) -> None:
-        """Forget the client, which has discarded the interpreter and will open no other."""
+        """Forget the client, which has discarded the interpreter and will open no other.
+
+        The client and the session refer to each other, so this lets both be freed at once.
+        """
         del self._client
 
     def replay(self, request: Replay) -> None:
@@ -223,6 +231,7 @@ class CodeSession:
 
     def _submit(self, request: Request, run: RunState | None = None) -> None:
         assert self._code is not None, "only an open session takes requests"
+        # Only the outcome of an activation is checked against the run's epoch and position.
         epoch, position = (0, 0) if run is None else (run.epoch, run.position)
         ticket = Ticket(self._run_id, self._generation, epoch, position)
         was_submitting = self._is_submitting
@@ -292,6 +301,7 @@ class CodeSession:
                 assert_never(answer)
 
     def _settle(self, promise: Promise[bytes], outcome: bytes | FlowactorError) -> None:
+        """Pass a query's outcome to its caller. This is unrelated to ``settle``."""
         if isinstance(outcome, bytes):
             promise.set(outcome)
         else:

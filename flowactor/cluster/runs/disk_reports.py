@@ -1,4 +1,6 @@
-"""Tells a group when this node's disk is nearly full. ``machine.full_disks`` has the design."""
+"""Tells a group when this node's disk is nearly full. If too few voters have space, the group stops
+its runs while a reserve is left for cleaning up (``machine.full_disks``).
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -17,7 +19,7 @@ class DiskReports:
     """Measures the disk at every tick of one group. A group that writes nothing has no ticks.
 
     Attributes:
-        space: like ``ports.Disk.space``.
+        space: returns the free and the total bytes of the disk, or zeros if they are unknown.
     """
 
     def __init__(self, group: ExecutionGroup, node: NodeId, observer: Observer) -> None:

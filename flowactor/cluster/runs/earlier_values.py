@@ -22,11 +22,12 @@ collections are stored whole. Any value in the history can be a base.
 
 **A change must preserve** these rules, or a row could restore other bytes than were proposed:
 
-- The pieces of a value, joined in order, are exactly ``_Sealed.stored``. Elsewhere, ``stored`` is
-  usually the function that reads a history row by its number.
+- The pieces of a value, joined in order, are exactly ``_Sealed.stored``. (A parameter of the type
+  ``Stored`` has the same name, but is a function that reads a history row by its number.)
 - Values are sealed in the order in which they occur in the encoded row, because ``_without_shared``
   only searches forwards.
-- References go only to rows from ``first`` on, since earlier rows may be deleted.
+- References go only to rows from the first visible one (``first``) on, since earlier rows may be
+  deleted.
 """
 
 from collections.abc import Callable, Sequence
@@ -379,7 +380,7 @@ def _sealed_from(
     For example, let ``similar`` be 900 bytes at offset 40 of row 7, and ``own_row`` be -1. The
     parts ``[b"new", range(100, 900)]`` then become the pieces ``(-1, 0, 3)`` and ``(7, 140, 800)``.
     """
-    stored = b"".join(similar[x.start : x.stop] if isinstance(x, range) else x for x in parts)
+    sealed_value = b"".join(similar[x.start : x.stop] if isinstance(x, range) else x for x in parts)
     all_pieces: list[Piece] = []
     for part in parts:
         if isinstance(part, range):
@@ -400,10 +401,12 @@ def _sealed_from(
             layout += adjacent
         else:  # new bytes and dropped references merge into one piece of the new row
             layout.append((own_row, len(new_bytes), size))
-            new_bytes += stored[offset : offset + size]
+            new_bytes += sealed_value[offset : offset + size]
         offset += size
-    # ``_without_shared`` recognizes a value without references by ``own is stored``.
-    return _Sealed(stored, bytes(new_bytes) if kept_references else stored, tuple(layout), None)
+    # ``_without_shared`` recognizes a value without references by ``value.own is value.stored``.
+    return _Sealed(
+        sealed_value, bytes(new_bytes) if kept_references else sealed_value, tuple(layout), None
+    )
 
 
 def _without_shared(
@@ -437,6 +440,7 @@ def _hint(stored: bytes) -> tuple[int, bytes, bytes]:
 
 
 def _large_values(row: bytes) -> list[bytes]:
+    """Return the large values in an encoded row. The conversion only visits them."""
     found: list[bytes] = []
 
     def note(value: bytes) -> bytes:

@@ -74,8 +74,8 @@ class LargeValuesOfRun:
         return self._group.activations.enter(self, size, self._wake)
 
     def update(self, activating_at: int | None, results: Iterable[StepCompleted]) -> None:
-        """Call this after each turn of the run's actor, with the position of the activation that
-        is not committed yet, if any.
+        """Call this each time the run's actor has handled its mail, with the position of the
+        activation that is not committed yet, if any.
         """
         # The run no longer asks for a turn, and the activation that had it is over.
         if not self._has_asked and activating_at != self._position:

@@ -89,7 +89,10 @@ class Courier:
             self._begin_rounds(only_messages=True)
 
     def tick(self) -> None:
-        """Retry failed deliveries, and send acknowledgements that were not sent with a message."""
+        """Retry failed deliveries, and send acknowledgements that were not sent with a message.
+
+        An *acknowledgement* tells the target which of its answers the outbox has recorded.
+        """
         if self.is_busy:
             self._begin_rounds(only_messages=False)
 
@@ -188,12 +191,12 @@ class RoutedGroups:
         self._failures: Final[Counter[int]] = Counter()
 
     def group_of(self, slot: Slot) -> GroupId:
-        """See ``OtherGroups``."""
+        """Return the group that serves a hash slot by this node's topology, or 0 if unknown."""
         slots = self._topology().slots
         return slots[slot] if slots else GroupId(0)
 
     def deliver(self, group: GroupId, operation: Deliver) -> Promise[Delivered]:
-        """See ``OtherGroups``."""
+        """Send the operation in a task. The promise is settled within ``DELIVER_SECONDS``."""
         promise: Promise[Delivered] = Promise()
         request = Request.without_session(
             operation, timeout_ms=int(DELIVER_SECONDS * 1000), group=group
@@ -222,7 +225,7 @@ class RoutedGroups:
         return await (self._serve()(request) if peer is None else self._peers.relay(peer, request))
 
     def watch(self, promise: Promise[Any], done: Callable[[Promise[Any]], None]) -> None:
-        """See ``Watch``."""
+        """Call ``done`` from a task once the promise is settled, even if it has failed."""
         self._tasks.start_soon(_watch, promise, done, name="courier")
 
 

@@ -57,7 +57,7 @@ def next_activation(
     Args:
         group: has the run.
         run: an open run.
-        results: of its steps. Those that were recorded are removed.
+        results: the results of its steps. This deletes the results of steps that have left the run.
         continues: the code needs no event to continue.
         singly: the code has blocked or killed a process. A keyed actor then gets one message at a
             time, so that it is parked at the message that is to blame.
@@ -73,6 +73,8 @@ def next_activation(
         if size >= LARGE_BYTES_MIN and not may_take(run, size):
             return None
         now_ns = max(group.clock.now_ns(), run.now_ns)
+        # A result is recorded in the activation itself, so it is both its ``consumed`` and its
+        # event.
         return Activate(now_ns, completed, completed, last_turn=None, level=group.machine.level)
     numbers = sorted(run.inbox)
     offered: list[int] = []  # an actor's messages, which stay in the inbox while a handler is busy

@@ -162,7 +162,11 @@ class OwnerLeases:
         self._proposed_ns: Final[dict[NodeId, int]] = {}
 
     def tick(self) -> None:
-        """Propose all operations that are due."""
+        """Propose all operations that are due.
+
+        The branches are not in chronological order. ``_undeclared`` is None until this process is
+        registered, so queues and schedules are declared after the announcement in the last branch.
+        """
         if not self._group.leader:
             return
         if self._group.sealer.lacks_key:
@@ -329,6 +333,7 @@ class OwnerLeases:
                 app = self._older_app
             else:
                 app = self._undescribed_app
+            # The group keeps no entry for an empty app.
             expected = None if app.is_empty else app
             return None if known == expected else app
         new = machine.declarations.new_among(self._undescribed_app.declarations)
@@ -355,7 +360,7 @@ class OwnerLeases:
 
     @property
     def is_announced(self) -> bool:
-        """True if this process may serve: see ``announced``."""
+        """True once startup is over, and this process may serve. It never becomes False again."""
         return self._registered.done
 
     async def announced(self) -> None:

@@ -138,6 +138,7 @@ def replay_of(group: ExecutionGroup, run_id: RunId, side: UserCode) -> Replay:
         return Replay(HistoryPages(group, run_id, side))
     # A keyed actor's state is stored, so only the message in progress has to be replayed.
     rows = HistoryPages(group, run_id, side, actor.current_row) if actor.current else ()
+    # The empty key selects the first page of the actor's state.
     return Replay(rows, actors.rows.page(run_id, b""))
 
 
@@ -175,8 +176,8 @@ def query_by_replay(
     name: str,
     arguments: bytes,
 ) -> bytes:
-    """Answer a query of a run that has no interpreter on this node, because it is closed, or cold
-    and parked. Raises like ``query_history``.
+    """Answer a query of a run that has no interpreter on this node, because it is closed, or is
+    parked and has no standbys (``standby="cold"``). Raises like ``query_history``.
     """
     rows = HistoryPages(group, run.run_id, InlineCode())
     return query_history(source_of(run, definition, group.sealer), rows, name, arguments)

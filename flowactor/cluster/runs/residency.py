@@ -63,7 +63,8 @@ class IdleRuns:
         kept_max: how many stay in memory.
         seconds_per_activation: the minimum idle time before a run is dropped, for each activation
             in its history.
-        waiting_runs: see ``World``.
+        waiting_runs: in a simulation, how many waiting runs per voter stay in the state machine.
+            None on a real node.
 
     Attributes:
         unloading: says when idle runs also leave the state machine.
@@ -139,6 +140,7 @@ class YoungRuns:
         self._until_ns: Final[dict[RunId, int]] = {}  # earliest first
         # The runs whose latest activation has scheduled no step.
         self._waiting: Final[set[RunId]] = set()
+        # How often each run's time as a young run has been extended.
         self._renewals: Final[dict[RunId, int]] = {}
 
     def __len__(self) -> int:

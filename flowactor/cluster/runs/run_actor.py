@@ -187,6 +187,8 @@ class RunActor:
         self._observer: Final = observer
         run = group.machine.runs[run_id]
         self._workflow_id: Final = run.workflow_id
+        # A keyed actor is a user's long-lived object with stored state, not an actor like this
+        # class.
         self._is_keyed: Final = run.version == ACTOR_VERSION
         self._side: Final = side or InlineCode()
         source = None
@@ -290,7 +292,7 @@ class RunActor:
 
     @property
     def replay_progress(self) -> tuple[int, int]:
-        """See ``CodeSession``."""
+        """The rows that a replay in progress has read, and their total. Otherwise zeros."""
         return self._code.replay_progress
 
     @property
@@ -464,7 +466,7 @@ class RunActor:
             self._code.follow(committed)
 
     def on_diverged(self, diverged: Diverged) -> None:
-        """See ``CodeClient``."""
+        """Stop interpreting the run and record why. As the owner, the actor then parks it."""
         self._discard_code()
         self.diverged = diverged.mismatch
         self._divergence = diverged
@@ -522,11 +524,13 @@ class RunActor:
 
     @property
     def waits_for_code(self) -> bool:
-        """See ``CodeClient``. An owner has nothing to do until its proposal is committed."""
+        """True if an answer of the code should wake this actor. An owner has nothing to do until
+        its proposal is committed.
+        """
         return self._proposed is None or self._check_steps or bool(self._queries)
 
     def wake(self) -> None:
-        """See ``CodeClient``."""
+        """Ask for a turn soon."""
         self.tell(Recheck())
 
     # -- owning -----------------------------------------------------------------------------------
@@ -670,6 +674,7 @@ class RunActor:
         )
         if request is not None:
             if self._is_keyed and (cluster := self._steps.runner.cluster()):
+                # ``cluster`` is (origin, id). Unlike the id, the origin survives a restore.
                 request = evolve(request, origin=cluster[0])
             self._code.activate(run, request)
 

@@ -33,6 +33,10 @@ invariant (``AssertionError``) does stop the node, as nothing it did afterwards 
 ``_calls.holds_back`` is true for a run whose code may have killed an earlier process, until the
 group has learned of that. Such a run must not get an actor yet, or it could kill this process
 before the report.
+
+A ``StepsDue`` without steps makes an actor compare all its steps with the state. "Actor" alone
+means a ``RunActor``. A *keyed* actor (``ACTOR_VERSION``, ``ActorWoke``) is a user's object, and a
+kind of run.
 """
 
 from collections.abc import Callable, Container, Iterable, Sequence
@@ -482,6 +486,7 @@ class RunActors:
     def _advanced(self, notice: notices.Advanced) -> None:
         run_id = notice.run_id
         commands = notice.advance.commands
+        # ``version`` is 0 if the run continues in its current version.
         if commands and type(last := commands[-1]) is ContinueAsNew and last.version:
             self._replace_actor(run_id)
         elif actor := self._actors.get(run_id):

@@ -38,6 +38,7 @@ class RunScheduler:
     _tasks: trio.Nursery
 
     def __init__(self) -> None:
+        # The capacity does not matter, because actors are added with ``put_always``.
         self._due: Final[Mailbox[_ScheduledActor]] = Mailbox("runs", 1)  # each actor at most once
         # The actors that were taken from ``_due``, and still wait for their turn.
         self._queued: Final[deque[_ScheduledActor]] = deque()
@@ -46,7 +47,7 @@ class RunScheduler:
         self._actors: Final[dict[_ScheduledActor, None]] = {}
 
     def add(self, actor: RunActor, on_end: OnEnd) -> None:
-        """See ``ActorScheduler``."""
+        """Give the actor a turn soon, and then whenever it has mail, until it ends."""
         scheduled = _ScheduledActor(actor, on_end)
         self._actors[scheduled] = None
         actor.on_mail = partial(self._due.put_always, scheduled)
@@ -140,7 +141,7 @@ class _ScheduledActor:
     def start_soon(
         self, async_fn: Callable[..., Awaitable[Any]], /, *args: Any, name: object = None
     ) -> None:
-        """See ``Tasks``."""
+        """Start a task of the actor. ``on_end`` waits for it, and its error crashes the actor."""
         self._running += 1
         self._nursery.start_soon(self._run_task, async_fn, args, name=name)
 

@@ -162,12 +162,14 @@ class RunSpans:
                         self._record(self._of_command(run, name, notice))
 
     def _of_command(self, run: RunSummary, name: str, advanced: Advanced) -> EndedSpan:
+        """The span of a patch or a continue-as-new. It has no duration."""
         key = f"{run.run_id}@{advanced.position}:{name}"
         at_ns = self._group.machine.clock_ns
         plan = SpanPlan(name, key, self._plan(run), self._identity(run))
         return EndedSpan(plan, at_ns, at_ns, {"flowactor.node": self._node}, None)
 
     def _sent(self, run: RunSummary, name: str, sent: MessageSent) -> EndedSpan:
+        """The span of a message to another run. It has no duration."""
         key = f"{run.run_id}>{sent.send.target}:{sent.number}"
         at_ns = self._group.machine.clock_ns
         parent: SpanPlan | TraceContext
@@ -269,6 +271,7 @@ def _span_name(action: object) -> str:
 
 
 def _totals(info: StepInfo) -> Attributes:
+    """The attributes of a step's span that are known only at its end. Zeros are left out."""
     reports = info.reporter
     assert isinstance(reports, AttemptReports)
     totals = {

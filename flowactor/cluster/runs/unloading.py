@@ -138,6 +138,7 @@ class Unloader:
             self._group.propose(encode(UnloadRuns(tuple(chosen))))
 
     def _judge(self, run: RunState, replay_length: Callable[[RunState], int | None]) -> _Verdict:
+        """Decide whether to unload a run that this node owns."""
         machine = self._group.machine
         now_ns = self._group.clock.now_ns()
         definition = self._app.find(run.workflow_type, run.version)
@@ -145,6 +146,7 @@ class Unloader:
             return _Verdict.KEEP
         if not machine.dormancy.may_unload(run):
             return _Verdict.KEEP
+        # ``run.now_ns`` is the time of its latest activation.
         waited_ns = now_ns - max(run.now_ns, self.woken_ns.get(run.run_id, 0))
         if waited_ns < self._idle_ns:
             return _Verdict.ASK_AGAIN

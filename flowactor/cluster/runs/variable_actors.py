@@ -10,9 +10,10 @@ replica calls each actor that has mail.
 
 **Updates.** ``update()`` reads a value, calls the user's function, and sends a compare-and-set.
 When many updaters do that at once, all but one of them lose and must retry. So the actor answers
-their reads one at a time, and a turn lasts until the variable has a new version. Turns only avoid
-wasted writes. The state machine still compares the version of every write, so it is always safe to
-admit another updater. The actor does that when a turn takes too long.
+their reads one at a time. An updater is known by its client's *ticket*, and its *turn* lasts until
+the variable has a new version. Turns only avoid wasted writes. The state machine still compares the
+version of every write, so it is always safe to admit another updater. The actor does that when a
+turn takes too long.
 
 These are the special cases:
 
@@ -61,7 +62,8 @@ OnOutcome = Callable[[Reply | FlowactorError], object]
 
 class _Write:
     """A change of the variable. The actor receives this message to propose the change, and again
-    if its caller leaves. The outcome goes straight to the caller, which saves the actor a turn.
+    if its caller leaves. The outcome goes straight to the caller, which saves a call of
+    ``process``.
 
     Attributes:
         done: None once the caller has the outcome or has left.
@@ -350,6 +352,7 @@ class VariableActor:
     # -- writes -----------------------------------------------------------------------------------
 
     def _propose(self, write: _Write) -> None:
+        # The caller has already left, or has its outcome.
         if write.done is None:
             return
         try:
