@@ -105,6 +105,7 @@ __all__ = [
     "UnsealError",
     "UpdateFailed",
     "VersionMismatch",
+    "WorkerLost",
     "WorkflowCancelled",
     "WorkflowFailed",
     "WorkflowMisuse",
