@@ -316,7 +316,9 @@ class Reader:
                 value = repr(value)
             if type(value) is str:
                 try:
-                    return read_with_zone(value, read) if value[-1:] == "]" else read(value)
+                    if value[-1:] == "]":
+                        return read_with_zone(value, read, is_json=self.json)
+                    return read(value)
                 except (ValueError, ArithmeticError):
                     pass
             raise expected(name, value)

@@ -191,14 +191,22 @@ def zone_of(value: Any) -> list[Any] | None:
     return [None, fold] if fold else None
 
 
-def read_with_zone(text: str, read: Callable[[str], Any]) -> Any:
-    """Read a time as it is shown in JSON: ``2027-03-27T09:00:00+01:00[Europe/Berlin]``."""
+def read_with_zone(text: str, read: Callable[[str], Any], *, is_json: bool) -> Any:
+    """Read a time as it is shown in JSON: ``2027-03-27T09:00:00+01:00[Europe/Berlin]``.
+
+    If the zone has another offset at that time, as with ``09:00Z[Europe/Berlin]``, JSON input keeps
+    its instant. Such a string in a stored payload keeps its local time, so that replays agree.
+    """
     text, _, key = text.removesuffix("]").rpartition("[")
     plain = read(text)
     made = plain.replace(tzinfo=_zone(key))
     # When clocks go back, a local time occurs twice. Another offset means its second occurrence.
-    # An offset that the zone does not have at that time is not refused: the local time wins.
-    return made if made.utcoffset() == plain.utcoffset() else made.replace(fold=1)
+    if made.utcoffset() != plain.utcoffset():
+        made = made.replace(fold=1)
+    has_other_offset = plain.utcoffset() not in (None, made.utcoffset())
+    if is_json and has_other_offset and isinstance(plain, dt.datetime):
+        return plain.astimezone(made.tzinfo)
+    return made
 
 
 def with_zone(value: Any, rest: Any) -> Any:

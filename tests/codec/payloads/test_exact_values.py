@@ -1,6 +1,7 @@
 """A value comes back equal and of the same type, or is refused where it is handed over."""
 
 import dataclasses
+import datetime as dt
 import json
 import re
 from contextlib import suppress
@@ -213,3 +214,14 @@ def test_json_values_and_typed_patterns_come_back():
     check_round_trip(re.Pattern[str], pattern)
     check_round_trip(re.Pattern[bytes] | None, re.compile(b"a"))
     check_round_trip(Webhook, Webhook(body=body, topics=pattern))
+
+
+@pytest.mark.parametrize("offset", ["Z", "+01:00", "+02:00", "-05:00"])
+@pytest.mark.parametrize("day", ["2027-01-15", "2027-03-28", "2027-10-31"])
+def test_a_zone_in_json_does_not_move_the_instant(day, offset):
+    """That holds for any offset, and also in the nights when the clocks change."""
+    text = f"{day}T02:30:00{offset}"
+    data = payload_from_json(f'"{text}[Europe/Berlin]"', {"at": dt.datetime}, WHERE)
+    (found,) = decode_payload(data, tuple[dt.datetime], WHERE)
+    assert found.tzinfo.key == "Europe/Berlin"
+    assert found.timestamp() == dt.datetime.fromisoformat(text).timestamp()
