@@ -1,7 +1,13 @@
 """The actor of a queue, or of one of its shards: it decides which waiting run begins next.
 
-A run's *key*, such as a customer id, groups it with others for limits and fairness. The state
-machine reports each run's progress to ``hear``:
+A run's *key*, such as a customer id, groups it with others for limits and fairness. Each key has a
+*line* of waiting runs, sorted by priority and arrival. A key whose first run may begin has a
+*turn*, and turns are sorted by that run's priority and then by age. A run holds a *slot*, one unit
+of the concurrency, from its admission until the queue has handled its end. A *shard* has a part of
+the queue's runs, and a share of its concurrency and rate. A *release* is the version number of the
+app that declares the queue.
+
+The state machine reports each run's progress to ``hear``:
 
 1. ``joined``: the run gets a place in its key's line, and ``_line_up`` gives the key a turn.
 2. ``admit`` takes the first turn, moves that key's first run to ``running``, and tells it to begin.
@@ -9,41 +15,38 @@ machine reports each run's progress to ``hear``:
 3. ``began``: sent only if a rate needs to know (``reports``).
 4. ``left``: the slot is free again.
 
+An attempt of a step is treated like a run, and its "run id" also has the name of the step. If it
+leaves without beginning, it reports ``withdrew`` instead of ``left``.
+
 For example, suppose that the runs a1, a2 and b1 wait in a full queue, with the keys a and b. Then
 ``turns`` has a and b. The next free slot goes to a1, and key a gets a new turn behind b. So the
 runs begin in the order a1, b1, a2. Runs without a key share the key "".
 
-``keys`` and ``turns`` must always agree, so call ``_line_up`` after changing a key's runs or
-limits. All attributes are stored, and each ``Map`` is sorted by its keys. ``remind`` schedules a
-message to this actor. A *release* is the version number of the app that declares the queue.
-
-No handler waits, and the work for one run does not depend on the depth of the queue.
-
-A queued run holds its slot from its admission until the queue has handled its end. Each key has its
-own line of runs, sorted by priority and arrival. The eligible keys are sorted by the priority of
-their first run, and then by their last turn. A decision therefore reads only a few rows, however
-long the queue is.
-
-Rates count from when a run begins, not from its admission. An admitted run keeps its share of the
-rate until it begins. Otherwise many runs could begin at once after a failover.
-
-A run can *step aside*, as a parked job does. It gives back its slot and any unused share of the
-rate, but still counts for its key. When it joins again, it is ahead of all runs of its key and
-priority that have never been admitted.
-
-An attempt of a step is treated like a run. Its "run id" also has the name of the step.
+**Rates.** Rates count from when a run begins, not from its admission. An admitted run keeps its
+share of the rate until it begins. Otherwise many runs could begin at once after a failover.
 
 The rate of a key works like a set of tokens: an admission takes one, and it comes back one window
 after the run has begun. All tokens wait in a single map that is sorted by time, so one reminder
 serves any number of keys, and a key that is not used leaves nothing behind.
 
-A run that starts a child in its own queue can deadlock. Two seconds after any change, the queue
-looks for parents whose children are still waiting and cannot get any other run's slot, and treats
-them as deadlocked.
+**Stepping aside.** A run can *step aside*, as a parked job does. It gives back its slot and any
+unused share of the rate, but still counts for its key. When it joins again, it is ahead of all runs
+of its key and priority that have never been admitted.
 
-``self.admit`` is the handler that chooses runs, while the imported ``admit`` sends one admission.
-The names of handlers and attributes are stored, so they must not be renamed. Tests such as
+**Deadlocks.** A run that starts a child in its own queue can deadlock. Two seconds after any
+change, the queue looks for parents whose children are still waiting and cannot get any other run's
+slot, and treats them as deadlocked.
+
+**Reading the code.** ``self.admit`` is the handler that chooses runs, while the imported ``admit``
+sends one admission. ``remind`` schedules a message to this actor, and replaces an earlier reminder
+with the same handler and ``key``. Each ``Map`` is sorted by its keys. Conditions such as
 ``self.aside and ...`` only save a lookup in an empty map.
+
+**What a change must preserve.**
+
+- ``keys`` and ``turns`` must agree, so call ``_line_up`` after changing a key's runs or limits.
+- No handler waits, and a decision reads only a few rows, however long the queue is.
+- All attributes and the names of the handlers are stored, so they must not be renamed.
 """
 
 import datetime as dt
@@ -355,6 +358,7 @@ class QueueActor:
                 self.number += 1
                 self._add((key, -priority, self.number), workflow_id, run_id, ticket)
             elif what == "waits":
+                # Here ``key`` is the child's run id.
                 self._note_child(workflow_id, run_id, key)
             elif what == "throttled":
                 # A step has raised ``RetryAfter``. Here ``ticket`` is the delay in nanoseconds.
@@ -435,8 +439,8 @@ class QueueActor:
         """True if a new run would be next anyway. It then costs no rows in the lines."""
         if self.queue is None or self.pause_note is not None or self.turns:
             return False
-        is_free = not (key and key in self.keys) and not self._is_throttled(key)
-        return is_free and self._has_room(self.queue)
+        is_key_idle = not (key and key in self.keys) and not self._is_throttled(key)
+        return is_key_idle and self._has_room(self.queue)
 
     def _has_room(self, queue: Queue) -> bool:
         """True if the queue's concurrency and rate allow another run now. If the rate will allow
@@ -619,6 +623,7 @@ class QueueActor:
         if first := next(iter(self.returns), None):
             next_due_ns, _ = first
             seconds = max(next_due_ns - now_ns, 0) / 1e9 + 1e-9
+            # Its own key keeps this reminder from replacing the reminder for the queue's rate.
             remind(self.admit, after=seconds, key="keys")
 
     # -- parents that wait for children in this queue ---------------------------------------------

@@ -62,6 +62,7 @@ class Saga:
         """
         _check_not_called("the first argument of saga.step", function)
         await checkpoint()  # a cancelled block begins nothing, so there is nothing to undo
+        # ``covering`` notes that this compensation undoes the calls made inside the block.
         with self._register(undo, args).covering():
             return await function(*args)
 
@@ -72,6 +73,7 @@ class Saga:
         Raises:
             WorkflowMisuse: the block is not open, or ``undo`` cannot be awaited with ``args``.
         """
+        # A fork must assume that this compensation can undo any step of the saga's block.
         self._register(undo, args).without_step()
 
     def _register(self, undo: Callable[..., Awaitable[object]], args: tuple[Any, ...]) -> SagaMarks:
@@ -116,6 +118,7 @@ class Saga:
             return
         failures: list[Exception] = []
         marks.compensating(error)
+        # ``undoing`` labels the steps that are called here as compensations.
         with CancelScope(shield=True), undoing():
             for undo, args, context in registered:
                 with resuming_context(context):
@@ -174,22 +177,23 @@ async def _until_done(
         an at-most-once step.
     """
     seconds = _PAUSE_SECONDS_MIN
-    unrepeatable = list[str]()
+    at_most_once_steps = list[str]()
     while True:
         try:
-            with noting_at_most_once(unrepeatable):
+            with noting_at_most_once(at_most_once_steps):
                 begun: object = undo(*args)
                 if inspect.isawaitable(begun):  # a lambda may have done its work already
                     await begun
         except (AlreadyClosed, NotFound) as error:
+            # The target has ended or does not exist, so another attempt would not help.
             logger.warning("undo %s is left out: %s", _name_of(undo), error)
             return None
         except (InvalidInput, WorkflowMisuse) as mistake:
             return mistake
         except Exception as error:  # noqa: BLE001  # whatever it is, the effect must not stay
-            if unrepeatable:
+            if at_most_once_steps:
                 text = "undo %s failed and is not repeated, because step %s is at-most-once: %r"
-                logger.error(text, _name_of(undo), unrepeatable[0], error)
+                logger.error(text, _name_of(undo), at_most_once_steps[0], error)
                 return error
             logger.warning("undo %s failed, next try in %g s: %r", _name_of(undo), seconds, error)
         else:

@@ -1,12 +1,12 @@
-"""The actor of a schedule. A reminder brings each time, and ``on_end`` the end of each run.
-
-A schedule has one reminder, and handles one scheduled time per message. When it is changed or
-paused, it first handles the times that were already due under the old calendar.
+"""The actor of a schedule, which starts a run for each time in its calendar.
 
 A *time* is one occurrence in the calendar, and a *reminder* is a durable timer that sends the actor
 a message. ``_plan`` sets the reminder for ``go_on``, so it must follow every change to the waiting
 times. ``go_on`` takes a due time, and ``_keep`` starts, buffers or skips it. The run's workflow id
 contains the time.
+
+A schedule has one reminder, and handles one scheduled time per message. When it is changed or
+paused, it first handles the times that were already due under the old calendar.
 
 The signals from ``declare`` to ``retire`` follow the app's code, whose version number is its
 *release*. The updates come from operators.
@@ -169,6 +169,7 @@ class ScheduleActor:
             self.next = None
         if schedule.runs is None:
             self.counted = 0
+        # A schedule that only an operator has created counts as release 0.
         self.schedule, self.release = schedule, max(self.release, 0)
         self.paused |= paused
         self._plan()
@@ -193,8 +194,8 @@ class ScheduleActor:
     def backfill(self, start: dt.datetime, end: dt.datetime) -> int:
         room = BUFFERED_MAX - len(self.backlog)
         end = min(end, now())
-        after = self._schedule.times_after(start - dt.timedelta.resolution)
-        times = list(islice(takewhile(lambda time: time <= end, after), room + 1))
+        times_from_start = self._schedule.times_after(start - dt.timedelta.resolution)
+        times = list(islice(takewhile(lambda time: time <= end, times_from_start), room + 1))
         if len(times) > room:
             raise InvalidInput(f"more than {BUFFERED_MAX} times would wait: backfill in parts")
         for time in times:
@@ -212,6 +213,7 @@ class ScheduleActor:
         self.note = ""
         self.counts = {}
         self.overdue = []
+        # ``running`` stays, because the open runs continue and will report their ends.
         self.buffer, self.backlog, self.recent = Log(), Log(), Log()
         self._note_change()
         remind(self.go_on, after=None)
@@ -237,6 +239,7 @@ class ScheduleActor:
 
     # -- time -------------------------------------------------------------------------------------
 
+    # The ``on_end`` handler of each run. The schedule may have been removed in the meantime.
     @signal
     def ended(self, run: RunHandle[Any]) -> None:
         self.running.pop(run.run_id, None)
@@ -389,6 +392,7 @@ class ScheduleActor:
             if counts and self._schedule.runs is not None:
                 self.counted += 1
         except AlreadyExists:
+            # The event is stored, so ``worded`` keeps the old phrase at older levels.
             self._note(ScheduleEvent(time, "skipped", f"this time {worded('already has a run')}"))
         except FlowactorError as error:
             logger.error("schedule %s could not start its run: %s", self.name, error)

@@ -1,4 +1,8 @@
-"""Supervisors: children that are started again when they fail, as in Erlang/OTP."""
+"""Supervisors: children that are started again when they fail, as in Erlang/OTP.
+
+This is workflow code, so open runs must still replay after a change: keep the order of starts,
+cancellations and timers. ``worded`` gives older runs the earlier wording of an error message.
+"""
 
 import datetime as dt
 from contextlib import suppress
@@ -59,6 +63,7 @@ async def supervise(
     team = _Children(children, _seconds("grace", grace))
     failed_at: list[dt.datetime] = []
     try:
+        # ``Branches`` is a nursery that hides exception groups from the caller.
         async with Branches() as branches:
             await team.start(list(range(len(children))), branches)
             while failure := await team.next_failure():
@@ -166,6 +171,7 @@ def _check(children: tuple[object, ...], strategy: object, max_restarts: object)
 
 def _seconds(name: str, span: object) -> float:
     seconds = span.total_seconds() if isinstance(span, dt.timedelta) else span
+    # ``not seconds >= 0`` also rejects NaN.
     if not isinstance(seconds, int | float) or not seconds >= 0:
         raise InvalidInput(
             f"supervise: {name} is {span!r}, {worded('but it must be')} 0 or more seconds"

@@ -1,4 +1,9 @@
-"""The times at which a timer fires: once, at intervals, or by the calendar of a time zone."""
+"""The times at which a timer fires: once, at intervals, or by the calendar of a time zone.
+
+Workflow code computes these times, so a replay must get the same times and errors as the first
+execution. ``has_level`` is false for a run that follows the rules from before the named change, and
+``worded`` gives such a run the earlier wording of a message.
+"""
 
 import datetime as dt
 import re
@@ -129,9 +134,9 @@ def cron(expression: str, timezone: str = "UTC") -> Timetable:
         ConfigurationError: the expression or the time zone is invalid.
     """
     fields = expression.split()
-    regular = [",".join(map(_regular_term, field.split(","))) for field in fields]
-    is_malformed = len(fields) == 5 and regular != fields
-    meant = " ".join(regular) if is_malformed else expression
+    normalized = [",".join(map(_regular_term, field.split(","))) for field in fields]
+    is_malformed = len(fields) == 5 and normalized != fields
+    meant = " ".join(normalized) if is_malformed else expression
     try:
         timetable = _Calendar(Cron(checked_cron(meant, "cron"), timezone))
     except InvalidInput as error:

@@ -4,9 +4,9 @@ In an *activation*, the run's owner gives some events to the workflow code, and 
 *commands* that the code issues until it waits again. The run's *position* counts its activations,
 so it rejects a duplicate. Its *epoch* counts changes of owner, so it rejects a former owner.
 
-It is valid at exactly one epoch and position (rule *owner_epoch_compare_and_set*), and only if
-everything it consumes exists and all of its commands are possible. Everything is checked before
-anything is changed.
+An ``Advance`` is valid at exactly one epoch and position (rule *owner_epoch_compare_and_set*), and
+only if everything it consumes exists and all of its commands are possible. Everything is checked
+before anything is changed.
 
 An activation that ends the run is refused if signals that it did not see are in the log before it.
 The owner then activates the code again with these signals. Under constant load a run could never
@@ -80,15 +80,16 @@ def apply_advance(live: LiveState, advance: Advance, kept: bytes | None) -> int:
         live.refuse(advance.run_id, "Advance", "the run is not open")
         return 0
     # A run is held while it is paused, delayed or waiting in a queue.
-    stale = "the run is held" if live.hold_of(run.run_id) else _stale(run, advance)
-    if stale:
-        live.refuse(advance.run_id, "Advance", stale)
+    stale_reason = "the run is held" if live.hold_of(run.run_id) else _stale(run, advance)
+    if stale_reason:
+        live.refuse(advance.run_id, "Advance", stale_reason)
         return 0
     if leaves_signals(run, advance) and not live.may_leave_signals:
         live.refused_ends.set(run, run.refused_ends + 1)
         live.refuse(advance.run_id, "Advance", ENDS_TOO_EARLY)
         return 0
     if reason := _unavailable(run, advance) or _impossible(run, advance):
+        # ``stale`` marks a refusal as normal. Here, only a race with a pause is normal.
         live.refuse(advance.run_id, "Advance", reason, stale=is_overtaken(run, advance))
         return 0
     return commit_advance(live, run, advance, kept)
@@ -122,8 +123,10 @@ def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes
         live.refused_ends.set(run, 0)
         live.suspicion.set(run, 0)
     events = tuple([_consume(live, run, item) for item in advance.consumed])
+    # The row takes one event number for itself, and one for each event and command.
     live.record(run, advance, ordinals=1 + len(events) + len(advance.commands), kept=kept)
     live.notices.append(Advanced(run.run_id, run.position, advance, events, run.history_length))
+    # A queue with a rate may be waiting to hear that the run has begun.
     live.queued.advanced(run)
     # Take the number now, because the commands may add further rows.
     row = run.history_length

@@ -4,9 +4,10 @@ The handler is a workflow, and each of its runs is called an *alert*.
 
 A run that fails or times out sends ``StartAlert`` in the log entry that closes it, so there is
 exactly one alert, whatever happens to the nodes or to the run. A parked run sends the message once
-for each position at which it is parked. The target's group chooses the handler, and starts it in
-the queue ``ALERT_QUEUE``, which sets the pace. Alerts and their descendants start no alerts.
-``runs.failing_steps`` decides when a step that keeps failing is reported.
+for each *position* (its number of activations) at which it is parked. The target's group chooses
+the handler, and starts it in the queue ``ALERT_QUEUE``, which sets the pace. Alerts and their
+descendants start no alerts. ``runs.failing_steps`` decides when a step that keeps failing is
+reported.
 
 One entry can park thousands of runs, so parked runs are reported in batches by the following
 entries. They are not reported while no node could run the handler, as in a restart of the cluster.
@@ -15,8 +16,9 @@ A task that waits for its code is normal during a deploy, so it has a grace peri
 **Why.** A hook on the owner would be lost in a crash, and a run that is parked or times out may not
 have an owner.
 
-**Costs.** The state machine cannot take the context out of a sealed input, so the alert stores a
-copy of that whole input. The interpreter builds the handler's argument from the ``Alert``.
+**Costs.** The state machine cannot take the context out of a *sealed* (encrypted or compressed)
+input, so the alert stores a copy of that whole input. The interpreter builds the handler's argument
+from the ``Alert``.
 """
 
 from contextlib import suppress
@@ -173,8 +175,8 @@ class Alerts:
         descendants.
         """
         handler = self._handler() if self.handlers else None
-        is_reported = handler and run.workflow_type not in BUILT_IN_TYPES
-        return handler if is_reported and not self._is_of_alert(run) else None
+        is_reportable = handler and run.workflow_type not in BUILT_IN_TYPES
+        return handler if is_reportable and not self._is_of_alert(run) else None
 
     def _failing_ns(self, run: RunState) -> int:
         """How long a step of this run must keep failing before it is reported, or 0 for never."""
@@ -355,11 +357,12 @@ class Alerts:
         """Start the handler. Its stored input has only what needs no encryption."""
         level = self._live.level
         handler = self._handler()
-        key = alert.task or alert.workflow_type
+        queue_key = alert.task or alert.workflow_type
         # A character takes at most four bytes in UTF-8.
-        place = QueuePlace(ALERT_QUEUE, key[: QUEUE_KEY_BYTES_MAX // 4], 0)
+        place = QueuePlace(ALERT_QUEUE, queue_key[: QUEUE_KEY_BYTES_MAX // 4], 0)
         needed = FAILING_STEPS if alert.step else FAILURE_HANDLERS
         if level < needed or handler is None or state.declarations.refusal(place):
+            # ``Overloaded`` makes the message wait in the outbox for another delivery.
             return Rejected("Overloaded", "no node has declared a failure handler yet")
         names: tuple[str, ...] = ("workflow_id", "run_id", "workflow_type", "version", "parent_id")
         names += ("step",) if alert.step else ()
@@ -368,6 +371,7 @@ class Alerts:
         arguments = payloads.encode_payload([shown], Any, "alert", level=level, described=False)
         run_id = RunId(send.run_id)
         code = (handler.workflow_type, handler.version)
+        # Node 0 means that no owner is preferred.
         start = StartRun(send.target, run_id, *code, arguments, NodeId(0))
         start = evolve(start, filing=Filing(send.attributes), policy=StartPolicy(place=place))
         reply = start.apply(state, alert=alert)

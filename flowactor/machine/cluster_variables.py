@@ -31,7 +31,7 @@ class Variables:
         self._unsaved: dict[str, bytes | None] = {}
         self.changed: dict[str, int] = {}
         """Maps the names of variables that changed in the current log entry to their version (0:
-        deleted).
+        deleted). ``Machine`` empties it after each entry, when it creates the notices.
         """
 
     def read(self, name: str) -> VariableState:
@@ -85,7 +85,7 @@ class Variables:
 
     def digestible(self) -> list[Any]:
         """Plain values that are equal exactly if the variables are equal. Reads all of them."""
-        all_rows = {name: held for _, name, *held in self._rows.scan(VARIABLES.name)}
+        all_rows = {name: columns for _, name, *columns in self._rows.scan(VARIABLES.name)}
         for name, value in self._unsaved.items():
             if not self._versions[name]:
                 all_rows.pop(name, None)

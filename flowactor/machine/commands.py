@@ -8,6 +8,10 @@ These classes are a stored format. Never change the tag in ``@record`` or the or
 field at the end with ``since(level, ...)``, where the *level* is the feature level that all nodes
 must support before it is used.
 
+A command's ``level`` is the lowest level at which a group may record it, and is 1 if the class has
+no such attribute. An ``identity`` is the source of idempotency keys that stay the same after a
+restore from a backup. It is empty if the run id and the call's key already identify the call.
+
 ``site`` is the line of user code that issued the command (``module:function:line``). It is stored
 for diagnostics and never compared: moving a line is not a determinism violation.
 """
@@ -81,11 +85,11 @@ class ScheduleStep:
     """Run the body of a step.
 
     ``name`` is the registered name of the step function. ``local`` marks a ``compute``: only the
-    run's own code can find its function. A timeout of 0 means none. For ``identity`` see
-    ``call_identities``. In a fork, ``earlier`` is the same call of its origin. With a ``place``,
-    each attempt waits until that queue admits it. ``cleanup_ns`` is how long the run waits for a
-    body that is cancelled or times out. ``is_job`` means that this step is all that its run does.
-    A job that ``is_task`` gives its queue slot back during each backoff.
+    run's own code can find its function. A timeout of 0 means none. In a fork, ``earlier`` is the
+    same call of its origin. With a ``place``, each attempt waits until that queue admits it.
+    ``cleanup_ns`` is how long the run waits for a body that is cancelled or times out. ``is_job``
+    means that this step is all that its run does. A job that ``is_task`` gives its queue slot back
+    during each backoff.
     """
 
     step: StepKey
@@ -146,7 +150,7 @@ class CancelTimer:
 @record(25)
 @frozen
 class SetVariable:
-    """Set a replicated variable of the run: a checkpoint."""
+    """Set a replicated variable of the run."""
 
     name: str
     value: Payload
@@ -185,7 +189,8 @@ class CreatePromise:
 @frozen
 class Send:
     """Send a message to the workflow id ``target``. With a ``run_id`` it is for that run only.
-    For ``identity`` see ``call_identities``, and for ``earlier`` see ``ScheduleStep``.
+    In a fork, ``earlier`` is the same call of its origin. ``wanted`` says which answers go to the
+    sender's inbox.
 
     The interpreter copies the arguments to ``given`` if it has no signature for them. That copy is
     recorded only if the owner has filled in defaults; see ``cluster.user_code.untyped_calls``.

@@ -1,9 +1,10 @@
 """Continue-as-new restarts a run's code with new arguments and an empty history, so that a
 long-lived run stays quick to replay. It keeps its run id, so handles and messages still reach it.
 
-Every history row but the first is truncated, and row numbers are never reused. The run's position
-becomes part of all task paths in the new history, so the keys of steps and messages do not repeat.
-The outbox and the children belong to the run id, and are not affected.
+Every history row but the first is truncated, and row numbers are never reused. The run's
+*position*, its number of activations, becomes part of all task paths in the new history, so the
+keys of steps and messages do not repeat. The outbox and the children belong to the run id, and are
+not affected.
 """
 
 from attrs import evolve
@@ -28,6 +29,7 @@ _Message = SignalReceived | UpdateReceived
 
 def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None:
     """Begin the history again with ``RunStarted``, followed by all that the code has not read."""
+    # Read the unread events and the old start before the inbox and the history are cleared.
     unread = _unread(live, run, command.unread)
     old_start = live.history.started(run.run_id) if live.level >= SCHEDULED_TIMES else None
     scheduled = "" if old_start is None else time_of_run(old_start, run.workflow_id)

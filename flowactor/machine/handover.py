@@ -13,6 +13,10 @@ of them it has begun. So the owner decides when the run may go:
 The attempts of a released run have not begun, so they keep their numbers under the next owner. A
 run without a due attempt needs no release. If a step outlasts the time limit, its run changes the
 owner as it would after a crash. All this applies from level 10 on (rule *planned_handover*).
+
+A node that stops first ``is_finishing`` its steps, and gets only the runs that no other node can
+take. Afterwards it is ``draining`` instead, and gets no runs. Its ``incarnation`` changes with each
+start. A run's ``epoch`` counts its owners, so it reveals the release by a former owner.
 """
 
 from typing import Final

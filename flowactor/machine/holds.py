@@ -3,16 +3,19 @@
 A run that is held keeps its status, owner and epoch. It has no activation, and no attempt of a step
 begins. Everything else continues, and waits in its inbox: timers, messages, outcomes of attempts.
 
-A task holds no queue slot during a backoff (rule *backoff_frees_the_slot*, since level 10):
+``Hold`` is a run's current state, while ``Held`` and ``Released`` are rows of its history.
+A hold can have several reasons at once: ``paused``, ``until_ns`` (a delay, or 0) and ``queue`` (the
+queue that has yet to admit the run, or ""). With ``is_aside``, the run does not want a slot yet.
+``is_in_line`` means that only its queue holds the run. ``run.position`` is 0 until its code has
+run. ``queued.ticket`` counts how often it has joined the queue, and ``queued.aside_ns`` is nonzero
+if it has ever stepped aside.
+
+A background *task*, such as a Django task, holds no queue slot during a backoff (rule
+*backoff_frees_the_slot*, since level 10):
 
 1. When an attempt fails, the run *steps aside*: it is held, and its queue gets the slot back.
 2. When the retry is due, the run joins the queue again. Its step is still backing off.
 3. The admission ends the hold, and so the overdue retry begins.
-
-A *task* here is a background task, such as a Django task. ``Hold`` is a run's current state, while
-``Held`` and ``Released`` are rows of its history. ``is_in_line`` means that only its queue holds
-the run. ``run.position`` is 0 until its code has run. ``queued.ticket`` counts how often it has
-joined the queue, and ``queued.aside_ns`` is nonzero if it has ever stepped aside.
 """
 
 from typing import Final
@@ -84,6 +87,7 @@ def postpone(live: LiveState, run: RunState, message: Postpone, digest: bytes) -
     is_queued = bool(hold.queue) and not run.position and live.level >= UNIQUE_WHILE_QUEUED
     if not (hold.until_ns or is_queued):
         return False
+    # Version 0 matches any version.
     if not isinstance(first, RunStarted) or message.version not in (0, run.version):
         return False
     changed = evolve(first, arguments=message.arguments)

@@ -14,13 +14,16 @@ Changes do not become rows at once. Each object only remembers which of its rows
 ``take_writes`` reads their values later. So a step that begins and ends between two calls of
 ``take_writes`` never gets a row in the table of pending steps.
 
+The method ``record`` adds a history row. ``self.records`` is unrelated: it has the tables in which
+features store data for each run, and the *resident* ones are also kept in memory. ``self.load``
+counts busy runs, and has nothing to do with loading. A run's ``epoch`` rises when it is frozen or
+becomes dormant, so that the late operations of its former owner are refused. A run's ``floor_ns``
+keeps its time from going back in a group whose clock is behind.
+
 **What a change must preserve.** A machine that is restored from its rows must equal the one that
 wrote them (``tests/machine/test_machine_properties.py``). A run's own row is written only if the
 run is in ``_changed_runs``, where ``record`` puts it. ``_unschedule_due`` finds items by their
 times, so it must be called before those change.
-
-*Resident* tables are the records of open runs that are also kept in memory. A run's ``floor_ns``
-keeps its time from going back in a group whose clock is behind.
 """
 
 from collections import Counter
@@ -287,6 +290,7 @@ class LiveState:
         for key, step in run.steps.items():
             items.append((step.due_ns, run.run_id, DueKind.RETRY, key))
             items.append((self.failing.of(run, step).alert_ns, run.run_id, DueKind.ALERT, key))
+        # The list has every possible item, but only those in ``due`` are scheduled.
         return min((item for item in items if item in self.due), default=None)
 
     def set_hold(self, run: RunState, hold: Hold | None) -> None:

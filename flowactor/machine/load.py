@@ -1,7 +1,8 @@
 """Counts the busy runs of each owner, so that new work can go to a node that has capacity.
 
-A run is busy while it is not held, and has an event in its inbox or a step in progress. The number
-of open runs would be the wrong measure, because most of them wait for days.
+A run is busy while it has an owner, is not held (paused, delayed or queued), and has an event in
+its inbox or a step in progress. The number of open runs would be the wrong measure, because most of
+them wait for days.
 
 The counts are not stored. They are brought up to date at the end of each log entry, from the runs
 that the entry has changed, so a machine that was restored from rows has the same counts.
@@ -55,7 +56,7 @@ class Load:
         These runs are not counted yet, so that the caller can first move them to a less busy owner.
         It must then ``add`` each of them.
         """
-        woken = []
+        newly_busy = []
         owners = self._owners
         for run_id in self.changed:
             run = self._open.get(run_id)
@@ -64,12 +65,12 @@ class Load:
                 if counted_owner is not None:
                     self.busy[owners.pop(run_id)].remove(run_id)
             elif counted_owner is None:
-                woken.append(run)
+                newly_busy.append(run)
             elif counted_owner != run.owner:
                 self.busy[counted_owner].remove(run_id)
                 self.add(run)
         self.changed.clear()
-        return woken
+        return newly_busy
 
     def _is_busy(self, run: RunState) -> bool:
         if not run.owner or self._holds.of(run.run_id):

@@ -269,6 +269,7 @@ class Machine:
         if self._deadlines.is_due(self._clock_ns):
             self._sessions.expire(self._clock_ns)
             self._fire_due(batch)
+        # ``batch.kept`` has each operation's bytes, or None. They save encoding a history row.
         for logged, encoded in zip(batch.operations, batch.kept, strict=True):
             # An ``Advance`` records one turn of a run's code. A ``SharedAdvance`` is its short
             # form, which refers to values in earlier history rows instead of repeating them.
@@ -456,18 +457,18 @@ class Machine:
         """Apply a client's request at most once. For a repeated request, its session returns the
         earlier reply instead of admitting it.
         """
-        admitted = self._sessions.admit(operation, self._clock_ns)
+        session_or_reply = self._sessions.admit(operation, self._clock_ns)
         reply: Reply
-        if not isinstance(admitted, SessionState):
-            reply = admitted
+        if not isinstance(session_or_reply, SessionState):
+            reply = session_or_reply
         elif not self._slots.serves_all and (moved := self._elsewhere(operation.body)):
             reply = moved
         else:
             reply = operation.body.apply(self._state)
-            # After ``Ending``, as after a redirect, the client repeats the same request. If the
-            # reply were remembered, that request could never succeed.
+            # After ``Ending`` (the run is about to end), as after a redirect, the client repeats
+            # the same request. If the reply were remembered, that request could never succeed.
             if not isinstance(reply, Ending):
-                self._sessions.remember(admitted, operation.sequence, reply)
+                self._sessions.remember(session_or_reply, operation.sequence, reply)
         self._replies.append((operation.session, operation.sequence, reply))
 
     def _elsewhere(self, body: ClientRequest) -> Moved | None:

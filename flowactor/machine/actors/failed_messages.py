@@ -185,6 +185,7 @@ class FailedMessages:
         else:
             self._rows.put(KEPT_MESSAGES.name, (run.run_id, number), None)
             self._add(run, -1)
+        # The notice has the first and the last number of the discarded range.
         self._live.notices.append(MessagesDiscarded(run.run_id, number or 0, number or before.last))
 
     def can_continue(self, run_id: RunId) -> bool:
@@ -198,8 +199,8 @@ class FailedMessages:
 
     def sweep(self, run: RunState, count: int) -> None:
         """Continue the backlogs of an actor, each with at most ``count`` messages."""
-        for name, backlog in sorted(self.backlogs[run.run_id].items()):
-            if name == _DISCARD:
+        for action, backlog in sorted(self.backlogs[run.run_id].items()):
+            if action == _DISCARD:
                 # ``discard`` lowers the count for all of these rows at once.
                 after = 0
                 for number, _ in self._next(run, after, backlog, count):
@@ -212,7 +213,7 @@ class FailedMessages:
                     self._enqueue(run, records.decode(data))
                 self._add(run, -len(rows))
             if not self._next(run, after, backlog, 1):
-                self._backlogs.delete(run.run_id, name)
+                self._backlogs.delete(run.run_id, action)
 
     def _begin(self, run: RunState, name: str) -> None:
         """Start to discard or redeliver all messages that have failed so far."""
@@ -239,7 +240,9 @@ class FailedMessages:
         self._live.notices.append(MessageRedelivered(run.run_id, kept.number, run.inbox_last))
 
     def _add(self, run: RunState, change: int, last: int = 0) -> None:
-        """Change the count of an actor, and the total of its slot and type."""
+        """Change the count of an actor, and the total of its hash slot and type. ``last`` is the
+        number of a message that has just failed, or 0 if messages are removed.
+        """
         if not change:
             return
         before = self._count(run.run_id)

@@ -1,13 +1,13 @@
 """The life cycle of keyed actors: runs that are created by their first message and never end.
 
+An actor is *active* while it is one of the open runs. Otherwise it is *idle*: it has no owner and
+uses no memory on any node.
+
 For example, the first signal to ``Account/ann`` calls ``create``. The owner runs the handler, and
 its activation ends with an ``EndMessage``, whose changes ``advanced`` writes to the actor's rows.
 The actor now *rests*: it is still in memory, with an idle timer running. If no message arrives in
 time, ``fire_due`` unloads it. The next message calls ``wake``, and needs no replay, because the
 state is in the rows.
-
-An actor is *active* while it is one of the open runs. Otherwise it is *idle*: it has no owner and
-uses no memory on any node.
 
 A *deleted* actor has a ``closed_ns`` until it writes state again, and does not appear in lists. It
 expires after it has been idle for as long as update answers are kept, unless it has failed
@@ -20,7 +20,8 @@ schedules and debounces never expire.
 
 In an ``ActorState``, ``current`` is the message whose handler is waiting, and ``first_row`` is the
 oldest history row after row 1. ``first_answer`` up to ``next_answer`` are the keys of its
-``KeptAnswers``. Writing an empty value deletes a row.
+``KeptAnswers``. ``idle_ns`` is the length of the idle timer, and ``idle_at_ns`` its end, or 0 if it
+is stopped.
 
 **What a change must preserve.** All replicas must get the same result, also from old logs. So new
 behavior needs a new *level*, the version of the replicated rules. Only an actor without a current
@@ -242,11 +243,12 @@ class KeyedActors:
         """Deliver the first reminders that are due, and let actors become idle."""
         live = self._live
         resting = self._resting
-        left = REMINDERS_AT_ONCE_MAX
-        while left and (reminder := self.reminders.pop(live.clock_ns)):
-            left -= 1
+        reminders_left = REMINDERS_AT_ONCE_MAX
+        while reminders_left and (reminder := self.reminders.pop(live.clock_ns)):
+            reminders_left -= 1
             run_id, key = reminder
             run = live.open.get(run_id) or self.wake(run_id)
+            # ``pop`` has removed only the index entry. The actor's own row still has the reminder.
             live.enqueue(run, records.decode(self.rows.get(run_id, key)))
         while self.active:
             # If too many actors rest, those whose timers end first become idle early.
@@ -274,6 +276,7 @@ class KeyedActors:
         """Unload an actor. The new epoch rejects any late activation from its former owner."""
         del self.active[run.run_id]
         self._live.nodes.set_owner(run, NodeId(0))
+        # ``suspicion`` measures how likely it is that the actor's code has crashed a node.
         self._live.suspicion.set(run, 0)
         run.status, run.parking, run.reason = RunStatus.RUNNING, Parking.NOT, IDLE
         run.epoch += 1
@@ -295,6 +298,7 @@ class KeyedActors:
         """
         run = self._live.open[advance.run_id]
         failed = self._failed_in(run, advance)  # before the activation takes them from the inbox
+        # The result is the number of the new history row, or 0 if the activation was refused.
         if row := apply_advance(self._live, advance, kept):
             self.advanced(advance, row)
             for number, event, failure in failed:
@@ -366,8 +370,8 @@ class KeyedActors:
                 self._live.retention.set_attributes(run, new)
 
     def _write(self, run: RunState, key: bytes, value: bytes) -> None:
-        """Write one row, and keep the index of reminders and the statistics of built-in actors
-        current.
+        """Write one row, or delete it if ``value`` is empty. Keep the index of reminders and the
+        statistics of built-in actors current.
         """
         if key.startswith(REMINDER):
             if before := self.rows.get(run.run_id, key):
@@ -422,19 +426,19 @@ class KeyedActors:
         if len(old_rows) < rows_min:
             return state
         self._live.history.forget(run.run_id, old_rows)
-        first = state.first_answer
+        first_answer = state.first_answer
         cutoff_ns = self._live.clock_ns - ANSWER_NS
-        while first < min(state.next_answer, state.first_answer + ACTOR_HISTORY_ROWS):
-            answers = self._answers.require(run.run_id, str(first))
+        while first_answer < min(state.next_answer, state.first_answer + ACTOR_HISTORY_ROWS):
+            answers = self._answers.require(run.run_id, str(first_answer))
             if answers.answered_ns > cutoff_ns:
                 break
             for update_id in answers.ids:
                 latest = self._answers.get(run.run_id, _BY_ID + update_id)
                 if latest is None or latest.answered_ns <= cutoff_ns:  # the id may be in use again
                     self.forget_answer(run.run_id, update_id)
-            self._answers.delete(run.run_id, str(first))
-            first += 1
-        return evolve(state, first_row=old_rows.stop, first_answer=first)
+            self._answers.delete(run.run_id, str(first_answer))
+            first_answer += 1
+        return evolve(state, first_row=old_rows.stop, first_answer=first_answer)
 
     def skip(self, run: RunState, reason: str) -> bool:
         """Fail the current message without running its code. If a parked actor has no current

@@ -20,8 +20,9 @@ REMINDERS: Final = declare_table(
 
 
 class Reminders:
-    """The reminders of actors in the served hash slots, sorted by slot and due time. The expiry
-    times of closed runs use the same index with another ``table``.
+    """The reminders of actors in the served hash slots, sorted by slot and due time. The expiries
+    of closed runs and signal ids, and the wake-up times of dormant runs, use this class with
+    another ``table``. A row is always ``(slot, due_ns, run id, key)``.
 
     Attributes:
         next_ns: when the next reminder falls due.

@@ -45,7 +45,9 @@ PAST_ALL: Final = b"\xff"
 
 
 Snapshot = dict[tuple[Any, ...], tuple[Any, ...] | None]
-"""An earlier state of an actor: the previous values of the rows that have changed since."""
+"""An earlier state of an actor: for each ``(run id, key)`` that has changed since, its previous
+``(value,)``, or None if it had no row.
+"""
 
 ACTOR_STATE: Final = declare_table(
     "actor_state", (RUN_ID, ("name", "BLOB")), (("value", "BLOB"),), order=56
@@ -189,7 +191,8 @@ class ActorRows:
     def __init__(self, rows: RowOverlay, records: RunRecords) -> None:
         self.cleared: Final = ClearedEntries(rows, records)
         self._rows: Final = rows
-        # Snapshots serve this node's queries, and are not replicated.
+        # Each actor's snapshots by their ``id``. They serve this node's queries, and are not
+        # replicated.
         self._snapshots: Final[dict[RunId, dict[int, Snapshot]]] = {}
         # The ``id`` of each snapshot that is unusable, because rows were hidden without saving
         # them.
@@ -211,6 +214,7 @@ class ActorRows:
         if prefix:
             starts = [prefix]
         else:  # the whole actor: each head row names one collection
+            # ``REMINDER`` is the byte after ``HEAD``, so this range has only the head rows.
             starts = [ENTRY + key[1:] + b"\x00" for key, _ in self.between(run_id, HEAD, REMINDER)]
         for start in starts:
             if self.cleared.begin(run_id, start, start + PAST_ALL, few):

@@ -62,7 +62,10 @@ _Label = TypeVar("_Label", bound=Label)
 @record(2203)
 @frozen
 class Listing:
-    """A run's entry under a label: since when the label applies, and what it adds to the total."""
+    """A run's entry under a label: since when the label applies, and what it adds to the total.
+    ``weight`` must be positive, because ``_change_list`` tells an addition from a removal by its
+    sign.
+    """
 
     label: Label
     since_ns: int
@@ -118,6 +121,7 @@ class DormantRuns:
         self._rows: Final = rows
         self._slots: Final = slots
         self._records: Final = run_records.table(DORMANT_RUNS)
+        # A run has at most one wake-up time, so its key in this index is always empty.
         self.wake_times: Final = Reminders(rows, slots, WAKE_TIMES)
         self.totals: Final[dict[Label, dict[Slot, int]]] = {}
         self._oldest: Final[dict[tuple[Label, Slot], Listed]] = {}  # a cache for ``oldest``
@@ -216,14 +220,14 @@ class DormantRuns:
         """
         slots = sorted(self.totals[label])
         size = min(size, len(slots))
-        found = []
+        sampled = []
         for number in range(size):
             slot = slots[(seed + number) % len(slots)]
             (oldest,) = self._first(label, slot, 0)
             since_ns = oldest.since_ns + (now_ns - oldest.since_ns) * number // size
             (chosen,) = self._first(label, slot, since_ns) or (oldest,)
-            found.append(chosen.run_id)
-        return found
+            sampled.append(chosen.run_id)
+        return sampled
 
     def _first(self, label: Label, slot: Slot, since_ns: int) -> Sequence[Listed]:
         """The first run of a slot's list from this time on, if there is one."""

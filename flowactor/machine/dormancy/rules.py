@@ -1,15 +1,16 @@
 """Unloads waiting runs, and wakes them when something happens (rule *dormancy_is_invisible*).
 
+A *dormant* run is open, but is kept only on disk and has no owner. A *held* run is paused, delayed
+or queued, so it cannot read its inbox. Any other run with an owner is *busy* if it has an unread
+event or a running step. Apart from timing, a run must behave the same whether or not it was
+unloaded, which ``tests/machine/dormancy/test_twin.py`` checks.
+
 Timers wake runs at a limited pace, or a million timers at midnight would fill the memory. Each
 wake-up costs a span of log time, which grows with the number of busy runs. With 500 busy runs it
 costs 4 ms, so 250 runs wake per second. If the group finishes them faster than that, fewer are
 busy, and the pace rises. Runs that wait for the engine weigh more than runs in a step, because new
 work would have to queue behind them. Unused time is saved up for ``WAKES_AT_ONCE_MAX`` wake-ups, so
 a few timers always fire on time.
-
-A *dormant* run is open, but is kept only on disk and has no owner. A *held* run is paused, delayed
-or queued, so it cannot read its inbox. Apart from timing, a run must behave the same whether or not
-it was unloaded, which ``tests/machine/dormancy/test_twin.py`` checks.
 """
 
 from collections.abc import Callable, Iterator
@@ -107,6 +108,7 @@ class Dormancy:
         unloaded = []
         for run_id, epoch, history_length in operation.runs:
             run = live.open.get(run_id)
+            # Skip a run whose owner or history has changed since the unloading was proposed.
             if run is None or (run.epoch, run.history_length) != (epoch, history_length):
                 continue
             if self.may_unload(run):

@@ -50,7 +50,8 @@ UNFINISHED_IMPORTS: Final = declare_table(
 @frozen
 class Unfinished:
     """An import that has received ``rows`` rows so far. All of its batches name the same
-    ``source``. ``queue`` is the queue that these rows mention, if any.
+    ``source``, a digest that tells different files apart. ``queue`` is the queue that these rows
+    mention, if any.
     """
 
     source: NotPayload
@@ -100,6 +101,7 @@ class Imports:
         forms = {row_number: (checksum, form) for row_number, checksum, form in short}
         queue = self.unfinished[run_id].queue if number else ""
         for row in batch:
+            # ``fact`` is the row's history record. ``Held`` with a ``place`` is a wait in a queue.
             if isinstance(row.fact, Held) and row.fact.place and self._live.level >= QUEUE_APART:
                 queue = row.fact.place.queue
             number += 1
@@ -134,6 +136,7 @@ class Imports:
     def finish(self, run: RunState, details: RunDetails) -> None:
         """Make the imported run visible. Its retention period starts now."""
         live = self._live
+        # "" means no queue, and None that this level does not index queues separately.
         queue = self.unfinished[run.run_id].queue if live.level >= QUEUE_APART else None
         run.history_length = self._forget(run.run_id)
         self._rows.put(RUNS.name, (run.run_id,), run_values(run))

@@ -78,6 +78,8 @@ class Starter:
         # branch paths begin with (era, -1); see ``Scheduler.root_path``.
         path, _, _ = self.key
         era = path[0] if path[1:2] == (-1,) else 0
+        # ``rerun.original`` first did the work, and ``rerun.kept`` has the starts that precede the
+        # fork point.
         is_related = rerun.original in (self.run_id, self.original)
         return is_related and era >= rerun.era and self.key not in rerun.kept
 
@@ -135,6 +137,7 @@ class Lineage:
         self._rows: Final = rows
         self._relations: Final = Relations(rows)
         self._origins: Final = records.table(ORIGINS)
+        # In memory, for ``is_open_fork``. A run's record is deleted when the run closes.
         self._open_forks: Final = records.table(OPEN_FORKS)
 
     def replaced(self, workflow_id: str, run_id: RunId, by: RunId) -> None:
@@ -172,6 +175,7 @@ class Lineage:
         if origin is None or origin.workflow_id == run.workflow_id:
             return None
         message = TellOrigin(RunStatus.RUNNING if run.status.is_open else run.status)
+        # A message's key is (branch path, name, occurrence).
         key = ((), f"fork {message.status.value}", 0)
         return Send(key, origin.workflow_id, origin.run_id, message, Wanted.NONE)
 

@@ -127,8 +127,8 @@ class ForkPlan:
     @property
     def earlier(self) -> list[EarlierCall]:
         """The calls of the origin, or of its origins, that the fork is told about."""
-        holders = (e.origin if isinstance(e, RunStarted) else e for e in self.events)
-        return [call for each in holders for call in getattr(each, "earlier", ())]
+        sources = (e.origin if isinstance(e, RunStarted) else e for e in self.events)
+        return [call for each in sources for call in getattr(each, "earlier", ())]
 
     @property
     def own_earlier(self) -> tuple[EarlierCall, ...]:
@@ -150,6 +150,7 @@ class ForkPlan:
         is_reusing = any(call.is_reused for call in self.earlier)
         if level >= CHECKED_RETRIES or (is_reusing and any(x.is_checked for x in self.earlier)):
             return plan
+        # This can start from ``self`` again, because ``unchecked`` also removes the roles.
         plan = evolve(self, inbox=tuple(map(unchecked, self.inbox)))
         if level >= REUSED_CALLS or is_reusing:
             return plan

@@ -10,6 +10,10 @@ stored form of a delta is its *own* bytes followed by the stored form of its bas
 opened without looking anything up. The *parts* of a plan are its events, commands and checkpoints,
 and the *place* of a part is its index among them.
 
+A part has at most one field that can be listed, such as a step's arguments or result.
+``with_repeated_value(part, f)`` replaces that field's value with ``f(value)``, and returns a part
+without such a field unchanged.
+
 **Example.** The commands at places 1 and 3 have the arguments A and B, where B is A with one more
 message. ``packed`` empties both arguments, and *lists* them in ``ForkPlan.values``:
 
@@ -24,10 +28,6 @@ of A in the earlier row (``machine.values.shared_values``).
 
 The last value of a variable is never listed. It outlives the history, and as a delta it would keep
 its base alive too.
-
-A part has at most one field that can be listed, such as a step's arguments or result.
-``with_repeated_value(part, f)`` replaces that field's value with ``f(value)``, and returns a part
-without such a field unchanged.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -65,7 +65,8 @@ class PlanValues:
     4. ``row`` keeps B's own bytes, and replaces the bytes of A with a reference to that offset.
 
     Args:
-        convert: is applied to each stored value.
+        convert: is applied to each stored value. ``row`` searches for the stored bytes, so it needs
+            the default, which changes nothing.
     """
 
     def __init__(self, plan: ForkPlan, convert: Callable[[bytes], bytes] = bytes) -> None:
@@ -199,7 +200,7 @@ def listed_values(plan: ForkPlan) -> Iterator[bytes]:
 
 def packed(plan: ForkPlan, sealer: Sealer) -> ForkPlan:
     """Return a client's plan with its large values listed and sealed. The others stay plain."""
-    given = plain_values(plan)
+    reader = plain_values(plan)
     places = count()
     values: list[PlanValue] = []
     # The possible bases. Here, the ``row`` of a candidate is its index in ``values``.
@@ -232,7 +233,7 @@ def packed(plan: ForkPlan, sealer: Sealer) -> ForkPlan:
 
     def pack(part: T) -> T:
         place = next(places)
-        whole = given.whole(part)
+        whole = reader.whole(part)
         if isinstance(part, SetVariable) and last_assignments[part.name] is part:
             return whole  # a variable's last value outlives the history
         return with_repeated_value(whole, lambda value: list_value(place, value))

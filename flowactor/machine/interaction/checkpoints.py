@@ -37,7 +37,8 @@ class LastCheckpoint:
     """The history row of a step's newest checkpoint.
 
     If a fork has inherited the checkpoint, ``arguments`` is the digest of the step's arguments in
-    the original run. The checkpoint applies only to a call with the same arguments.
+    the original run. The checkpoint applies only to a call with the same arguments. For a run's own
+    checkpoint, ``arguments`` is empty.
     """
 
     row: int

@@ -37,7 +37,7 @@ class ReportProgress:
         checkpoints: (key, payload) of the calls of ``fa.compute`` that have ended.
         holder: identifies the worker that runs the attempt; empty if that is not news.
         bases: for each checkpoint, where the history has the rest of its payload
-            (``machine.values.shared_values``). Empty if all payloads are whole.
+            as byte ranges ``(row, start, size)``. Empty if all payloads are whole.
         has_begun: the body has begun, and its queue waits to hear that.
     """
 
@@ -113,6 +113,7 @@ class StepProgress:
         reported_ns = now_ns if is_from_body else last.reported_ns
         progress = Progress(report.attempt, report.number, details, reported_ns, holder)
         self._table.put(report.run_id, _key(report.step), progress)
+        # A counter for the metrics. Its key is a tuple, hence the comma.
         self._tally["step_heartbeats",] += bool(report.details)
         for name, values in groupby(report.values, itemgetter(0)):
             self._streams.append(report.run_id, name, (payload for _, payload in values))

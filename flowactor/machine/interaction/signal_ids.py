@@ -13,11 +13,11 @@ the ids of cancellations. The uses of the id of a signal or an update are counte
 ``ID_USES_SECONDS`` longer, because a message that reuses an expired id is another message (see
 ``call_identities``).
 
-A plain signal is a duplicate if the run that accepted the id is its target, or an origin of its
-target. A signal with ``start=`` is a duplicate whichever run accepted it, because its sender cannot
-know how many runs have ended since the first attempt. Since level 10, so is a signal from an
-outbox. The limit is a time rather than a count because callers know how long they retry, but not
-how many other signals arrive. An imported run has no signal ids.
+A plain signal is a duplicate if the run that accepted the id is its target, or a run from which a
+chain of forks leads to its target. A signal with ``start=`` is a duplicate whichever run accepted
+it, because its sender cannot know how many runs have ended since the first attempt. Since level 10,
+so is a signal from an outbox. The limit is a time rather than a count because callers know how long
+they retry, but not how many other signals arrive. An imported run has no signal ids.
 """
 
 from hashlib import blake2b
@@ -122,6 +122,7 @@ class SignalIds:
         self, run: RunState, signal_id: str, name: str, now_ns: int, fingerprint: bytes, uses: int
     ) -> None:
         """Remember that a run has accepted a signal. This replaces an earlier use of the id."""
+        # ``floor_ns`` is later than now if the run came from a group whose clock is ahead.
         expires_ns = _expiry(max(now_ns, run.floor_ns))
         accepted = AcceptedSignal(run.run_id, name, expires_ns, fingerprint, uses)
         self._put(run.workflow_id, _key(run.workflow_id, signal_id), accepted)

@@ -27,6 +27,7 @@ from flowactor.machine.messages.outbox import GroupOutbox, Waiting
 _PATIENCE_NS: Final = MESSAGE_PATIENCE_SECONDS * NANOSECONDS
 _PAUSE_NS_MIN: Final = int(LOOK_SECONDS * NANOSECONDS)
 _PAUSE_NS_MAX: Final = int(RESEND_SECONDS * NANOSECONDS)
+# Matches no slot's move number, so the target opens no lane, but replies with a fresh stamp.
 _NO_MOVE: Final = -1
 
 
@@ -105,6 +106,7 @@ class Route:
         """Yield the lanes that are not backing off, starting where the last full operation
         stopped.
         """
+        # False sorts first, so the slots after ``_last_slot`` come before the others.
         for slot in sorted(slots, key=lambda slot: (slot <= self._last_slot, slot)):
             lanes = outbox.lanes[slot]
             last = self._last_lanes.pop(slot, None)

@@ -137,8 +137,8 @@ class MessageExchange:
         # A delayed child would hold up its siblings, and a refused one will never join.
         if not (parent and start.place) or start.delay_ns or declarations.refusal(start.place):
             return send
-        actor = declarations.shard_for(start.place, RunId(send.run_id))
-        turn = QueueTurn(actor, turn_of(lane.run_id, number))
+        shard = declarations.shard_for(start.place, RunId(send.run_id))
+        turn = QueueTurn(shard, turn_of(lane.run_id, number))
         outbox.send(parent, _about_turn("announced", turn))
         return evolve(send, message=evolve(start, turn=turn))
 
@@ -151,6 +151,7 @@ class MessageExchange:
         if not queued or queued.turn != turn.name:
             skipped = _about_turn("skipped", turn)
             lane = Lane(send.target, id_of_message(RunId(turn.name), skipped.key), turn.actor)
+            # This is message 1 of the new lane.
             self._outbox.new.append((lane, 1, skipped))
 
     # -- the target -------------------------------------------------------------------------------

@@ -31,7 +31,8 @@ from flowactor.machine.start_policy import IfTaken, QueuePlace
 @frozen
 class Address:
     """The sender of a message, and the key under which its code waits for the reply. ``on_end`` is
-    the handler that gets the reply, if no code waits for it, and ``cause`` is that handler's.
+    the handler that gets the reply, if no code waits for it, and that handler's idempotency keys
+    derive from ``cause``.
     """
 
     workflow_id: str
@@ -197,9 +198,10 @@ class TellQueue:
     """Tell a queue that a run ``joined``, ``began`` or ``left``. Only the machine sends this.
 
     ``waits`` means that the run with the ids ``parent`` holds a queue slot while it waits for the
-    run ``child`` in the same queue. The sender is that parent or one of its descendants. For
-    ``turn``, ``announced`` and ``skipped``, see ``queues.turns``. For ``aside``, see
-    ``holds.step_aside``.
+    run ``child`` in the same queue. The sender is that parent or one of its descendants. With
+    ``announced``, a parent reserves the ``turn`` of a child, so that its children join in order.
+    ``skipped`` gives up the turn of a start that created no run. With ``aside``, a run gives its
+    slot back until it joins again.
 
     With ``step``, the event is about an attempt of that step (``queues.queued_steps``). An attempt
     ``withdrew`` if it left without beginning. If it was ``throttled``, its key must wait for

@@ -28,6 +28,7 @@ from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import SLOT, declare_table
 
 EXPIRY_NS: Final = LANE_EXPIRY_SECONDS * NANOSECONDS
+# The key of the only row of ``LANE_SWEEP``.
 _SWEEP: Final = ("next",)
 
 LANES: Final = declare_table(
@@ -68,6 +69,7 @@ class Lanes:
     def put(self, lane: Lane, handled: Handled, clock_ns: int) -> None:
         plain = tuple(map(records.to_plain, handled.answers))
         answers = records.encode_plain(plain) if plain else None
+        # ``used`` replaces the 0 with the current time.
         self._rows.put(LANES.name, _key(lane), self.used((handled.last, answers, 0), clock_ns))
 
     def used(self, values: tuple[Any, ...], clock_ns: int) -> tuple[Any, ...]:

@@ -75,6 +75,7 @@ class GroupOutbox:
         self.lanes: Final[dict[Slot, dict[Lane, dict[int, Waiting]]]] = {}
         self.unanswered = 0
         for row in rows.scan(OUTBOX.name):
+            # The first column is the sender's hash slot, whereas ``lanes`` uses the target's.
             if slots[row[0]].state is SlotState.SERVED:
                 self._remember(*_from_row(row))
 
@@ -92,6 +93,7 @@ class GroupOutbox:
     def reply(self, run: RunState | RunSummary, to: Address, outcome: Outcome) -> None:
         """Send the reply to a message that the run has received."""
         reply = SendReply(outcome, to.on_end)
+        # The last two arguments are ``site``, since no line of code sends this, and ``identity``.
         self.send(run, Send(to.key, to.workflow_id, to.run_id, reply, Wanted.NONE, "", to.cause))
 
     def update_answered(

@@ -60,6 +60,7 @@ def _may_pass(state: MachineState, send: Send, refusal: Rejected) -> bool:
     """True if a refusal may be temporary. An unknown type counts as temporary while some voter has
     not announced its code to this group yet.
     """
+    # There is a ``hint`` if the id looks like an actor's, but no node has registered its type.
     is_unknown_actor = refusal.code == "NotFound" and state.actors.hint(send.target)
     if refusal.code == "UnknownWorkflowType" or is_unknown_actor:  # the group may be new
         return any(voter not in state.live.nodes for voter in state.ownership.voters)

@@ -72,7 +72,8 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
     if existing is not None and (reply := _instead(state, parent, send, start, existing)):
         return reply
     run_id = RunId(send.run_id)
-    # The id is free, or belongs to a closed run that is to be replaced.
+    # The id is free, or belongs to a closed run that is to be replaced. A ``StartPolicy`` begins
+    # with the choice for an open run, and then has the choice for a closed run.
     reply = StartRun(
         send.target,
         run_id,
@@ -166,18 +167,22 @@ def _choice_of_fork(
         if state.live.level >= OWN_CHILDREN and rerun and _is_stranger(state, fork, rerun, other):
             return None
         # A fork can take over its origin's workflow id only after the origin has ended.
-        is_orphan = other_parent is not None and other_parent.workflow_id == fork.workflow_id
+        has_parent_ended = other_parent is not None and other_parent.workflow_id == fork.workflow_id
         must_rerun = other.status is not RunStatus.COMPLETED
     elif is_repeated(state, fork, rerun, other):
         # The origin started this child after the fork point.
-        is_orphan = other_parent is not None and rerun.has_ended
+        has_parent_ended = other_parent is not None and rerun.has_ended
         must_rerun = True
     else:
         return None
     name = other.workflow_id
     if not other.status.is_open and must_rerun:
         return IfTaken.REPLACE
-    if other.status.is_open and is_orphan and start.on_parent_close is not ParentClose.ABANDON:
+    if (
+        other.status.is_open
+        and has_parent_ended
+        and start.on_parent_close is not ParentClose.ABANDON
+    ):
         # The origin has ended, so this child will, even if it has not heard of it yet.
         return Rejected("Overloaded", f"the earlier run of {name!r} has not ended yet")
     if other.input_digest != input_digest(start.arguments, state.live.level, start.digest):
