@@ -7,29 +7,33 @@ it safe to replace an owner that only seems dead:
 2. The leader declares node 1 lost. Node 2 gets the run at epoch 5, and executes the step again.
 3. Node 1 comes back and proposes its result with epoch 4. The proposal is refused.
 
-A run that cannot continue is *parked*. An *incarnation* identifies one process of a node, so a new
-incarnation means that the node has restarted.
+**Candidates.** A node can become an owner if it is a voter, is alive (announced, and not declared
+lost since), is not draining, and has registered the run's type and version. The candidate with the
+fewest open runs is chosen, and ties go to the lowest id. An *incarnation* identifies one process of
+a node, so a new incarnation means that the node has restarted.
 
-A loaded run has an owner unless it is parked. Candidates are voters that are alive (announced, and
-not declared lost since), are not draining, and have registered the run's type and version. The
-candidate with the fewest open runs is chosen; ties go to the lowest id. Without a candidate the run
-is parked, and continues automatically once there is one. A run that is parked because its owner's
-code does not match its history goes to the first candidate that replays it successfully. Any other
-run that its owner parked, or that kills processes, continues only when an operator resumes it.
+**Parking.** A loaded run has an owner unless it is *parked*, which means that it cannot continue.
+``run.parking`` says why:
 
-Work goes where there is capacity (rule *work_follows_capacity*). A run that starts stays on the
-node that took the request, which is fastest, unless another candidate has fewer busy runs
-(``load``). A run that wakes up leaves a busier owner too, which covers timers, signals, retries,
-delayed starts and admissions by a queue. A run never moves while a step is in progress. Round-robin
-would be simpler, but would make a single run on an idle cluster pay for another hop.
+- ``NO_NODE``: it has no candidate, and continues automatically once there is one.
+- ``MISMATCH``: its owner's code did not match its history. The first candidate that replays it
+  successfully *recovers* it. Below level 6, only the text of its reason shows this case.
+- ``BY_OWNER``: its owner could not continue it, or its step kills processes. It waits for an
+  operator, or for the level that its reason names.
+- ``KILLS``: its workflow code kills processes. It waits for an operator, and its code does not even
+  run for queries.
+
+A *hold* is independent of parking: the run is paused, delayed or queued.
 
 A script that calls ``resume`` after a fix may find the run already recovered, so the first
-``resume`` after a recovery succeeds anyway. Runs that were parked below level 6 are recognized only
-by the text of their reason.
+``resume`` after a recovery succeeds anyway.
 
-``run.parking`` tells the cases apart. ``NO_NODE`` waits for a candidate, and ``MISMATCH`` for
-matching code. ``BY_OWNER`` and ``KILLS`` wait for an operator, and with ``KILLS`` the code does not
-even run for queries. A *hold* is independent of parking: the run is paused, delayed or queued.
+**Balance.** A run is *busy* if it is not held, and has an unread event or a running step. Work goes
+where there is capacity (rule *work_follows_capacity*). A run that starts stays on the node that
+took the request, which is fastest, unless another candidate has fewer busy runs (``load``). A run
+that wakes up leaves a busier owner too, which covers timers, signals, retries, delayed starts and
+admissions by a queue. A run never moves while a step is in progress. Round-robin would be simpler,
+but would make a single run on an idle cluster pay for another hop.
 
 **What a change must preserve.** All replicas must get the same result, also from old logs. So new
 behavior needs a new *level*, the version of the replicated rules. A different owner always gets a
@@ -221,6 +225,7 @@ class Ownership:
         again.
         """
         previous = self._live.nodes.get(operation.node)
+        # ``disk`` identifies the node's data directory.
         if previous is not None and previous.disk != operation.disk:
             reason = f"node {operation.node} came with another disk"
             self._live.refuse("", "AnnounceNode", reason, stale=False)
@@ -551,6 +556,7 @@ def _crash_advice(run: RunState, step_name: str) -> str:
     fix = f"Fix the code that crashes, deploy it, and run `flowactor resume {run.workflow_id}`"
     if not step_name:
         return f" in {run.workflow_type}. {fix}"
+    # A site has the form "module:function:line".
     module, _, rest = run.site_of(step_name).partition(":")
     place = f", called at line {rest.rpartition(':')[2]} of the module {module}" if module else ""
     return f"{place}. {fix}. With process=True, a crash kills only the step's own process"

@@ -79,7 +79,7 @@ class SessionState:
     dirty: bool = False
 
     def raise_floor(self, floor: int) -> None:
-        """Forget all replies below ``floor``."""
+        """Forget all replies below ``floor``, which must not be below the current floor."""
         replies = self.replies
         # Loop over the replies or over the skipped numbers, whichever are fewer.
         if floor - self.floor > len(replies):
@@ -134,6 +134,7 @@ class Sessions:
     def open(self, operation: OpenSession, clock_ns: int) -> Reply:
         """Open a session, or reuse an existing one."""
         session_id = operation.session
+        # The log time at which a node received the client's request, if it is known.
         asked_ns = operation.asked_ns
         session = self._live.get(session_id)
         if session is not None:

@@ -132,8 +132,8 @@ class RunState:
     - ``position`` counts its advances, ``epoch`` its owners, ``inbox_last`` its inbox items and
       ``history_length`` its history rows.
     - ``deadline_ns`` is 0 if it has no timeout, and ``owner`` is 0 if it has no owner.
-    - ``floor_ns`` is the log time that it reached in another group. Its time never goes back before
-      that.
+    - ``floor_ns`` is the log time that it had reached when it was last frozen for a move to another
+      group, or became dormant. Its time never goes back before that.
     - ``refused_ends`` counts the advances in a row that tried to end the run, but were refused
       because a signal was still waiting. At ``limits.ENDS_REFUSED_MAX``, new signals are turned
       away so that the run can end.
@@ -142,7 +142,8 @@ class RunState:
     - ``now_ns`` is the time of its latest activation, or of its start before the first one.
     - ``inbox`` has the waiting events by number, and ``timers`` the due time of each timer.
     - ``parking`` says why it is parked. For ``reason``, ``result`` and ``failure``, see
-      ``RunSummary``. ``closed_ns`` is 0 while it is open.
+      ``RunSummary``. ``closed_ns`` is 0 while a workflow is open. A keyed actor never closes, and
+      has a ``closed_ns`` while it is deleted.
     - ``slot`` is the hash slot of its workflow id, which determines its group.
     """
 

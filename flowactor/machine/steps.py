@@ -8,7 +8,7 @@ An attempt ends in one of three ways:
 
 Each of them checks the number of the attempt, so an outcome counts only once, and late outcomes of
 earlier attempts are ignored. Only failures count towards the limit of attempts: for each attempt
-that is cut off, the limit of the pending step rises by one.
+that is *cut off*, for example by a change of the owner, the limit of the pending step rises by one.
 
 An at-most-once step has a single attempt, whose start is recorded before its body runs. A new owner
 takes over the attempt if it has not started. Otherwise the step ends with an unknown outcome.
@@ -102,6 +102,7 @@ def wait_after_ns(step: PendingStep, failure: Failure, now_ns: int) -> int | Non
 
 def schedule_step(live: LiveState, run: RunState, command: ScheduleStep) -> None:
     """Start the first attempt of a step, or let it wait for its queue."""
+    # A job is a run that consists of this one step.
     if command.is_job:
         live.queued.note_job(run)
     # The number counts the attempts that have started. A queued step has none yet.
@@ -332,10 +333,10 @@ def join_queue(live: LiveState, queues: "Declarations", run: RunState, key: Step
             error = f"flowactor.errors.{refusal.code}"
             _give_up(live, run, step, Failure(error, refusal.message, retryable=False))
     else:
-        name = f"{run.run_id} {name_in_queue(key)}"
-        queued = queued or QueuedStep(key, queues.shard_for(place, RunId(name)))
+        id_in_queue = f"{run.run_id} {name_in_queue(key)}"
+        queued = queued or QueuedStep(key, queues.shard_for(place, RunId(id_in_queue)))
         live.queued_steps.join(run, queued, place, step.attempt + 1)
-        live.queued.waits_for(run, place.queue, name, live.inspect)
+        live.queued.waits_for(run, place.queue, id_in_queue, live.inspect)
         live.steps.change(run, step, StepState.QUEUED, step.deadline_ns)
 
 
@@ -418,7 +419,9 @@ def _end(
     failure: Failure,
     outcome: Failure | None = None,
 ) -> None:
-    """End the step after an attempt failed with ``failure``. The run's code gets ``outcome``."""
+    """End the step after an attempt failed with ``failure``. Unlike ``_give_up``, this also records
+    the failed attempt. The run's code gets ``outcome``, or else ``failure``.
+    """
     # A retry time of 0 means that no retry follows.
     live.record(run, AttemptFailed(step.command.step, step.attempt, failure, 0))
     _give_up(live, run, step, outcome or failure)

@@ -21,6 +21,7 @@ class DueKind(enum.IntEnum):
 
     RUN_TIMEOUT = 0
     TIMER = 1
+    # Any due time of a pending step: also joining a queue, a timeout there, or a cleanup's end.
     RETRY = 2
     DELAY = 3
     ALERT = 4  # of a failing step
@@ -28,7 +29,7 @@ class DueKind(enum.IntEnum):
 
 
 DueItem = tuple[int, RunId, DueKind, StepKey | tuple[()]]
-"""(due_ns, run, kind, key of the timer or step; empty for a run timeout)."""
+"""(due_ns, run, kind, key of the timer or step; empty if it concerns the whole run)."""
 
 
 def due_items(run: RunState, hold: Hold | None) -> Iterator[DueItem]:

@@ -115,11 +115,13 @@ def traced_commands(
     consumed = zip(advance.consumed, events, strict=True)
     messages = {item.number: event for item, event in consumed if isinstance(item, InboxRef)}
     # The message that an earlier activation has left unfinished, if any.
-    before = live.records.table(ACTORS).require(advance.run_id).current
-    if before is not None:
-        messages[before.number] = before.event
+    unfinished = live.records.table(ACTORS).require(advance.run_id).current
+    if unfinished is not None:
+        messages[unfinished.number] = unfinished.event
     # A command belongs to the message that ends next, or else to the one that keeps waiting.
-    waiting = next((each for each in advance.commands if isinstance(each, BeginMessage)), before)
+    waiting = next(
+        (each for each in advance.commands if isinstance(each, BeginMessage)), unfinished
+    )
     message = None if waiting is None else waiting.event
     commands = []
     for command in reversed(advance.commands):

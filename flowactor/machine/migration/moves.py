@@ -33,7 +33,8 @@ A move treats each kind of state differently:
   extra entries are harmless even if the move is aborted.
 - **Due times** stay the same, and fire by the log time of the serving group. The target's clock is
   not adjusted, because its own timers would then fire early. Instead, each run remembers the
-  source's time at the freeze (``floor_ns``), and its history is never dated before that time.
+  source's time at the freeze (``floor_ns``, unrelated to a session's floor), and its history is
+  never dated before that time.
 - **History rows** from another group have log index -1, so they have no position among this group's
   events.
 
@@ -89,7 +90,9 @@ NOTHING_YET: Final = CopyProgress()
 _AT_REST: Final = (SlotState.SERVED, SlotState.AWAY)
 
 _SESSIONS: Final = 2
-"""The ``kind`` of sessions in a ``Place``. They are copied after all slots."""
+"""The ``kind`` of sessions in a ``Place``. They are copied after all slots. Their slot number is
+``SLOTS``, so this cannot be confused with the kinds of a real slot.
+"""
 
 MOVES: Final = declare_table(
     "moves",
@@ -187,6 +190,7 @@ class SlotMigrations:
         """This group's phase in the move ``number`` of these slots."""
         move = self._moves.get(number)
         if move is None:
+            # A slot's ``move`` is the number of its last move.
             is_over = self._slots[slots[0]].move >= number
             return MigrationPhase.OVER if is_over else MigrationPhase.NONE
         if move.phase is MigrationPhase.ARRIVING and move.progress.complete:
@@ -321,22 +325,22 @@ class SlotMigrations:
         (``after``), and the progress once it is imported (``then``).
         """
         move = self._moves.get(operation.move)
-        after = operation.after
-        then = operation.then
+        previous = operation.after
+        reached = operation.then
         if move is None or move.phase is not MigrationPhase.ARRIVING:
             return "this group does not expect its slots"
-        if after != move.progress:
-            if then.pages <= move.progress.pages:
+        if previous != move.progress:
+            if reached.pages <= move.progress.pages:
                 return ""  # a repeated page
-            return f"it follows page {after.pages}, the last one here is {move.progress.pages}"
-        if then.check != page_check(after, operation.rows, then.place, then.complete):
-            return f"page {then.pages} is damaged"
+            return f"it follows page {previous.pages}, the last one here is {move.progress.pages}"
+        if reached.check != page_check(previous, operation.rows, reached.place, reached.complete):
+            return f"page {reached.pages} is damaged"
         for row in operation.rows:
             self._import_row(*records.decode_plain(row))
         # The digest by which replicas are compared must cover the imported rows too.
-        self._live.journal.fold(then.check)
-        self._put(evolve(move, progress=then))
-        if then.complete:
+        self._live.journal.fold(reached.check)
+        self._put(evolve(move, progress=reached))
+        if reached.complete:
             self._live.notices.append(MoveWentOn(move.move))
         return ""
 
@@ -461,9 +465,9 @@ class SlotMigrations:
         number = operation.move
         if not operation.slots or not all(0 <= slot < SLOTS for slot in operation.slots):
             return "it names no slots, or invalid ones"
-        for known, slots in self._placements_of(operation.slots).items():
-            if known.move >= number or known.state is not state:
-                return f"slot {slots[0]} is {known.state.value} since move {known.move}"
+        for placement, slots in self._placements_of(operation.slots).items():
+            if placement.move >= number or placement.state is not state:
+                return f"slot {slots[0]} is {placement.state.value} since move {placement.move}"
         taken = {slot for move in self._moves.values() for slot in move.slots}
         if not taken.isdisjoint(operation.slots):
             return "rows of an earlier move are still being deleted"

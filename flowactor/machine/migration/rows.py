@@ -18,6 +18,10 @@ are exchanged between versions, so existing kinds and parts must keep their numb
 
 The *head* of a run is the rows that identify it. It is copied first, because the receiver must know
 the run. It is deleted last, because the iteration finds the other rows through it.
+
+**What a change must preserve.** A row that the walk misses is silently lost in a move. A table
+whose key begins with the run id is found automatically, but a table whose key begins with the slot
+must be added to ``_BY_SLOT``. ``tests/machine/migration/test_properties.py`` tests moves.
 """
 
 from collections.abc import Iterator, Sequence
@@ -158,6 +162,7 @@ def _run_after(
     last_name = after[:3]
     if name < last_name:
         return  # an earlier page has finished this run
+    # The (part, tail) at which the previous page ended, if that was within this run.
     begun = after[3:] if name == last_name else ()
     for part, tail, table, key, values in _run(rows, name, run_id, begun, head):
         if (part, tail) > begun:
@@ -210,6 +215,8 @@ def _run(
     """
     slot, kind, listed_as = name
     listing = WORKFLOWS.name if kind == _RUN else PAST_RUNS.name
+    # Keep this order. The receiver reads the ``RUNS`` row when it imports the ``OPEN_RUNS`` row,
+    # and a deletion needs the listing until the end.
     head_keys = (
         (RUNS.name, (run_id,)),
         (OPEN_RUNS.name, (slot, run_id)),

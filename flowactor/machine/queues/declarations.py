@@ -11,9 +11,9 @@ A declaration replaces one of a lower release immediately. Since level 6, a lowe
 again once no live node runs the higher one, which is what happens in a rollback of the app. Only
 voters count, because the report of a learner may arrive after the learner has left the group.
 
-Since level 10, a schedule with a *revision* also changes within a release. It is replaced once no
-node that takes runs has the known revision, and deleted once no voter declares it. So it changes
-once, at the end of a rolling deploy or a rollback.
+Since level 10, a schedule with a *revision*, which is a hash of its settings, also changes within a
+release. It is replaced once no node that takes runs has the known revision, and deleted once no
+voter declares it. So it changes once, at the end of a rolling deploy or a rollback.
 
 The actors get these signals, whose handlers are in ``library``:
 
@@ -239,6 +239,7 @@ class Declarations:
             actor, _ = shard
             known = self.known.get(actor)
             if known is None or not known.revision:
+                # A shard is (actor id, arguments), so this also compares the settings.
                 self._tell([shard], "redeclare" if shard in running else "declare")
             elif known.withdrawn:
                 self._tell([(known.actor, _NO_ARGUMENTS)], "retire")
@@ -319,6 +320,7 @@ class Declarations:
         )
         # A "waits" event is about the run that holds a slot, and has its child in place of a key.
         if message.parent:
+            # ``parent`` is (workflow id, run id).
             item = (message.what, message.parent[0], RunId(message.parent[1]), 0, message.child, 0)
         self.events.setdefault(actor, []).append(item)
 

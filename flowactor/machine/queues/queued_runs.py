@@ -3,6 +3,9 @@
 A queue is a built-in actor with a limited number of *slots*, and it may be in another group. So a
 run talks to it with messages, which arrive in order and exactly once (``machine.messages``).
 
+``run.slot`` is unrelated to queue slots: it is the hash slot of the workflow id, a part of row
+keys.
+
 A queued start creates the run immediately, and holds it like a delayed run. The run notifies the
 queue when it joins, begins and ends, and the queue answers with ``Admit``. ``close_run`` sends the
 last event, so no kind of ending can leak a queue slot. A full inbox never refuses these events. All
@@ -15,9 +18,6 @@ two parents.
 **Costs.** A waiting run has all the rows of an open run, and admission takes extra messages and
 log entries. If the queue is in another group, a start returns only after the queue has heard of it,
 to preserve the order of starts.
-
-``run.slot`` is unrelated to queue slots: it is the hash slot of the workflow id, a part of row
-keys.
 """
 
 from collections.abc import Callable
@@ -50,8 +50,8 @@ class QueuedRun:
         ticket: how often it has joined the queue. Admissions for earlier tickets are ignored.
         reports: True if the queue wants to be told about the run's next activation.
         fork: what to start on admission, if the run is a fork.
-        turn: its turn among the children of its parent, if it has one (``turns``).
-        is_job: it has called a step with ``ScheduleStep.is_job``.
+        turn: names the place that its parent has reserved, so that siblings join in order.
+        is_job: the run consists of a single step, and has called it.
         aside_ns: when it last gave its slot back (``holds.step_aside``); 0 if it never has.
     """
 

@@ -8,8 +8,9 @@ A queue is a keyed actor, possibly in another group, so a step talks to it throu
 4. ``leave`` sends "left", which frees the slot. A step that was still waiting sends "withdrew".
 
 Each attempt joins the queue like a queued run, under the id ``RUN_ID NAME``, and holds a slot until
-its outcome is recorded or it is cut off. The events travel in the lane of the step's run. The rules
-that decide when an attempt joins and begins are in ``machine.steps``.
+its outcome is recorded or it is cut off. The events are messages of the step's run, so they arrive
+in order and exactly once. The rules that decide when an attempt joins and begins are in
+``machine.steps``.
 
 **Why.** A step could be started as a child, but then its retries would not pass the queue. Asking
 for admission in the owner would make a waiting step occupy a task, and lose its place in a crash.
@@ -77,6 +78,7 @@ class QueuedSteps:
         priority = QUEUE_PRIORITY_MAX if queued.status == "running" else place.priority
         self.leave(run, queued.step)
         self._put(run, QueuedStep(queued.step, queued.actor, "waiting"))
+        # The attempt's number takes the place of a run's ``ticket``.
         self._tell(run, queued, TellQueue("joined", attempt, place.key, priority))
 
     def admitted(self, run: RunState, queued: QueuedStep, *, reports: bool) -> None:

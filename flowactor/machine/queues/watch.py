@@ -42,6 +42,7 @@ class BuiltInWatch:
     def created(self, run_id: RunId, workflow_id: str) -> None:
         """Note a new actor of any type."""
         if self._schedules is not None and workflow_id.startswith(_SCHEDULE):
+            # ``actor_of`` returns (type, key), and the key is the schedule's name.
             self._schedules[run_id] = actor_of(workflow_id)[1]
 
     def started_no_run(self, run_id: RunId, name: str) -> None:
@@ -67,6 +68,7 @@ class BuiltInWatch:
         if self._schedules is None:
             self._schedules = dict(self._stored_schedules())
             for run_id, name in self._schedules.items():
+                # The increase since an empty row gives the totals.
                 counts = dict(new_outcomes(b"", self._actors.get(run_id, SCHEDULE_COUNTS)))
                 if counts.get("refused") or counts.get("skipped"):
                     self._suspects[run_id] = name
@@ -74,6 +76,7 @@ class BuiltInWatch:
 
     def suspects(self) -> list[tuple[RunId, str]]:
         """The schedules that have failed or skipped, and may not have recovered since."""
+        # The first call also finds the suspects in the stored counts.
         self.schedules()
         return sorted(self._suspects.items(), key=lambda item: item[1])
 

@@ -7,6 +7,9 @@ Every replica calls ``apply`` when the request is committed, so it must be deter
 a *hold* while it is paused, delayed or waiting in a queue. It is *parked* if its code cannot
 continue. A retry of a failed run is parked at a *doubtful call*, which may or may not repeat
 finished work.
+
+``rules`` imports the state machine's modules on first use, because clients need only the request
+classes. ``actors.resumed`` restarts a keyed actor's idle timer, and does nothing for a workflow.
 """
 
 from abc import ABC, abstractmethod
@@ -197,6 +200,7 @@ class _Decision(_Control):
         if call and self.reuses and not decisions.offers_reuse(run.reason):
             text = f"no earlier result fits {call}: use rerun, or terminate the run"
             return Rejected("InvalidInput", text)
+        # Here the retry asks whether it may complete, so there is no call to execute.
         if call and not self.reuses and decisions.is_about_end(run.reason):
             text = "the retry has no call to rerun: use reuse to let it complete, or terminate it"
             return Rejected("InvalidInput", text)

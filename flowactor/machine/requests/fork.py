@@ -2,7 +2,9 @@
 
 That other run is the fork's *origin*. Suppose that it reserved an item, charged a card, and then
 failed to ship. A fork from just before the shipping inherits the results of the first two steps.
-Its code replays them, and executes only the third. A retry of a failed run is a fork too.
+Its code replays them, and executes only the third. A retry of a failed run is a fork too. A run and
+its forks form a *family*. A retry *claims* the family's newest run for its own workflow id, so that
+two clients cannot both retry it.
 
 What to copy has been decided before, and arrives as a ``ForkPlan`` (``machine.forks.plan``).
 ``ForkRun.apply`` then:
@@ -173,12 +175,12 @@ class ForkRun:
         for timer, _ in plan.deadlines:
             live.timers.disarm(run, timer)
         _inherit_checkpoints(live, run, values)
-        start = ForkStart(plan.deadlines, _messages_to_resend(live, run, plan))
+        fork_start = ForkStart(plan.deadlines, _messages_to_resend(live, run, plan))
         # A queued fork keeps ``start`` until its queue admits it.
         if self.start.place is None:
-            rules.holds.begin_fork(live, run, start)
+            rules.holds.begin_fork(live, run, fork_start)
         live.notices.append(rules.notices.RunForked(run.run_id, plan, tuple(run.timers.items())))
-        self.start.join_queue(state, run, start)
+        self.start.join_queue(state, run, fork_start)
         return Started(run.workflow_id, run.run_id, run.version, created=True)
 
     def conflict(self, current: RunState | RunSummary | None) -> Rejected | None:
@@ -277,6 +279,7 @@ def _inherit_checkpoints(live: "LiveState", run: RunState, values: PlanValues) -
     """
     last_rows: dict[StepKey, int] = {}
     for checkpoint in values.checkpoints():
+        # Attempt 0 marks an inherited checkpoint, and row 0 means that there is no previous one.
         row = evolve(checkpoint, attempt=0, previous=last_rows.get(checkpoint.step, 0))
         live.record_checkpoint(run, row, values.row(row, run.history_length + 1))
         last_rows[checkpoint.step] = run.history_length
@@ -293,13 +296,13 @@ def _copy_activation(
         arrive(live, run, event, values)
         live.inbox.take(run, run.inbox_last)
         consumed.append(InboxRef(run.inbox_last))
-    place = (run.run_id, run.epoch, run.position)
+    identifiers = (run.run_id, run.epoch, run.position)
     # Drop each step's link to the origin's call: if the fork executes it, that is a new call.
     commands = tuple(
         evolve(each, identity=b"", earlier=None) if isinstance(each, ScheduleStep) else each
         for each in kept.commands
     )
-    advance = Advance(*place, kept.now_ns, tuple(consumed), commands, kept.last_turn)
+    advance = Advance(*identifiers, kept.now_ns, tuple(consumed), commands, kept.last_turn)
     # The stored form may refer to large values in earlier rows. The activation takes one position
     # among the log entry's events, and so does each of its events and commands.
     stored = values.row(advance, run.history_length + 1)

@@ -61,6 +61,7 @@ class ImportRun:
     @property
     def is_last(self) -> bool:
         """True if the run appears with this piece."""
+        # A row's ``fact`` is its history record. The slice allows for a piece without rows.
         return any(isinstance(row.fact, Closed) for row in self.rows[-1:])
 
     @property

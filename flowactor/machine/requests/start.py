@@ -156,7 +156,8 @@ class StartRun:
             existing = live.find(self.workflow_id, "")  # it may have timed out
         if existing is not None and (reply := self._reply_if_taken(state, existing)):
             return reply
-        # Only children have a cause, and they have an origin only if they have no siblings.
+        # Only children have a cause, and they have an origin (a preferred node, not a fork's
+        # origin) only if they have no open siblings.
         is_only_child = bool(cause and self.origin)
         run = self.open(state, existing, stays=is_only_child)
         if isinstance(run, Rejected):
@@ -187,6 +188,7 @@ class StartRun:
     ) -> None:
         """Let the run that was opened wait for its queue, if it has one."""
         if place := self.place:
+            # A run without a reserved turn gets only a shard, and an empty name for the turn.
             turn = turn or QueueTurn(state.declarations.shard_for(place, run.run_id), "")
             queued = QueuedRun(turn.actor, place, self.timeout_ns, fork=fork, turn=turn.name)
             rules.holds.wait_in_queue(state.live, run, queued)
@@ -212,12 +214,14 @@ class StartRun:
         existing run is to be replaced. A run of another type is never replaced.
         """
         choice = (self.policy or _DEFAULT).choice(existing.status)
+        # ``BY_INPUT``, the default, attaches to a run with the same input and refuses any other.
         if choice is IfTaken.BY_INPUT or existing.workflow_type != self.workflow_type:
             return _same_or_conflict(existing, self, state.live)
         if choice is IfTaken.ATTACH:
             return Started(existing.workflow_id, existing.run_id, existing.version, created=False)
         if choice is IfTaken.REFUSE:
             text = f"workflow id {self.workflow_id!r} has a run ({existing.status.value})"
+            # A repetition of the start that created the run is not a conflict.
             return self.repeated(state) or Rejected("AlreadyExists", text)
         return self.repeated(state)
 

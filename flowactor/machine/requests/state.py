@@ -52,6 +52,8 @@ class MachineState:
         run = self.live.find(workflow_id, run_id)
         if isinstance(run, RunState):
             return run
+        # Any other result is the summary of a run that is not loaded. ``ACTOR_VERSION`` marks a
+        # keyed actor, which never closes.
         if run is not None and run.version == ACTOR_VERSION:
             return self.actors.wake(run.run_id)
         if run is not None and self.dormancy.wake(run.run_id):

@@ -4,6 +4,8 @@ An update is a call to a handler of the run, whose answer the caller waits for. 
 records the update as pending and puts it in the run's inbox. The run answers later, with an
 ``AnswerUpdate`` command. The update's id makes retries safe: an id that is pending or already
 answered is not delivered again.
+
+A *fingerprint* is a hash of what the caller sent, and reveals an id that is reused for other data.
 """
 
 from attrs import frozen
@@ -57,8 +59,8 @@ class UpdateRun:
         return FINGERPRINTS if self.fingerprint else UPDATES
 
     def apply(self, state: MachineState, cause: bytes = b"") -> Reply:
-        """Add the update to the run's inbox, unless its id is known. For ``cause`` see
-        ``UpdateReceived``.
+        """Add the update to the run's inbox, unless its id is known. ``cause`` identifies the call
+        of another run that has sent the update without choosing an id. Otherwise it is empty.
         """
         live = state.live
         existing = live.find(self.workflow_id, self.run_id)
@@ -69,6 +71,7 @@ class UpdateRun:
             return same_update(existing.run_id, self.id, self.name, self.fingerprint, known)
         if self.start is not None and (rejected := self.start.apply_if_new(state)):
             return rejected
+        # This may create a keyed actor. The update's id then salts the actor's run id.
         run = state.receiver(self.workflow_id, self.run_id, self.id)
         if isinstance(run, Rejected):
             return run
@@ -79,6 +82,7 @@ class UpdateRun:
                 f"{run.workflow_id!r} has {pending} updates without an answer and"
                 f" {len(run.inbox)} items in its inbox: retry later",
             )
+        # The empty tuple means that no other run waits for the answer yet.
         accepted = PendingUpdate(self.name, live.clock_ns, (), self.fingerprint)
         live.updates.accept(run.run_id, self.id, accepted)
         if self.refusal is None:

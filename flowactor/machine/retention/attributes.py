@@ -64,7 +64,8 @@ class DeclareRetention:
     keep: Keep | None
 
 
-# Workflow code can catch and record the errors below, so reword them only with ``worded``.
+# Workflow code can catch and record the errors below, so reword them only with ``worded``, which
+# gives older runs the earlier phrase.
 
 
 def encode_attributes(given: object, *, may_remove: bool = False) -> Attributes:
@@ -95,6 +96,7 @@ def encode_attributes(given: object, *, may_remove: bool = False) -> Attributes:
 
 def _encode(name: str, value: object) -> str:
     match value:
+        # This must precede ``int``, because a bool is also an int.
         case bool():
             return "btrue" if value else "bfalse"
         case int() if abs(value) < 10**ATTRIBUTE_BYTES_MAX:

@@ -59,6 +59,7 @@ REMAINS: Final = declare_table(
 )
 
 
+# An actor expires only after its state has been deleted, so its tables belong here too.
 _ONLY_WHILE_OPEN: Final = (
     *(OPEN_RUNS, INBOX, STEPS, TIMERS, REFUSED_ENDS, SUSPICION),
     *(CHILDREN, WATCHERS, FRESH_ENTRIES, ACTOR_STATE),
@@ -119,6 +120,7 @@ class Deletion:
         """
         retention = self._retention
         clock_ns = self._live.clock_ns
+        # ``added`` counts the runs whose expiry this entry has scheduled.
         runs_left = retention.added
         rows_left = SWEEP_ROWS * retention.added
         retention.added = 0

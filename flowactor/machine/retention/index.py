@@ -76,7 +76,8 @@ class RetentionIndex:
     Attributes:
         declared: the default retention of each node whose app sets one.
         expiries: the expiry times of closed runs.
-        added: how many expiry times were added in the current log entry.
+        added: how many expiry times were added in the current log entry. ``Deletion.sweep`` uses it
+            as a budget, and resets it.
     """
 
     def __init__(

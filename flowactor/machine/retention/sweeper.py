@@ -5,7 +5,8 @@ A dropped history or actor collection of more than 256 rows is hidden immediatel
 
 **Why.** Retention covers only closed runs, and deleting 200,000 rows in one entry would block the
 group for over half a second. Generation numbers in keys would make actor code depend on the group's
-level. A timer for each answer would wake idle groups.
+level. A timer for each stored answer to an update (``old_answers`` deletes these) would wake idle
+groups.
 
 **Costs.**
 
@@ -27,7 +28,8 @@ from flowactor.machine.live_state import LiveState
 
 class Sweeper:
     """Works through truncated histories, cleared collections and backlogs of failed messages. The
-    work of a frozen run is suspended, and migrates with the run.
+    work of a run that is frozen for a move to another group is suspended, and migrates with the
+    run.
     """
 
     def __init__(self, live: LiveState, actors: KeyedActors) -> None:

@@ -100,7 +100,8 @@ FIRST_INPUT: Final = StoredTable[FirstInput]("first_inputs", order=46)
 
 
 class HistoryRows:
-    """All history rows, including the rows that are still in the journal.
+    """All history rows, including the rows that are still in the journal, the buffer to which new
+    rows are appended.
 
     Attributes:
         old: its keys are the open runs that have obsolete rows. Read-only.
@@ -161,6 +162,7 @@ class HistoryRows:
         number = run.history_length
         first = history_start(rows, run.run_id)
         while number >= first and (row := rows.get(HISTORY.name, (run.run_id, number))):
+            # The row number can be left out: ``whole_row`` reads only the first and last columns.
             yield records.decode(whole_row(rows, (run.run_id, *row))[-1])
             number -= 1
 

@@ -77,4 +77,5 @@ class RowOverlay:
         rows = self._waiting.get(table)
         newer = [(key, write.values) for key, write in rows.under(prefix)] if rows else []
         older = partial(self._rows.page, table, prefix, start)
+        # ``older`` reads stored rows up to a limit. The writes in ``newer`` replace or hide them.
         return merged_page(older, newer, (*prefix, start), limit)

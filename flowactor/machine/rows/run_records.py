@@ -35,7 +35,9 @@ _declared: Final[dict[str, "_RecordTable"]] = {}
 
 class _RecordTable:
     def __init__(self, name: str, *, order: int = LAST) -> None:
-        """See ``declare_table``."""
+        """``order`` is the table's position in the schema. Digests depend on it, so it must never
+        change. New tables omit it.
+        """
         self.name: Final = name
         declare_table(name, (RUN_ID, ("name", "TEXT")), (("record", "BLOB"),), order=order)
         _declared[name] = self

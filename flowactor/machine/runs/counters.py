@@ -8,6 +8,9 @@ run that keeps crashing nodes (see ``limits.SUSPICION_MAX``).
 
 A counter at 0 has no row and is left out of the digest. Groups at level 1 therefore have the same
 rows and digests as in the first release.
+
+A ``RunPart`` loads, writes and digests one field of ``RunState``. Change these counters only with
+``set``, or the change gets no row.
 """
 
 from collections.abc import Iterator

@@ -13,6 +13,10 @@ of 10 minutes:
 
 Since level 10, a step leaves the index when its attempt reports progress. If it fails again, it has
 still been failing since its first failure.
+
+``leave`` finds a step's entries by its ``last_failure`` and its ``alert_ns``. So call it before
+changing either, and ``enter`` afterwards. ``settle`` needs neither, because its alert has already
+left the queue.
 """
 
 from collections.abc import Callable

@@ -43,10 +43,12 @@ class StoredArguments:
 
 
 class Inboxes:
-    """The inboxes of a group's runs. Implements ``RunPart``.
+    """The inboxes of a group's runs. As a ``RunPart``, it loads, writes and digests
+    ``RunState.inbox``.
 
     Attributes:
-        grew: the runs that received an event in the current log entry.
+        grew: the runs that received an event in the current log entry. ``LiveState.take_notices``
+            empties it.
     """
 
     table: Final = INBOX

@@ -52,6 +52,7 @@ STEPS: Final = declare_table(
         ("command", "BLOB"),
         ("failure", "BLOB"),
     ),
+    # Few steps have a failure, so only their rows are indexed.
     rare=(("failure", "failure IS NOT NULL"),),
     order=15,
 )
@@ -69,7 +70,8 @@ RELEASED: Final = ResidentTable[ReleasedAttempt]("released_attempts")
 
 
 class PendingSteps:
-    """The pending steps of a group's runs. Implements ``RunPart``.
+    """The pending steps of a group's runs. As a ``RunPart``, it loads, writes and digests
+    ``RunState.steps``. ``LiveState.take_notices`` empties both attributes below after each entry.
 
     Attributes:
         became_due: the steps for which the current log entry notifies the owner, by run.
@@ -181,6 +183,7 @@ class PendingSteps:
             self._had_row.setdefault((run.run_id, key), True)
             if step.last_failure is not None:
                 self._failing.drop(run, step)
+            # A step has a ``place`` if its attempts wait in a queue.
             if step.command.place is not None:
                 self._queued.drop(run, key)
             if run.run_id in self._released.by_run:

@@ -5,9 +5,9 @@ leave ids and names alone. It calls ``converted`` with a ``Conversion`` whose fu
 *walk* is the function that does this for one type. It is None if the type holds no values.
 
 The function for each record class is derived from the marks on its fields
-(``codec.payloads.marks``) when it is first needed. A ``Failure`` counts as one value. Parts of a
-record in which nothing changes are not copied, so the result is the same object if nothing changes
-at all.
+(``codec.payloads.marks``) when it is first needed. A *mark* is the metadata of an ``Annotated``
+type, such as ``Payload``. A ``Failure`` counts as one value. Parts of a record in which nothing
+changes are not copied, so the result is the same object if nothing changes at all.
 
 **What a change must preserve.** A value that no walk reaches is silently stored unencrypted. Walks
 follow only marks, records, tuples and unions of marks and records, so any other container needs a
@@ -41,7 +41,8 @@ def _no_row(_key: bytes) -> bool:
 
 @frozen
 class Conversion:
-    """The conversion for each kind of value. The functions are never called with empty bytes.
+    """The conversion for each kind of value. The functions are never called with empty bytes. To
+    leave a value unchanged, return the same object, because the walks compare by identity.
 
     Attributes:
         payload, start_input, input_digest: convert the fields that have these marks.

@@ -84,9 +84,9 @@ def with_large_values(
     items: list[Any] = [*advance.consumed, *advance.commands]
     is_changed = False
     for index, item in enumerate(items):
-        name = _REPEATED.get(type(item))
-        if name and len(value := getattr(item, name)) >= DELTA_BYTES_MIN:
-            items[index] = evolve(item, **{name: new(value, item)})
+        field_name = _REPEATED.get(type(item))
+        if field_name and len(value := getattr(item, field_name)) >= DELTA_BYTES_MIN:
+            items[index] = evolve(item, **{field_name: new(value, item)})
             is_changed = True
         elif type(item) is EndMessage and actor_type not in BUILT_IN_TYPES:
             # A keyed actor writes its changed attributes when it has handled a message.
@@ -98,5 +98,7 @@ def with_large_values(
             items[index] = evolve(item, writes=tuple(rows)) if is_changed else item
     if not is_changed:
         return advance
-    count = len(advance.consumed)
-    return evolve(advance, consumed=tuple(items[:count]), commands=tuple(items[count:]))
+    consumed_count = len(advance.consumed)
+    return evolve(
+        advance, consumed=tuple(items[:consumed_count]), commands=tuple(items[consumed_count:])
+    )

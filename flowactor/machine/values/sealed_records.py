@@ -7,8 +7,8 @@ copies what the nodes have sealed.
 
 **Why.** Nodes run workflow code, so they need the keys anyway, while clients and workers then need
 none. Sealing inside the payload codec would change the sizes that decide where an activation ends,
-and a missing key would look like an invalid signal, which is dropped. At the border, a missing key
-only parks the run.
+and a missing key would look like an invalid signal, which is dropped. Because whole records are
+opened before the code sees them, a missing key only parks the run.
 
 The serving node turns errors into text and decides what fits on a page, so it must open values
 itself. A request therefore carries one flag that says whether its caller may see them. Planning a

@@ -5,11 +5,12 @@ offset 100 of history row 5. The new row then holds only ``rest = A C``, and the
 ``SharedValue(offset=len(A), row=5, start=100, size=len(B))``. ``pieces_of`` turns that into three
 byte ranges, and ``joined`` concatenates them.
 
-A large value that resembles an earlier one is sealed as a delta, followed by its base
+A large value that resembles an earlier one is *sealed* (compressed, and possibly encrypted) as a
+*delta*, its difference from that earlier value. The delta is followed by that value, its *base*
 (``codec.sealing``). The base is in the history already, so the owner of the run leaves it out and
 notes where it is stored (``cluster.runs.earlier_values``). The log and the history contain only
-this short form. The state machine puts the bytes back without a key, and never decompresses them.
-A value that outlives the history has no base. It refers only to the bytes that it shares with an
+this short form. The state machine puts the bytes back without a key, and never decompresses them. A
+value that outlives the history has no base. It refers only to the bytes that it shares with an
 earlier value.
 
 Code that reads history rows must pass them through ``whole_row`` or ``restored``. A reference
@@ -20,6 +21,9 @@ At levels 6 and 7, the references stood for whole values that an argument repeat
 encoded again, and it must not outlive that row. Continue-as-new and the deletion of a run hide all
 rows at once. A keyed actor deletes its rows in blocks of ``ACTOR_HISTORY_ROWS``, so a row that
 would refer to an earlier block is stored whole.
+
+**What a change must preserve.** ``rest`` must stay the last field of both records, and ``_HEADS``
+must have their numbers of fields.
 """
 
 from collections.abc import Callable, Iterable, Iterator
