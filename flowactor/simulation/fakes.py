@@ -69,6 +69,7 @@ def faked(app: App, fakes: FakePairs, worker_app: App | None = None) -> Iterator
 def _check_lifespan(fake: Function) -> None:
     """Reject a fake that needs arguments, or that is an undecorated async function."""
     try:
+        # This raises if the function has a required parameter.
         read_signature(fake).bind()
     except TypeError:
         fits = False

@@ -59,6 +59,9 @@ __all__ = [
     "unknown_worker",
 ]
 
+# The *marks* that ``OldCopy`` mentions are counters that a node regularly stores in its data
+# directory. Its peers remember them, and so recognize an old copy.
+
 # -- processes --------------------------------------------------------------------------------
 
 
@@ -526,6 +529,7 @@ def misfit(thing: AttrsInstance) -> str:
 
 
 # The annotations of the fields that hold node numbers, and of the fields with other numbers.
+# So ``misfit`` takes every ``int`` field for a node, and annotations must not be strings.
 _OF_NODES: Final = (int, tuple[int, ...], tuple[tuple[int, ...], ...])
 _OF_NUMBERS: Final = (float, float | None)
 

@@ -91,6 +91,7 @@ class LateCode:
     async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
         """See ``UserCode``."""
         answered = trio.Event()
+        # Here the delay comes first. The 0 means that it need not follow an earlier answer.
         self.answer(0, answered.set)
         await answered.wait()
         return function(*args)
@@ -147,6 +148,7 @@ class _LateRun:
             answer = QueryAnswered(request.number, Unavailable("the code of the run is blocked"))
         elif not isinstance(request, CallQuery) and self._side.blocks(self._run_id):
             self.close()
+            # ``counts`` uses up one of the tries that a run gets before it is parked (suspended).
             self._run, answer = None, Blocked("it blocks by chance", counts=True)
             self._last_ns = self._side.event_queue.now_ns + BLOCKED_NS
         else:
@@ -157,7 +159,7 @@ class _LateRun:
             )
 
     def close(self) -> None:
-        # Answers in progress still arrive: a real workflow side cannot take them back, either.
+        # Answers in progress still arrive: a real workflow thread cannot take them back, either.
         if self._run is not None:
             self._run.close()
 

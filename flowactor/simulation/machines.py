@@ -187,7 +187,10 @@ class Machines(ABC, Generic[M]):
         """Copy the data directory of a node as it is now."""
 
     def put_back(self, node: int) -> None:
-        """Replace the data directory of a machine that is down by the copy."""
+        """Replace the data directory of a machine that is down by the copy.
+
+        This default is for core depth, which makes no copy and treats the disk as lost.
+        """
         self.replace_disk(node)
         self._checkers.lost(node)
 

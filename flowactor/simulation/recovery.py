@@ -6,18 +6,21 @@ unfinished work, and then calls ``Recovery.check``. A ``CheckFailed`` that is re
 "not yet", and is raised when the deadline has passed. The numbered invariants are listed in
 ``docs/internals/packages/simulation.md``.
 
-A simulated computer is *sound* if it must work again. Progress is *promised* only if the sound
-computers can decide in every group. ``replica.machine`` is not a computer but a group's replicated
+A *machine* is a simulated computer. A ``node`` of type ``int`` is a machine's number, which
+``Checkers.node_of`` converts to a ``NodeId``. The two differ after a disk is replaced.
+
+A machine is *sound* if it must work again. Progress is *promised* only if the sound
+machines can decide in every group. ``replica.machine`` is not a computer but a group's replicated
 state, and its ``elsewhere(name)`` is None if that group serves the name. A *book* is the checkers'
 own record of a run. A *level* is a version number of the replicated rules.
 
-Recovery does not wait for timers in real virtual time. When all other work is done, it skips to
+Recovery does not simulate the wait for distant timers. When all other work is done, it skips to
 just before the next timer, as if all machines had been suspended. So a run that sleeps for a month
 still finishes.
 
-Elsewhere in this file, "machine" means a computer. A ``node`` of type ``int`` is a computer's
-number, which ``Checkers.node_of`` converts to a ``NodeId``. The two differ after a disk is
-replaced.
+``run.reason`` says why a run is *parked*, that is, suspended until a problem is fixed.
+``level_awaited`` and ``doubtful_call`` read from it whether the run needs an upgrade or an
+operator's decision.
 """
 
 from collections import defaultdict
@@ -132,7 +135,7 @@ class WaitingClients(Protocol):
 
     @property
     def acknowledged(self) -> Sequence[tuple[SessionId, int]]:
-        """Acknowledged changes, as (session, request number)."""
+        """Acknowledged changes, as (session, sequence number)."""
 
     @property
     def started(self) -> Mapping[str, RunId]:
@@ -144,7 +147,7 @@ class WaitingClients(Protocol):
 
     @property
     def calls(self) -> Sequence[Observed]:
-        """All updates, and the acknowledged answers to promises."""
+        """What clients observed of runs and actors, such as the answers to updates and queries."""
 
     def probe(self, served: Callable[[], None], *, changes: bool) -> None:
         """Start a new client that reads a variable, and call ``served`` when it has its answer.
@@ -455,7 +458,7 @@ class Recovery:
         # the workflow ids that have had a run other than their current run.
         ids = ((book.info.workflow_id, run_id) for run_id, book in books.runs.items())
         gone = {name for name, run_id in ids if books.workflows.get(name) != run_id}
-        check_keys(self._clients.calls)
+        check_keys(self._clients.calls)  # idempotency keys; ``checkers.keys`` are for encryption
         ended = [book.end for book in books.runs.values() if book.end is not None]
         check_ends(self._clients.calls, ended, self._checkers.keys)
         for by_node in replicas.values():
@@ -509,14 +512,14 @@ class Recovery:
         check_fresh_reads(operations)
         check_session_order(operations)
         check_no_phantoms(operations)
-        keys = sorted({operation.key for operation in operations})
+        names = sorted({operation.key for operation in operations})
         final = []
         for by_node in replicas.values():
-            held: dict[int, dict[str, Held]] = {}
-            served_keys = [key for key in keys if _serves(by_node, key)]
+            values: dict[int, dict[str, Held]] = {}
+            served = [key for key in names if _serves(by_node, key)]
             for node, replica in by_node.items():
-                held[node] = {key: _held(replica, key, self._checkers.keys) for key in served_keys}
-            final += final_reads(held, served_keys, self._time.now_ns)
+                values[node] = {key: _held(replica, key, self._checkers.keys) for key in served}
+            final += final_reads(values, served, self._time.now_ns)
         try:
             check_linearizable([*operations, *final])
         except Undecided:
@@ -530,6 +533,7 @@ class Recovery:
                 world.ended(book.end.workflow_id, _outcome(book.end, app, keys))
         sound = self._cluster.sound
         for replicas in self._cluster.replicas().values():
+            # One sound replica of each group is enough.
             for node in [node for node in replicas if node in sound][:1]:
                 for run_id in self._checkers.runs.books.workflows.values():
                     run = replicas[node].machine.find("", run_id)
@@ -580,7 +584,7 @@ async def wait_until_idle(
     Raises:
         CheckFailed: recovery missed its deadline, or a final check failed.
     """
-    healing = Recovery(
+    recovery = Recovery(
         cluster,
         clients,
         checkers,
@@ -590,18 +594,18 @@ async def wait_until_idle(
     )
     for changes in (True, False):
         served = trio.Event()
-        if healing.is_promised:
+        if recovery.is_promised:
             clients.probe(served.set, changes=changes)
-        while healing.is_promised and not (healing.is_over() and served.is_set()):
-            if time.now_ns >= healing.end_ns:
-                missing = healing.missing() or CheckFailed("I33", "a new client got no answer")
-                raise healing.located(missing)
+        while recovery.is_promised and not (recovery.is_over() and served.is_set()):
+            if time.now_ns >= recovery.end_ns:
+                missing = recovery.missing() or CheckFailed("I33", "a new client got no answer")
+                raise recovery.located(missing)
             await trio.sleep(LOOK_NS / NANOSECONDS)
-        if not healing.is_promised:  # a group without a majority may only be discovered late
+        if not recovery.is_promised:  # a group without a majority may only be discovered late
             checkers.marks["a majority was lost"] += 1
-            return healing
-    healing.check()
-    return healing
+            return recovery
+    recovery.check()
+    return recovery
 
 
 def _tell_streams(world: World, group: ExecutionGroup, run: RunSummary, keys: ClusterKeys) -> None:

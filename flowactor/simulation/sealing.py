@@ -101,6 +101,7 @@ class ClusterKeys:
             if rotation.at < last:
                 until = min(max(rotation.until, rotation.at), last)
                 events.at(round(rotation.at * NANOSECONDS), partial(self._rotate, rotation, marks))
+                # The extra nanosecond puts this after the rotation even if ``until`` equals ``at``.
                 events.at(round(until * NANOSECONDS) + 1, partial(self._catch_up, rotation))
 
     def _rotate(self, rotation: Rotation, marks: Coverage) -> None:

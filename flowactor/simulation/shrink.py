@@ -26,6 +26,9 @@ detail can be removed. Each new candidate costs one run. When the budget is spen
 so far is returned.
 
 Every step is simpler in a well-founded order, so shrinking terminates. It uses no randomness.
+
+A scenario's ``core`` is the majority whose faults end, and ``old`` lists the nodes that start with
+an older version. Both are simplest when empty.
 """
 
 import re
@@ -348,9 +351,9 @@ def _acts(search: _Search) -> None:
 def _batches(search: _Search) -> None:
     """Reduce shuffling from all batches to none, to the first few, or to single ones."""
     if search.best.deviations is None and not search.keeps(deviations=frozenset()):
-        latest = 16
-        while latest <= BATCHES_MAX and not search.keeps(deviations=frozenset(range(latest))):
-            latest *= 4
+        count = 16
+        while count <= BATCHES_MAX and not search.keeps(deviations=frozenset(range(count))):
+            count *= 4
     fewest(
         tuple(sorted(search.best.deviations or ())),
         lambda fewer: search.keeps(deviations=frozenset(fewer)),

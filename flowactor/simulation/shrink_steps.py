@@ -157,11 +157,13 @@ def _cut_links(sides: Sides) -> int:
 def without_later(scenario: Scenario, seconds: float) -> dict[str, Any]:
     """Fields to change so that the scenario ends at this moment."""
     faults = [fault for fault in scenario.faults if fault.at <= seconds]
-    over = [(getattr(fault, "until", None) or 0.0) <= seconds for fault in faults]
+    # A fault without an ``until`` stays unchanged. A later end is replaced by None, which is
+    # simpler and means the end of the fault phase.
+    keeps_end = [(getattr(fault, "until", None) or 0.0) <= seconds for fault in faults]
     return {
         "faults": tuple(
             fault if ended else _changed(fault, until=None)
-            for fault, ended in zip(faults, over, strict=True)
+            for fault, ended in zip(faults, keeps_end, strict=True)
         ),
         "acts": tuple(act for act in scenario.acts if act.at <= seconds),
     }

@@ -327,7 +327,7 @@ def _moments(model: Model[Any], history: Sequence[ObservedCall]) -> list[_Moment
     ]
     moments: list[_Moment] = []
     answered: dict[int, _Candidate] = {}  # the calls in progress that will be answered, by index
-    opened: list[_Candidate] = []  # the calls so far that are never answered
+    unanswered: list[_Candidate] = []  # the calls so far that are never answered
     twins: dict[Any, int] = {}  # request -> the bit of its latest unanswered call
     alike = Counter(_request(one) for one in history if one.returned_ns is None)
     free: list[int] = []  # the bits that can be reused
@@ -335,18 +335,21 @@ def _moments(model: Model[Any], history: Sequence[ObservedCall]) -> list[_Moment
         one = history[place]
         if is_end:
             now = answered.pop(place)
-            ones = sorted([now, *answered.values()], key=lambda one: one.changes)
-            left = sorted(opened, key=lambda one: (alike[_request(one.operation)], -one.bit))
-            changing = sum(one.bit for one in ones if one.changes)
-            moments.append(_Moment(place, now, tuple(ones), tuple(left), changing))
+            in_progress = sorted([now, *answered.values()], key=lambda one: one.changes)
+            rarest_first = sorted(
+                unanswered, key=lambda one: (alike[_request(one.operation)], -one.bit)
+            )
+            changing = sum(one.bit for one in in_progress if one.changes)
+            moments.append(_Moment(place, now, tuple(in_progress), tuple(rarest_first), changing))
             free.append(now.bit)
         elif one.returned_ns is not None:
+            # If no bit is free, the calls in progress use exactly the lowest bits.
             bit = free.pop() if free else 1 << len(answered)
             answered[place] = _Candidate(bit, one, model.changes(one))
         elif model.changes(one):
             request = _request(one)
-            bit = 1 << len(opened)
-            opened.append(_Candidate(bit, one, changes=True, twin=twins.get(request, 0)))
+            bit = 1 << len(unanswered)
+            unanswered.append(_Candidate(bit, one, changes=True, twin=twins.get(request, 0)))
             twins[request] = bit
     return moments
 
@@ -474,13 +477,13 @@ def _explained(
     if not _fails(_searched(model, history, prefix, EXPLAINING_MAX)):
         prefix = list(range(len(history)))  # later reads are needed to prove it
     needed = prefix
-    spare = [p for p in prefix if p != search.place and not model.changes(simplified[p])]
-    size = len(spare)
+    optional = [p for p in prefix if p != search.place and not model.changes(simplified[p])]
+    size = len(optional)
     effort = EXPLAINING_MAX
     while size and effort > 0:
         left = []
-        for first in range(0, len(spare), size):
-            chunk = spare[first : first + size]
+        for first in range(0, len(optional), size):
+            chunk = optional[first : first + size]
             fewer = [place for place in needed if place not in chunk]
             trial = _searched(model, history, fewer, effort)
             if effort > 0 and _fails(trial):
@@ -488,7 +491,7 @@ def _explained(
             else:
                 left += chunk
             effort -= trial.visited
-        spare = left
+        optional = left
         size = size // 2
     return LinearizabilityViolation(
         key,

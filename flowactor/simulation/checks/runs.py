@@ -19,6 +19,8 @@ A change must allow for the following (``tests/simulation/checks/runs_story.py``
 - ``machine.runs`` lacks closed runs and *dormant* runs, which are open but unloaded from memory.
   ``machine.find("", run_id)`` finds those too. The owner 0 means that a run has no owner.
 - A run that is *held* (paused, queued or delayed) may leave its work undone.
+
+A group's *level* is the version of its replicated rules.
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping
@@ -160,7 +162,8 @@ class RunBooks:
         once: checks that each was applied once.
         messages: checker of what they send to each other.
         admissions, schedules: checkers of the runs that queues and schedules let begin.
-        keys: open stored values. All records here have plain values.
+        repairs: checker of pauses, delays and forks.
+        keys: decrypt and decompress stored values. All records here have plain values.
     """
 
     runs: dict[RunId, RunBook] = Factory(dict)
@@ -263,6 +266,7 @@ class RunsChecker:
                     self._lost(entry, self.runs[run_id].owner, machine)
                 case _:
                     pass
+            # The cases above must come first, because ``_look`` overwrites the former owner.
             self.books.repairs.look(notice)
             self._look(node, index, notice, machine)
             self.books.messages.look(notice)
@@ -356,6 +360,7 @@ class RunsChecker:
                 self._marks["stale epoch refused"] += operation == "Advance" and stale
                 self._marks["end refused for a signal"] += reason == ENDS_TOO_EARLY
                 # ``stale`` means that the state has changed since the proposal, which is normal.
+                # An announcement is rightly refused if its node has come back with another disk.
                 if not stale and operation != "AnnounceNode":
                     raise CheckFailed("I22", f"{operation} could never have been applied: {reason}")
             case notices.RunParked(run_id=run_id):
@@ -511,6 +516,8 @@ class RunsChecker:
         book = self.runs[fork.run_id]
         plan = fork.plan
         self._marks["run forked"] += 1
+        # ``plan.kept`` has the copied activations. ``_asked_for`` reads only their commands, so the
+        # zeros are placeholders.
         for kept in plan.kept:
             book.past.append(Activated(kept.now_ns, kept.events, kept.commands, kept.last_turn))
             self._asked_for(
@@ -608,6 +615,7 @@ class RunsChecker:
         """I26: no timer is overdue after an entry that contains operations."""
         for run in machine.runs.values():
             if run.timers and min(run.timers.values()) <= machine.clock_ns:
+                # This decodes the entry, and is the same for all runs, so it is asked only once.
                 if fires_all(entry):
                     raise CheckFailed("I26", f"run {run.run_id}: an operation overtook a timer")
                 return
@@ -615,6 +623,8 @@ class RunsChecker:
     def _consumed(self, fact: notices.Advanced, book: RunBook, machine: Machine) -> None:
         """Check the events of an activation: their inbox order, step outcomes and timers."""
         for item in fact.advance.consumed:
+            # An actor's messages wait while its current handler consumes later items. So
+            # ``check_activation`` checks their order instead.
             if isinstance(item, InboxRef) and book.actor is None:
                 if item.number <= book.inbox:
                     raise CheckFailed("I27", f"run {fact.run_id} consumes item {item.number} late")

@@ -57,10 +57,12 @@ class StatusChecker:
             self._stalled.clear()
         if topology is None or not nodes:
             return
+        # ``topology.slots`` lists the group of each hash slot.
         for group in sorted({MANAGEMENT_GROUP, *topology.slots}):
             committed = len(self._checkers.of(group).consensus.committed)
             has_moved = committed != self._committed.get(group)
             self._committed[group] = committed
+            # A leader whose whole log is committed has nothing to do, so its group is not stalled.
             is_idle = any(x.last_index == committed for x in _leaders(nodes, group))
             self._stalled[group] = 0 if has_moved or is_idle else self._stalled[group] + 1
             if self._stalled[group] * _INTERVAL_NS < _PATIENCE_SECONDS * NANOSECONDS:

@@ -38,7 +38,8 @@ class _StepBook:
 
     Attributes:
         rule: its retry policy; None if no run has requested it yet.
-        attempts: attempt -> outcome of its body; empty while it runs.
+        attempts: attempt -> outcome of its body, such as "completed", "cancelled" or one of
+            ``FAILED``; empty while it runs.
         retries: number of attempts made after a backoff.
         ended: True once the log records its outcome.
         is_remote: workers execute it.
@@ -182,10 +183,10 @@ class StepsChecker:
             book.retries += 1
         if book.retries > book.failures:
             raise CheckFailed("I22", f"step {name} of run {run_id} is retried without a failure")
-        most = book.rule.attempts_max if book.rule is not None else 0  # 0 means no limit
-        if most and book.retries >= most:
+        attempts_max = book.rule.attempts_max if book.rule is not None else 0  # 0 means no limit
+        if attempts_max and book.retries >= attempts_max:
             raise CheckFailed(
-                "I22", f"step {name} of run {run_id} is retried more than {most - 1}x"
+                "I22", f"step {name} of run {run_id} is retried more than {attempts_max - 1}x"
             )
         if last_failure is not None and not _may_retry(book, last_failure):
             raise CheckFailed("I22", f"step {name} is retried after {last_failure.error_type}")
@@ -253,6 +254,10 @@ def check_is_due(
 
 def _may_retry(book: _StepBook, failure: Failure) -> bool:
     """True if the step's retry policy allows another attempt after this error."""
-    final = book.rule.non_retryable if book.rule is not None else ()
-    short = failure.error_type.split(".")[-1]
-    return failure.retryable and failure.error_type not in final and short not in final
+    non_retryable = book.rule.non_retryable if book.rule is not None else ()
+    class_name = failure.error_type.split(".")[-1]
+    return (
+        failure.retryable
+        and failure.error_type not in non_retryable
+        and class_name not in non_retryable
+    )

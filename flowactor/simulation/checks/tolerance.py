@@ -42,6 +42,8 @@ class ToleranceChecker:
     def violations(self, topology: Topology) -> Iterator[str]:
         """Describe each loss of tolerance since the previous entry of the management group."""
         self._was_lowered |= _may_be_lower(topology)
+        # ``topology.slots`` lists the group of each hash slot, so groups without slots are left
+        # out.
         groups = [self._members(group) for group in {MANAGEMENT_GROUP, *topology.slots}]
         # Placement considers machines and zones only from the level ``MACHINES`` of the rules on.
         if topology.feature_level < MACHINES or self._was_lowered or None in groups:

@@ -9,6 +9,9 @@ group, and the owner of each slot. *Marks* count the rare states that a simulati
 
 A *move* of slots passes through FREEZE, COPY, ACTIVATE and FORGET, and the slot table changes on
 entering ACTIVATE. An aborted move goes to THAW and DISCARD instead.
+
+A node is *gone* once it has left, was removed or was declared lost. It stays in ``topology.nodes``.
+``topology.reports`` has what the groups have reported about their actual members.
 """
 
 from collections.abc import Callable, Iterator

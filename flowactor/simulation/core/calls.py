@@ -5,6 +5,9 @@ do that work instead. ``act`` is the scenario's action, and ``life`` is the node
 receives it.
 
 Updates enter the log without being validated first, as updates from other runs do.
+
+An empty run id, as in ``find(act.id, "")``, means the current run of that workflow id. A group's
+*level* is the version of its replicated rules.
 """
 
 from collections.abc import Callable
@@ -71,6 +74,7 @@ def cancellation_of(life: NodeProcess, act: Cancel) -> CancelOnce:
     """The request of a cancellation with a key. Raises like ``with_key``."""
     if life.group.machine.level < CancelOnce.level:
         raise Unavailable("the level of the group is too low")
+    # With ``insists``, a repetition may cancel a run even if the first attempt found none.
     return CancelOnce(act.id, "", "asked by the simulation", act.idempotency_key, insists=True)
 
 
@@ -128,6 +132,7 @@ def check_value(
         except FlowactorError as error:
             rejected(Rejected(type(error).__name__, str(error)))
 
+    # The empty bytes mean that the value is given as JSON. The query returns it in encoded form.
     check = records.encode(CheckPromise(key, b"", exact_json(act.value)))
     life.watch(life.query(run.run_id, PRECHECK, check), settled)
 

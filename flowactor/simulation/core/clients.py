@@ -326,8 +326,10 @@ class CoreClient:
                 # From here on, the request may take effect even if the client never hears of it.
                 request.reached += 1
                 # The lowest sequence number whose reply this client still needs.
-                floor = next(iter(self._unsettled), request.sequence)
-                operation = ClientOperation(request.session, request.sequence, floor, body)
+                lowest_unsettled = next(iter(self._unsettled), request.sequence)
+                operation = ClientOperation(
+                    request.session, request.sequence, lowest_unsettled, body
+                )
                 self._propose(life, operation, answer)
 
     def _checked(self, request: _Request, attempt: int, node: int, settle: SettlePromise) -> None:
@@ -584,6 +586,8 @@ class CoreClient:
             case _:
                 return
         heard = self._heard(act.name, what, answer)
+        # A change that may have been proposed (``reached``) must be recorded even without an
+        # answer. Otherwise a later read of its value would look like a violation.
         if heard is None and (what == "read" or not request.reached):
             return
         returned_ns = None if heard is None else self._heap.now_ns
@@ -634,7 +638,7 @@ def _read(life: NodeProcess, name: str) -> VariableState:
 
 
 def _sealed_by(life: NodeProcess, body: ClientRequest) -> ClientRequest:
-    """Seal a request as the node's handlers do, which these clients do not use."""
+    """Encrypt or compress a request's values, as the node's bypassed handlers would."""
     if not life.group.sealer.is_on:
         return body
     if life.group.machine.level < SEALED_VALUES:

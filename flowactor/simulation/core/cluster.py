@@ -6,6 +6,8 @@
 A machine's ``life`` is its current process, and ``held`` counts the reasons that keep it from
 starting. Setting ``life.touched`` makes the next ``settle`` process its messages. A ``Reshape`` is
 a scheduled change of the group's voters.
+
+A *level* is a version of the replicated rules.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -84,11 +86,11 @@ class CoreCluster(Machines[CoreHost]):
         pools: CorePools | None = None,
     ) -> None:
         numbers = range(1, nodes + 1)
-        vault = SnapshotStore()
+        snapshots = SnapshotStore()
         compaction = draw_compaction(stream(seed, "compaction"))
         cache_bytes_max = min(windows.cache_bytes_max, compaction.cache_bytes_max)
         machines = {
-            node: CoreHost(node, heap, seed, vault, partial(self._stop_for_disk, node))
+            node: CoreHost(node, heap, seed, snapshots, partial(self._stop_for_disk, node))
             for node in numbers
         }
         network = CoreNetwork(numbers, heap, stream(seed, "network"), checkers.trace, self._deliver)
@@ -179,6 +181,7 @@ class CoreCluster(Machines[CoreHost]):
             if not life.group.is_leader or life.paused:
                 continue
             present = life.group.progress().configuration
+            # A change to the present voters only adds the missing learners. Its time is not used.
             step = change or Reshape(present.voters, at=0.0)
             wanted = next_shape(step, present, everyone)
             if wanted is not None:

@@ -122,6 +122,7 @@ class CoreNetwork:
         if path.slow_seconds:
             due_ns += int(self._random() * path.slow_seconds * NANOSECONDS)
         if path.reorders:
+            # The fourth power makes most delays short, and a few long.
             due_ns += int(self._random() ** 4 * REORDER_NS)
         elif due_ns < path.arrival_ns:
             # Do not overtake the previous message.
@@ -184,6 +185,7 @@ class CoreNetwork:
             case Reorder():
                 self._paths[fault.source, fault.target].reorders += sign
             case Reset(source=a, target=b):
+                # A reset is instantaneous and has no end, so it ignores ``sign``.
                 self._paths[a, b].epoch += 1
                 self._paths[b, a].epoch += 1
 

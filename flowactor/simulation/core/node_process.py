@@ -99,7 +99,7 @@ class NodeProcess:
         life: number of this process on its machine, from 1.
         context: what all nodes share.
         rng: source of randomness.
-        known: highest level that its version of flowactor supports.
+        known: the highest *level* (version of the replicated rules) that its flowactor supports.
         clock, disk, states, memory: these belong to its machine (``CoreHost``), and outlive it.
 
     Attributes:
@@ -365,6 +365,7 @@ class NodeProcess:
 
     def hear(self, sender: NodeId, sign: Heartbeat) -> None:
         """Handle a heartbeat."""
+        # A heartbeat may ask for heartbeats in return, and may carry the sender's wall clock.
         if sign.asks:
             self.vigil.on_heartbeat_request(sender)
         if sign.wall_ns:
@@ -504,6 +505,7 @@ class NodeProcess:
         waiting_runs = self._context.waiting_runs
         if kept_max is None:
             return IdleRuns(self._clock, waiting_runs=waiting_runs)
+        # The 0 removes the minimum idle time, so that even a short simulation drops runs.
         return IdleRuns(self._clock, kept_max, seconds_per_activation=0, waiting_runs=waiting_runs)
 
     # -- nursery of the actors --------------------------------------------------------------------

@@ -64,10 +64,12 @@ def request_of(
         return RedeliverMessages(act.id, "", act.number)
     if isinstance(act, Resume) and act.choice:
         _check_level(life, CHECKED_RETRIES)
+        # This decides whether a retry reuses or reruns the doubtful call ``act.call``.
         return decision_named(act.choice)(act.id, "", act.call)
     if isinstance(act, Fork):
         return _plan_fork(life, act, new_id)
     if isinstance(act, Pause):
+        # The empty run id means the current run. The last argument is the reason.
         return PauseRun(act.id, "", "")
     return ResumeRun(act.id, "")
 
@@ -88,6 +90,7 @@ def _plan_fork(life: NodeProcess, act: Fork, new_id: RunId) -> ClientRequest:
         list(machine.updates.answers(run.run_id, "", PAGE_ITEMS_MAX)) if inherits_answers else []
     )
     answers = [life.keys.opened(answer) for answer in answers]
+    # The 0 keeps the origin's version, and None specifies no attributes or retention.
     fork = fork_request(origin, act.before or "", act.new_id or act.id, new_id, 0, None, answers)
     fork = fork.for_level(machine.level)
     check_level(fork, machine.level, life.group.name)

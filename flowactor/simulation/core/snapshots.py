@@ -11,6 +11,10 @@ then ``finish``, and finally ``replace`` to install the rows.
 Rows are never serialised. A snapshot is identified by a number in place of its digest. Its chunks
 are empty, and a receiver that has all of them looks up the rows by that number. Otherwise transfers
 work as in ``storage``: chunks take time, and may be lost, duplicated or resumed.
+
+The log decides when a snapshot counts as installed: ``log.generation`` rises as soon as its record
+of the snapshot is durable. The entries before the snapshot are then gone, so the rows must follow
+even if the process crashes first. That is why ``CoreStates.crash`` calls ``replace``.
 """
 
 from collections.abc import Callable

@@ -188,6 +188,7 @@ class CoreLog:
         if self.failing_syncs:
             if self.failing_syncs != ALWAYS:
                 self.failing_syncs -= 1
+            # This kills the process, and ``crash`` then decides the fate of ``_syncing``.
             self._failed()
             return
         synced = self._syncing
@@ -201,6 +202,7 @@ class CoreLog:
 
     def _persist(self, write: LogWrite) -> None:
         self.durable.persist(write)
+        # Both remove entries that ``size`` may have counted.
         if write.truncate_from or write.snapshot is not None:
             self._measured = (0, 0, 0)
         if write.snapshot is not None:

@@ -210,7 +210,10 @@ class Device:
     # -- copies and digests -----------------------------------------------------------------------
 
     def copy(self, random: Random) -> "Device":
-        """An independent copy that no process uses, with its own random generator."""
+        """Return a copy that no process uses, and that draws from ``random``.
+
+        It shares ``pace`` with this device, so that a stall or a slowdown outlasts a crash.
+        """
         copy = Device(random)
         copy.files.update((name, file.copy()) for name, file in self.files.items())
         copy.memory.update((name, memory[:]) for name, memory in self.memory.items())

@@ -3,6 +3,12 @@
 For example, a write of 600 bytes at offset 0 changes ``content`` immediately, and saves the old
 bytes of sectors 0 and 1. ``sync`` discards the saved bytes. If ``cut_power`` comes first, it
 decides for each of the two sectors whether to put the old bytes back.
+
+A change must preserve these rules (see ``tests/simulation/disk/test_device.py``):
+
+- Modify ``content`` only in place, because the open files of ``vfs`` keep a reference to it.
+- Read ``_dirty`` through ``_sorted``, which first adds the latest writes.
+- If a sector is in both ``_dirty`` and ``_forsaken``, the device holds the bytes in ``_forsaken``.
 """
 
 from random import Random

@@ -37,6 +37,7 @@ class _OpenFile:
     ) -> None:
         self._device = device
         self._file = file
+        # This alias stays valid because ``SectorFile`` only modifies its content in place.
         self._content = file.content
         self._locks = locks
         self.level = apsw.SQLITE_LOCK_NONE

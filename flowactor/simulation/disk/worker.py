@@ -74,7 +74,7 @@ class SimulatedWorker:
     def _end(self) -> None:
         if self._dead:
             return
-        if self._jobs:
+        if self._jobs:  # ``close`` may have run them already
             self._run()
             self._later(self._pace.acknowledgement_ns(), self._acknowledge)
         self._under_way = bool(self._jobs)

@@ -3,6 +3,8 @@ few variables.
 
 The variables serve the linearizability checker. It needs values that are written only once, so
 every write has its own value.
+
+Adding or reordering random draws changes the scenarios of existing seeds.
 """
 
 import enum
@@ -211,6 +213,7 @@ def _required_fields(hint: Any) -> dict[str, Any] | None:
     if is_fielded(hint):
         hints = field_hints(hint)
         layout = layout_of(origin_of(hint))
+        # ``f.default`` is a function that returns the default, so None means that there is none.
         names = [f.name for f in layout.fields if f.is_parameter and f.default is None]
         return {name: hints.get(name, Any) for name in names}
     return field_hints(hint) if is_typed_dict(hint) else None

@@ -36,9 +36,9 @@ def draw_impairment(
     if rng.random() >= ODDS or seconds <= SECONDS_MIN:
         return ()
     at = round(rng.uniform(0, seconds - SECONDS_MIN), 3)
-    later = round(at + SECONDS_MIN + rng.uniform(0, seconds), 3)
-    # None means that the impairment has no scheduled end.
-    until = later if later < seconds else None
+    end = round(at + SECONDS_MIN + rng.uniform(0, seconds), 3)
+    # None means that the impairment lasts until the fault phase ends.
+    until = end if end < seconds else None
     faults: tuple[Fault, ...]
     if nodes > 2 and rng.random() < 1 / 2:
         # ``half_heard`` cannot reach ``deaf``, and receives nothing from ``mute``.

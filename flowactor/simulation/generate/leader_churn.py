@@ -43,7 +43,7 @@ ROUND_MILLISECONDS: Final = 2600
 first one is back.
 """
 LAST_SECONDS: Final = 0.1
-"""No fault ends later than this before the end of the period."""
+"""Strikes end at least this long before the period does, except that "late" adds a second."""
 
 _STRIKES: Final = {
     "crash": "crash",
@@ -112,6 +112,7 @@ def _weakness(rng: Random, nodes: int) -> Iterator[Fault]:
     weak = rng.randint(1, nodes)
     match rng.choice(("none", "disk", "disk", "links")):
         case "disk":
+            # From time 0, each write takes up to 0.4 seconds longer.
             yield DiskSlow(weak, 0.4, 0.0)
         case "links":
             late = rng.choice((0.3, 2.0))
@@ -145,6 +146,7 @@ def _strike(strike: str, nodes: int, node: int, at: float, until: float) -> list
         case "slow":
             return [SlowLink(node, other, 1.0, at, until) for other in others]
         case "late":
+            # Together, these are all links of the cluster.
             pairs = [(a, b) for a in range(1, nodes + 1) for b in others if a != b]
             pairs += [(other, node) for other in others]
             return [SlowLink(*pair, 1.2, at, until + 1.0) for pair in pairs]
@@ -196,6 +198,7 @@ def draw_handovers(
     if nodes < 3 or not {"clock-drift", "partition"} <= set(kinds):
         return ()
     first, second, *others = rng.sample(range(1, nodes + 1), nodes)
+    # From time 0, these clocks run at 2 and 1.4 times the true speed.
     faults: list[Fault] = [ClockDrift(first, 2.0, 0.0), ClockDrift(second, 1.4, 0.0)]
     begins = _rounds(seconds)
     has_late_writes = {"disk-stall", "disk-slow"} <= set(kinds) and rng.random() < 1 / 4

@@ -177,6 +177,8 @@ def draw_fault_plan(seed: int, *, nodes: int, kinds: tuple[str, ...], seconds: f
     rng = Random(f"faults {seed}")
     schedule = rng.choice(SCHEDULES)
     faults: tuple[Fault, ...] = ()
+    # ``draw_bursts`` and ``draw_traffic`` are generators. They draw from ``rng`` only in the last
+    # line, and not at all if the schedule falls back to "mixed".
     acts: Iterable[Act] = ()
     churn_seconds = min(seconds, CHURN_SECONDS_MAX)
     if schedule == "handovers":
@@ -263,7 +265,7 @@ class FaultStyle:
 
 def _draw_style(rng: Random, nodes: int, kinds: tuple[str, ...], seconds: float) -> FaultStyle:
     everyone = range(1, nodes + 1)
-    minority = (nodes - 1) // 2
+    minority_size = (nodes - 1) // 2
     return FaultStyle(
         kinds=_subset(rng, kinds),
         count=rng.randint(1, rng.choice((1, 3, 3, 8, 8, 24))),
@@ -271,7 +273,7 @@ def _draw_style(rng: Random, nodes: int, kinds: tuple[str, ...], seconds: float)
         moment=rng.uniform(0, seconds),
         longest=_skewed(rng, 0.1, 2 * seconds),
         victim=rng.choice(everyone) if rng.random() < 1 / 3 else 0,
-        doomed=tuple(rng.sample(everyone, rng.randint(0, minority))),
+        doomed=tuple(rng.sample(everyone, rng.randint(0, minority_size))),
     )
 
 

@@ -5,6 +5,9 @@ and retransmits items and then calls the peer's ``arrive``. The client sends ``S
 listening server answers ``Sign.ACCEPT``, bytes follow, and each side closes with a ``Farewell``,
 like TCP's FIN. Sending uses up ``room``, and the peer gives it back when it reads. At most one task
 may wait to read from an endpoint, and one to write.
+
+``Endpoint.number`` identifies the connection, and ``machine.number`` the computer. The parameter
+``number`` of ``send_error``, ``break_off`` and ``die`` is an ``errno`` instead.
 """
 
 import errno
@@ -117,7 +120,7 @@ class Endpoint:
 
     def join(self, peer: "Endpoint", key: int, silence_ns: int) -> None:
         """Connect this endpoint to its peer. Must be called first. ``key`` is unique among
-        endpoints; for ``silence_ns`` see ``Flow``.
+        endpoints; ``silence_ns`` is how long the connection survives without an acknowledgement.
         """
         self.peer = peer
         self._key = key
@@ -203,7 +206,7 @@ class Endpoint:
         return trouble
 
     def send(self, data: bytes) -> None:
-        """Send data. There must be room for it."""
+        """Send data, once there is room. A frame larger than the window makes ``room`` negative."""
         self.room -= len(data)
         size = len(data)
         if not self._whole and size > 1:

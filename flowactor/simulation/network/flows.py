@@ -175,5 +175,7 @@ class Flow:
         self._wake(retry_ns)
 
     def _wake(self, due_ns: int) -> None:
+        # This also cancels any earlier request: the path ignores times that differ from
+        # ``wake_ns``.
         self.wake_ns = due_ns
         self._path.wake(due_ns, self)

@@ -124,8 +124,8 @@ class FrameConnection:
 
 
 class FrameTransport:
-    """``ports.Transport`` of one process. For ``observe`` and ``connections_max`` see
-    ``WebSocketTransport``.
+    """``ports.Transport`` of one process. It serves up to ``connections_max`` connections at a
+    time, and reports refused connections and failed handlers to ``observe``.
     """
 
     def __init__(

@@ -198,8 +198,10 @@ class Network:
         )
         near = make(machine, EPHEMERAL_PORT + number % EPHEMERAL_PORTS, path)
         far = make(self._machine(target), port, path.back)
+        # The keys must differ, because both endpoints may be on the same machine.
         near.join(far, 2 * number, self._silence_ns)
         far.join(near, 2 * number + 1, self._silence_ns)
+        # The far endpoint registers with its kernel only when a listener accepts the opening.
         near.begin()
         near.flow.put(Sign.OPEN)
         return near

@@ -13,7 +13,7 @@ from flowactor.simulation.event_queue import EventQueue
 NEVER: Final = 1 << 63
 BUSY: Final = -1
 TAIL: Final = 20
-"""Upper bound of the latency, in multiples of the usual latency. One send in fifty takes at least
+"""The longest rare extra delay, in multiples of the usual latency. One send in fifty gets at least
 half of that.
 """
 REORDER_NS: Final = 50_000_000

@@ -136,6 +136,7 @@ class SimulatedListener(trio.abc.Listener[SimulatedStream]):
         if self._closed:
             return
         self._closed = True
+        # After a kill, the machine's next process may already be listening on this port.
         if self._machine.listeners.get(self.port) is self:
             del self._machine.listeners[self.port]
         for end in self._queue:

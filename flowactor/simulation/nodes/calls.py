@@ -103,6 +103,8 @@ async def send_with_key(client: Client, app: App, act: Keyed) -> ObservedKey:
 
 async def cancel_with_key(client: Client, act: Cancel) -> bool:
     """Send a cancellation as an outbox does. Returns whether it has changed a run."""
+    # The empty run id means the current run. With ``insists``, a repetition may cancel a run even
+    # if the first attempt found none.
     body = CancelOnce(act.id, "", "asked by the simulation", act.idempotency_key, insists=True)
     # The client's ``deliver`` does not say whether a run has changed, so use its sender directly.
     reply = await client._sender.change(body)  # noqa: SLF001
@@ -156,6 +158,7 @@ async def reimport(client: Client, act: Reimport) -> str:
         nursery.start_soon(rival)
         nursery.start_soon(rival)
     after = await (await client.import_run(before)).export()
+    # ``stamps`` has the log time and the owner of each row. Comparing the exports would ignore it.
     if (after.rows, after.stamps) != (before.rows, before.stamps):
         raise CheckFailed("I93", f"run {before.run_id} has another history after its import")
     return "done"

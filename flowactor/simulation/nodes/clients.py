@@ -105,6 +105,7 @@ class NodeClients:
         waiting: number of unanswered requests.
         started: workflow id -> run id, for acknowledged starts.
         accepted: acknowledged signals and cancellation requests.
+        calls: other calls to runs and actors, such as updates, with their answers.
         acknowledged: always empty, because the client library hides its sessions.
         patience_seconds: see above.
     """
@@ -240,7 +241,10 @@ class NodeClients:
         return self._runtime.time.now_ns
 
     def told(self, kind: str, client: int, number: int, what: str) -> None:
-        """Write a line to the trace."""
+        """Trace a request or its answer under node 0, which means no node.
+
+        ``number`` counts this client's requests. An operator's client makes only request 1.
+        """
         if kind == Kind.ASKED:
             # The last field is the node that is asked, which the client library does not reveal.
             self._checkers.write(0, kind, client, number, what, 0)

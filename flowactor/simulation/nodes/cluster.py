@@ -84,7 +84,9 @@ CHUNK_BYTES: Final = 4000
 """Size of a snapshot chunk. Larger than at core depth, because here a snapshot is an SQLite file.
 """
 MARK_SECONDS: Final = 0.5
-"""Interval between two marks of a data directory; short, because runs are short."""
+"""Interval between two *marks* of a data directory, the counters by which peers recognize an old
+copy. It is short, because runs are short. ``Checkers.marks`` is unrelated, and counts rare states.
+"""
 RESTART_NS: Final = NANOSECONDS
 """Delay before a supervisor restarts a process that ended by itself."""
 
@@ -99,8 +101,9 @@ class NodeHost:
             its replaced disk.
         held: number of faults that keep its process from starting.
         seeds: the machines through which it joins (not random seeds); empty for a founder.
-        core: which process it is, if it is a further process of another machine.
-        retires: its processes after the first are retired.
+        core: set if it stands for an extra process that ``--cores`` starts on its first seed.
+            Such a process is a node of its own, so it is simulated as a separate machine.
+        retires: that extra process leaves the cluster when it starts for the second time.
         is_fresh: True if the disk is empty and no process has served with it yet.
         copied: an old copy of its disk, with the checkers' record of that moment.
     """

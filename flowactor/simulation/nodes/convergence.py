@@ -31,6 +31,7 @@ def unsettled(
         removed: nodes whose removal was acknowledged.
     """
     topology = checkers.topology.topology
+    # ``is_able`` says whether these nodes suffice for the group to make progress.
     if topology is None or not checkers.of(MANAGEMENT_GROUP).consensus.is_able(sound):
         return None  # without the management group nothing is promised
     for group in sorted(checkers.groups):

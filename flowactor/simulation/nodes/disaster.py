@@ -119,7 +119,8 @@ class DisasterDrill:
         while self._clients:  # noqa: ASYNC110  # virtual time
             await trio.sleep(LOOK_SECONDS)
         if not self._made:
-            # No backup succeeded during the faults. Demand one now, if the cluster is intact.
+            # No backup succeeded during the faults. Demand one now, if the cluster is intact:
+            # all machines must work again (``sound``), and all groups can commit (``is_able``).
             has_lost_machines = len(cluster.sound) < len(cluster.machines)
             if has_lost_machines or not all(map(cluster.is_able, cluster.replicas())):
                 return
@@ -174,6 +175,7 @@ class _RestoredCluster:
                 disk = SimulatedDisk(device, runtime.time, self._clock, f"disk of node {number}")
                 life = SimulatedProcess(number, disk)
                 rng = runtime.random(f"bodies {number}")
+                # The lambda ignores the points at which an exhaustive search could inject a fault.
                 place = ProcessPlace(
                     life, self._world, runtime.time, rng, lambda *_: None, _cannot_exit
                 )
@@ -230,6 +232,7 @@ class _RestoredCluster:
             try:
                 self._check_groups()
                 self._checks.check_idle()
+                # Steps that run again must get the same idempotency keys as before the restore.
                 check_keys(self._context.world, self._world)
             except CheckFailed as failed:
                 if trio.current_time() >= deadline:

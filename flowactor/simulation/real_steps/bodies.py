@@ -32,6 +32,10 @@ Posted functions run only inside ``Outside.wait(is_done, seconds, go)``, which c
 the simulation, and returns False after that much real time. So a body must be woken through
 ``_resume``, or it would run concurrently with the simulation. ``StepHost.point`` offers an
 exhaustive search a moment for a fault, and the node may be dead when it returns.
+
+A change must keep the two threads apart (see ``tests/simulation/real_steps/test_bodies.py``). Only
+the simulation's thread may write ``_requests``, ``outcome``, ``_unsettled`` and the flags. The
+body's thread reads ``_is_killed`` only as a shortcut, so each posted request checks it again.
 """
 
 import inspect
@@ -297,6 +301,8 @@ class RealBody:
         def go() -> None:
             action()
             if loop is not None:
+                # Older requests of other tasks must not make the body look paused. So
+                # ``_has_stopped`` stays false until the loop has reacted to ``action`` and is idle.
                 self._unsettled += 1
                 loop.call_soon(partial(loop.when_idle, partial(outside.post, self._settled)))
 

@@ -132,7 +132,10 @@ class RealLoop(trio.abc.Instrument):
         return task.cancel
 
     def when_idle(self, function: Callable[[], None]) -> None:
-        """Call a function once all tasks are waiting."""
+        """Call a function once all tasks are waiting, or after ``BUSY_PASSES_MAX`` passes.
+
+        The loop has already chosen how long to sleep by then, so the function must not wake tasks.
+        """
         self._when_idle.append(function)
 
     def before_io_wait(self, timeout: float | None) -> None:

@@ -74,7 +74,7 @@ class Outside:
         self.attempts: Final = Counter[StepId]()
         self.crashed: Final[dict[str, None]] = {}
         self.repeated: Final[dict[str, None]] = {}
-        self.invoke: Final = StepCall.invoke  # the simulation replaces it with a watched one
+        self.invoke: Final = StepCall.invoke  # saved before ``body_watch`` patches it
         self._app: Final = app
         self._worker_app: Final = worker_app or app
         # The value that the lifespan of each app has yielded.
@@ -187,7 +187,8 @@ class Outside:
         self, is_done: Callable[[], bool], seconds: float, go: Callable[[], None] = lambda: None
     ) -> bool:
         """Call ``go``, then block the simulation and call posted functions until ``is_done()``.
-        Return False if that takes more than ``seconds`` of real time.
+        Return False if that takes more than ``seconds`` of real time. After Ctrl-C, return True
+        without waiting, so that the simulation can unwind.
         """
         # This guard detects endless loops by their CPU time, which must not include the real
         # step's.

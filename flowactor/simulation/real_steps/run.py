@@ -53,7 +53,7 @@ from flowactor.simulation.trace import Kind
 from flowactor.simulation.world import World
 
 NOT_COMPARED: Final = "state not compared"
-"""The mark of a run whose workflows took another path than without faults, for a valid reason."""
+"""Counts the runs whose workflows took another path than without faults, for a valid reason."""
 
 _DELAYS: Final = StepTimedOut, TooSlowError, WorkflowCancelled, WorkflowTimedOut, WorldError
 """Errors that a fault may cause in correct code, because it delays the run."""
@@ -247,6 +247,7 @@ def _reference(scenario: Scenario, run: Simulate, references: References) -> Ref
     and idempotency keys, as a run with faults has.
     """
     calm = _without_faults(scenario)
+    # The key leaves out the seed, so that seeds with the same requests share a reference.
     key = repr((calm.acts, calm.seconds))
     if key in references:
         return references[key]
@@ -285,12 +286,13 @@ def _without_faults(scenario: Scenario) -> Scenario:
     faster, they do not race each other, and many scenarios share the result.
     """
     acts = tuple(act for act in scenario.acts if not isinstance(act, _Unrelated))
+    # With ``core`` and ``old`` empty, no node stays frozen or starts with an older version.
     calm = evolve(scenario, acts=acts, faults=(), changes=(), core=(), old=(), invariants=())
     # Keep the timing unless every request starts a different workflow id.
     if len({act.id for act in acts if isinstance(act, Start)}) < len(acts):
         return calm
     ordered = enumerate(sorted(acts, key=lambda act: act.at))
-    spaced = tuple(evolve(act, at=place * START_GAP_SECONDS, client=1) for place, act in ordered)
+    spaced = tuple(evolve(act, at=index * START_GAP_SECONDS, client=1) for index, act in ordered)
     seconds = 1.0 + max((act.at for act in spaced), default=0.0)
     return evolve(calm, nodes=1, acts=spaced, seconds=seconds)
 

@@ -14,6 +14,9 @@ ignored.
 
 3. ``describe_difference`` counts equal rows, and reports "payments has 2 rows instead of 1".
 
+Masking has two stages. Reading replaces timestamps, and integers in columns named ``id`` or ``pk``.
+Comparing replaces UUIDs, long hexadecimal ids, and the ignored or renumbered columns.
+
 A change must preserve these rules (see ``tests/simulation/real_steps/test_states.py``):
 
 - Every placeholder can hide real damage. So masking replaces cells but never drops rows, and a
@@ -186,6 +189,7 @@ def _fields_of(value: Any, depth: int) -> Mapping[Any, Any] | None:
         return attrs.asdict(value, recurse=False)
     if dataclasses.is_dataclass(kind):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
+    # The ``repr`` of ``object``, the last base, shows only an address. So use the attributes.
     has_no_repr = not any("__repr__" in vars(base) for base in kind.__mro__[:-1])
     # These attributes mark the models of Pydantic, SQLAlchemy and Django.
     is_model = any(hasattr(kind, mark) for mark in ("model_fields", "__table__", "_meta"))

@@ -14,6 +14,10 @@ Such a call is an *escape*, because it makes the simulation depend on more than 
 example, a step calls ``datetime.now()``. The profile hook ``_Watch.look`` finds the function in
 ``_CURES``, which maps it to advice for the user (a ``Cure``). The hook reports the escape to
 the simulation, and raises ``SimulationEscape`` in the step.
+
+``watch``, ``listen`` and ``rest`` are switches, and do not nest. A *task step* is Trio's term for
+running a task until it next yields. The hooks are switched on and off around each task step of a
+body, so that they do not see the engine's tasks.
 """
 
 import os
@@ -186,7 +190,7 @@ class _Watch(trio.abc.Instrument):
         """Watch the current task in this block, and the tasks that it starts. An asyncio body has
         a context of its own, so its Trio task is not recognized by ``IN_BODY``.
         """
-        mark = IN_BODY.set(True)
+        token = IN_BODY.set(True)
         task = trio.lowlevel.current_task()
         if not self._bodies:
             trio.lowlevel.add_instrument(self)
@@ -201,7 +205,7 @@ class _Watch(trio.abc.Instrument):
                 del self._bodies[task]
             if not self._bodies:
                 trio.lowlevel.remove_instrument(self)
-            IN_BODY.reset(mark)
+            IN_BODY.reset(token)
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         """See ``Instrument``."""

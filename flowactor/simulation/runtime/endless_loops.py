@@ -57,14 +57,14 @@ class LoopGuard:
         if current_thread() is not main_thread():
             yield
             return
-        interrupt = signal.getsignal(signal.SIGINT)
-        if interrupt is signal.default_int_handler:
+        previous_handler = signal.getsignal(signal.SIGINT)
+        if previous_handler is signal.default_int_handler:
             signal.signal(signal.SIGINT, self._interrupt)
         try:
             with self._timed():
                 yield
         finally:
-            signal.signal(signal.SIGINT, interrupt)
+            signal.signal(signal.SIGINT, previous_handler)
 
     @contextmanager
     def suspended(self) -> Iterator[None]:
@@ -110,6 +110,7 @@ class LoopGuard:
         # Workflow code that awaits in a loop takes no task step, but its scheduler ends the loop
         # after a fixed number of turns. On a slow machine that takes longer than the limit here.
         scheduler = ACTIVE.scheduler
+        # Turns beyond that number no longer count as progress.
         turns = 0 if scheduler is None else min(scheduler.loop_turns, LOOP_TURNS_MAX)
         progress = (self._steps(), turns)
         if progress != self._seen or self._is_suspended:

@@ -77,6 +77,7 @@ def _await_frames(coroutine: object) -> Iterator[FrameType]:
         yield frame
         if frame.f_globals.get("__name__") == crash_tracking.__name__ and "body" in frame.f_locals:
             # This wrapper drives the body itself instead of awaiting it, so the chain has a gap.
+            # This relies on the name of its variable ``body``.
             waiting = frame.f_locals["body"]
         else:
             waiting = getattr(waiting, "cr_await", None) or getattr(waiting, "gi_yieldfrom", None)
@@ -100,11 +101,11 @@ def place_of(frame: FrameType | None) -> str:
 
 def library_behind(frame: FrameType | None) -> str:
     """The installed package that the innermost user frame called, or ``""`` if it called none."""
-    called = ""
+    package = ""
     for one in _stack(frame):
         if _is_own(one):
-            return "" if called in stdlib_module_names | _OURS else called
-        called = top_package(one)
+            return "" if package in stdlib_module_names | _OURS else package
+        package = top_package(one)
     return ""
 
 

@@ -30,7 +30,7 @@ class VirtualClock(trio.abc.Clock, EventQueue):
     Args:
         on_stuck: called when nothing can ever happen again. Must change that, or raise.
         on_trouble: called with any exception of an event.
-        on_leap: called after each jump.
+        on_leap: called after each jump, even if it has not moved the time.
         on_event: called with 1 before each event.
 
     Attributes:
@@ -75,7 +75,11 @@ class VirtualClock(trio.abc.Clock, EventQueue):
         """Advance the time without any event in between, as if all machines and links had been
         suspended. Scheduled events are postponed by the same time. Trio's deadlines are not, so
         those that have passed expire now.
+
+        A negative value, which ``recovery`` may pass, leaves the clock alone and makes all events
+        due that much earlier.
         """
+        # An equal shift keeps the heap's order. Assign in place, as other methods alias the list.
         self._heap[:] = [(due + nanoseconds, number, act) for due, number, act in self._heap]
         self._leap(self.now_ns + nanoseconds, (self.now_ns + nanoseconds) / NANOSECONDS)
 

@@ -109,6 +109,8 @@ class WorldReader:
             if begin_ns > end_ns:
                 continue
             band = self._band(begin_ns, until_ns, word, source, last_ns)
+            # Overlapping bands get separate rows. Even an instantaneous fault occupies its row
+            # briefly.
             row = rows.take(begin_ns)
             rows.leave(row, max(band.end_ns, begin_ns + 1))
             bands.append(evolve(band, end_ns=min(band.end_ns, end_ns), row=row))

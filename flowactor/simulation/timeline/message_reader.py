@@ -40,7 +40,7 @@ class MessageReader:
                 self._receive(at_ns, (sender, number))
 
     def finish(self, end_ns: int) -> tuple[Arrow, ...]:
-        """All messages in the order in which they were sent."""
+        """Add the messages that never arrived, and return all in sending order. Call it once."""
         usual_ns = self._usual_delay_ns()
         for key, (sent_ns, receiver, number, what, term) in self._sent.items():
             if key not in self._came:
@@ -59,6 +59,7 @@ class MessageReader:
         if key not in self._sent:
             return
         sent_ns, receiver, number, what, term = self._sent[key]
+        # The fate "again" marks a duplicate.
         fate = "again" if key in self._came else "received"
         self._came.add(key)
         sender, _ = key

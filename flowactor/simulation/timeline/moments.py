@@ -3,6 +3,8 @@
 A timeline has a *lane* for each node, run and client. A *span* on a lane has a duration, and a
 *point* is a single event. Their ``form`` refines their ``kind``: a ``role`` span may have the form
 ``leader``, for example. A *band* is a fault, and a *break* is an idle period.
+
+An element's ``details`` are positional. ``wording.WORDING`` names the fields of each kind.
 """
 
 from collections import defaultdict
@@ -25,7 +27,7 @@ ORDER: Final = (
     *("absence", "started", "role", "operation", "opened", "moved"),
     *("step", "effect", "advanced", "closed"),
 )
-"""Order of events with equal times: causes before effects."""
+"""Order of events with equal times: causes before effects. Unlisted kinds are left out."""
 
 
 @frozen
@@ -133,6 +135,7 @@ def _point(point: Point, lanes: dict[LaneKey, TimelineLane]) -> Iterator[Moment]
             text = f"{who}: effect on {ledger}" + (f", key {key}" if key != "" else "")
             yield Moment(point.at_ns, text, "effect")
         case "opened":
+            # The second detail is the workflow type.
             yield Moment(
                 point.at_ns, f"run {who} ({details[1]}) opens on node {point.node}", "open"
             )
@@ -144,4 +147,5 @@ def _point(point: Point, lanes: dict[LaneKey, TimelineLane]) -> Iterator[Moment]
         case "closed":
             yield Moment(point.at_ns, f"run {who} is {point.form}", f"closed {point.form}")
         case _:
+            # Only a node's routine points are left: applied and durable entries.
             assert point.lane[0] == NODE

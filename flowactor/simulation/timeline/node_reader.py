@@ -73,9 +73,11 @@ class NodeReader:
             self._absence(end_ns)
         for key in list(self._steps):
             self._end_step(key, end_ns, "running", "not over at the end")
+        # The lane has no subtitle.
         return TimelineLane(self._key, self._title, "", len(self._rows))
 
     def _point(self, at_ns: int, kind: str, details: tuple[Value, ...]) -> None:
+        # A node's points have no form.
         self.points.append(Point(self._key, at_ns, kind, "", self._node, details))
 
     def _span(

@@ -139,6 +139,7 @@ def _data(timeline: Timeline) -> dict[str, Any]:
         ],
         "wording": {kind: asdict(wording) for kind, wording in WORDING.items()},
         "geometry": geometry(),
+        # These must stay last, because ``_spans`` and ``_points`` above add to ``texts``.
         "texts": texts.listed(),
         "fates": fates.listed(),
     }
@@ -146,7 +147,7 @@ def _data(timeline: Timeline) -> dict[str, Any]:
 
 def _by_row(spans: Iterable[Span]) -> list[list[Span]]:
     groups: defaultdict[tuple[LaneKey, int, str], list[Span]] = defaultdict(list)
-    for span in sorted(spans, key=covers):
+    for span in sorted(spans, key=covers):  # absences come last, to be drawn over the roles
         groups[span.lane, span.row, span.kind].append(span)
     return list(groups.values())
 

@@ -59,6 +59,8 @@ FAILURE_LINES_MAX: Final = 6
 def render_svg(timeline: Timeline) -> str:
     """Render the run as SVG, with light and dark styles. Equal timelines give equal text."""
     begin_ns, end_ns = _window(timeline)
+    # ``quiet`` has the idle periods that may become breaks. ``axis.place`` converts a time to its
+    # distance along the axis, on which the breaks are shortened.
     axis = Axis.of(timeline.quiet, begin_ns, end_ns)
     drawn_ns = axis.place(end_ns) - axis.place(begin_ns)
     scale = Scale(
@@ -87,8 +89,8 @@ def render_svg(timeline: Timeline) -> str:
 
 def _file(ink: Ink, height: int, places: Sequence[LanePlace], top: int, bottom: int) -> str:
     size = f'width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"'
-    plot = WIDTH - NAMES_WIDTH + 8
-    clip = f'<rect x="{NAMES_WIDTH - 8}" y="{top}" width="{plot}" height="{bottom - top}"/>'
+    plot_width = WIDTH - NAMES_WIDTH + 8
+    clip = f'<rect x="{NAMES_WIDTH - 8}" y="{top}" width="{plot_width}" height="{bottom - top}"/>'
     label = f"Timeline of a simulated run, {len(places)} lanes"
     return "\n".join(
         (

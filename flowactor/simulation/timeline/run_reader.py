@@ -71,6 +71,7 @@ class RunReader:
     def finish(self, end_ns: int) -> TimelineLane:
         """End everything that still lasts, at the end of the simulated run."""
         self._end_owner(end_ns)
+        # The lane needs no rows for overlapping spans, because a run has one owner at a time.
         return TimelineLane(self._key, self._title, self._subtitle, 0)
 
     def _point(self, at_ns: int, kind: str, form: str, details: tuple[Value, ...]) -> None:
@@ -104,6 +105,7 @@ class RunReader:
         if self._owner:
             begin_ns, owner, epoch = self._owner
             details = (self._run_id, owner, epoch)
+            # The span is in row 0, has no form, and takes the colour of the owner.
             self.spans.append(Span(self._key, 0, begin_ns, at_ns, "owner", "", owner, details))
             if self._closed:
                 self._owner = None

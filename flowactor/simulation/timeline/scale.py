@@ -140,6 +140,7 @@ class Scale:
     def ticks(self) -> Iterator[tuple[float, str]]:
         """(position, time) of each tick on the ruler."""
         step = self._step()
+        # The pieces are the periods between the breaks.
         for begin_ns, end_ns in self.axis.pieces(self.from_ns, self.to_ns):
             at_ns = max(0, -(-begin_ns // step) * step)  # round up to a multiple of ``step``
             while at_ns <= end_ns:
@@ -156,14 +157,14 @@ class Scale:
 def _clock(at_ns: int, step_ns: int) -> str:
     """Format a tick's time, with as many decimals as the distance between ticks needs."""
     digits = _digits(step_ns)
-    part = f"{at_ns % SECOND // UNITS[digits]:0{digits}}" if digits else ""
+    fraction = f"{at_ns % SECOND // UNITS[digits]:0{digits}}" if digits else ""
     whole = at_ns // SECOND
     if step_ns < 60 * SECOND and at_ns < 3600 * SECOND:
-        return f"{whole}.{part} s" if part else f"{whole} s"
+        return f"{whole}.{fraction} s" if fraction else f"{whole} s"
     days = whole // 86400
     hours = whole // 3600 % 24
     minutes = whole // 60 % 60
-    text = f"{hours}:{minutes:02}:{whole % 60:02}" + (f".{part}" if part else "")
+    text = f"{hours}:{minutes:02}:{whole % 60:02}" + (f".{fraction}" if fraction else "")
     return f"{days} d {text}" if days else text
 
 

@@ -13,6 +13,10 @@ From top to bottom, a ``LanePlace`` has a *gutter* for the names of faults, the 
 *strip* for points, and *rows* for overlapping spans. ``Scale.within`` is like ``Scale.x``, but
 stays near the window. ``Scale.rooms`` and ``room_after`` give the space for text between breaks. A
 span's *form* is the variant of its kind, such as "cut short", whose first word is its CSS class.
+
+The CSS class ``c1`` selects the colour of node 1, and so on. ``number`` formats a coordinate. Spans
+and points must arrive in order of time, because each is only compared with its neighbours. Make any
+change to the drawing in ``drawing.js`` too.
 """
 
 from collections import Counter, defaultdict
@@ -143,9 +147,9 @@ class Strokes:
             elif arrow.fate != "in flight":
                 heads[vote].append(_head(x0, y0, x1, y1))
             # The fate "again" is a duplicate, and "in flight" had not arrived when the run ended.
-            looks = {"lost": " lost", "again": " again", "in flight": " way"}
+            class_by_fate = {"lost": " lost", "again": " again", "in flight": " way"}
             line = f"M{number(x0)} {number(y0)}L{number(x1)} {number(y1)}"
-            paths[looks.get(arrow.fate, vote or many)].append(line)
+            paths[class_by_fate.get(arrow.fate, vote or many)].append(line)
         for look, lines in paths.items():
             self._ink.path(f"message{look}", "".join(lines))
         for look, lines in heads.items():

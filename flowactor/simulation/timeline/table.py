@@ -71,12 +71,12 @@ def render_text(timeline: Timeline, width: int = 100, *, rows: int | None = None
     table = list(_TableBuilder(timeline).rows())
     left_out = 0 if rows is None else max(len(table) - rows, 0)
     lines = [*_heading(timeline, width), ""]
-    column = max(TIME_WIDTH, max((len(row.time) for row in table), default=0))
-    lines.append(f"  {'time':>{column}}  {_numbers(timeline.nodes)}  {LEGEND}"[:width].rstrip())
+    time_width = max(TIME_WIDTH, max((len(row.time) for row in table), default=0))
+    lines.append(f"  {'time':>{time_width}}  {_numbers(timeline.nodes)}  {LEGEND}"[:width].rstrip())
     if left_out:
-        lines.append(f"  {'...':>{column}}  {left_out} earlier rows are omitted")
+        lines.append(f"  {'...':>{time_width}}  {left_out} earlier rows are omitted")
     for row in table[left_out:]:
-        lines += _laid_out(row, width, column)
+        lines += _laid_out(row, width, time_width)
     return "\n".join(lines) + "\n"
 
 
@@ -142,6 +142,7 @@ class _Usual:
 def _messages(timeline: Timeline, first: int, end: int) -> str:
     """Summarize the messages from index ``first`` up to ``end``, most frequent kinds first."""
     arrows = timeline.arrows[first:end]
+    # Kinds with equal counts are sorted by name.
     kinds = sorted(Counter(arrow.what for arrow in arrows).items(), key=lambda k: (-k[1], k[0]))
     named = [f"{times} {what}" for what, times in kinds[:KINDS_MAX]]
     if len(kinds) > KINDS_MAX:

@@ -1,4 +1,9 @@
-"""Reads a trace, line by line, into the elements of a timeline."""
+"""Reads a trace, line by line, into the elements of a timeline.
+
+A trace line is (time, machine, kind, details). In lines about runs and clients, the first detail is
+the run id or the client. The timeline has a horizontal *lane* for each node, worker, run and
+client. A *span* is a period on a lane, a *point* is a single event, and a *band* is a fault.
+"""
 
 from collections.abc import Sequence
 from itertools import chain
@@ -38,6 +43,7 @@ class TraceReading:
     def __init__(self, nodes: int, faults: Sequence[Fault]) -> None:
         self.world: Final = WorldReader(nodes, faults)
         self.messages: Final = MessageReader()
+        # By machine number, which for a worker differs from the number of its lane.
         self._nodes: Final = {node: NodeReader(node) for node in range(1, nodes + 1)}
         self._lanes = nodes  # the number of the last lane of a node or a worker
         self._runs: Final[dict[str, RunReader]] = {}
@@ -117,6 +123,7 @@ def plain(detail: Detail) -> Value:
 def pauses(band: Band) -> tuple[Span, ...]:
     """Spans for paused processes, which are unavailable but not down."""
     return tuple(
+        # The span is in row 0, and has no details.
         Span((NODE, node), 0, band.begin_ns, band.end_ns, "absence", "paused", node, ())
         for node in band.nodes
     )

@@ -165,6 +165,7 @@ class Fleet:
         self._world: Final = world
         self._is_open = False
         world.workers.update((each.number, name) for name, each in self.machines.items())
+        # Tell the checker the names of the steps that run on workers.
         checkers.runs.books.steps.workers.steps = frozenset().union(*self._steps.values())
 
     def open(self) -> None:
@@ -245,6 +246,7 @@ class Fleet:
         life = machine.life = _Process(machine.number, watched)
         machine.lives += 1
         name = f"worker {machine.name} {machine.lives}"
+        # The worker gets a copy of the app that has only the steps of its label.
         app = copy.copy(plan.worker_app or plan.app)
         app.steps = tuple(self._steps[machine.label].values())
         worker = self._site.worker(
@@ -289,6 +291,7 @@ class Fleet:
         self._checkers.write(machine.number, Kind.STOPPED, why)
         life.scope.cancel()
         unshield(life.scope)  # a killed process cannot clean up
+        # The tasks of a paused process must run again in order to end.
         self._runtime.processes.thaw(machine.number)
 
     def _exited(self, machine: _Machine, _: RunId) -> None:

@@ -32,6 +32,7 @@ _HOLDERS: Final = (
     *(partial, MethodType, staticmethod, classmethod, property),
 )
 """The only types of the standard library whose contents are searched."""
+# Each app is searched only once, so later changes to it are not noticed.
 _FOUND: Final[WeakKeyDictionary[App, list[Step[..., Any]]]] = WeakKeyDictionary()
 
 

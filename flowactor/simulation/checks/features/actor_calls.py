@@ -31,7 +31,10 @@ from flowactor.workflow.keyed.message import query_actor
 
 
 def check_calls(book: ActorBook, calls: Sequence[Observed], accepted: Sequence[Accepted]) -> None:
-    """Check what clients heard of this actor, when the cluster is idle."""
+    """Check what clients heard of this actor, when the cluster is idle.
+
+    ``accepted`` has the acknowledged signals and cancellations. Like ``calls``, it covers all runs.
+    """
     name = book.info.workflow_id
     signals = Counter(act.name for act in accepted if isinstance(act, Signal) and act.id == name)
     # While a handler is still waiting (``book.current``), later signals cannot be handled.
@@ -39,23 +42,26 @@ def check_calls(book: ActorBook, calls: Sequence[Observed], accepted: Sequence[A
         raise book.failure("I72", f"has not handled acknowledged signals: {dict(lost)}")
     own = [c for c in calls if isinstance(c, ObservedUpdate | ObservedQuery) and c.act.id == name]
     placed: list[tuple[int, int]] = []  # time of the answer, number of the state
-    ids: set[str] = set()  # the update ids so far; a repeated id rightly gets an old answer
+    update_ids: set[str] = set()  # the update ids so far; a repeated id rightly gets an old answer
     ask = cache(partial(_answer, book))  # many queries are alike
     for call in sorted(own, key=lambda call: call.invoked_ns):
         least = max((state for at_ns, state in placed if at_ns < call.invoked_ns), default=0)
         if isinstance(call, ObservedQuery):
             placed.append((call.returned_ns, _state_seen(book, call, least, ask)))
             continue
+        # An id in ``book.reused`` expired and was handled again. The book has only its latest
+        # answer, so its calls cannot be checked.
         if call.answer is not None and call.update_id not in book.reused:
             state, answer = book.answers.get(call.update_id, (0, None))
             if answer is None or heard_of(answer) != call.answer:
                 raise book.failure("I72", f"never gave {call.answer} to {call.act}")
-            if state <= least and call.update_id not in ids:
+            # Unlike a query, an update produces a new state, so it cannot share ``least``.
+            if state <= least and call.update_id not in update_ids:
                 raise book.failure(
                     "I72", f"handled {call.act} before a call that had ended earlier"
                 )
             placed.append((call.returned_ns, state))
-        ids.add(call.update_id)
+        update_ids.add(call.update_id)
 
 
 def _state_seen(book: ActorBook, query: ObservedQuery, least: int, ask: Callable[..., Any]) -> int:

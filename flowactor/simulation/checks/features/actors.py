@@ -51,7 +51,7 @@ class ActorBook:
         answers: by the id of an update, the number of the state after it and its answer.
         answered_ns, reused: when each id was answered, and the ids that expired and came again.
         signals: how many of each name it has handled.
-        current: the history of the message that waits.
+        current: the history of the message whose handler is waiting; empty between messages.
         last: the number of the last message that has begun.
         consumed: how many inbox items it has consumed.
         failed: by number, the messages whose handler raised and that an operator has not removed.
@@ -100,7 +100,8 @@ def state_rows(state: dict[bytes, bytes]) -> StateRows:
 def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], bool]) -> None:
     """I70: messages are handled one at a time and in order, each from the state that the one before
     left. Handling one again gives the same answer and the same changes. ``keeps`` tells whether
-    the group's level lets it keep the failed message with a number.
+    the failed message with a given number is stored for redelivery, which older versions of the
+    group's rules (*levels*) do not do. This also applies the activation to ``book``.
     """
     advance = fact.advance
     pairs = zip(advance.consumed, fact.events, strict=True)
@@ -114,6 +115,7 @@ def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], boo
     # If an operator has skipped a message, the commands did not come from the actor's code alone.
     was_skipped = any(end.failure and end.failure.error_type == SKIPPED for end in ends)
     if not was_skipped:
+        # This needs the book as it was before the commands, which are applied below.
         _repeat(book, fact)
         events = {
             each.number: each.event
@@ -198,12 +200,13 @@ def _check_failed(book: ActorBook, machine: Machine, keys: ClusterKeys) -> None:
     """I73: an actor has, and counts, exactly the failed messages that no operator removed."""
     run_id = book.info.run_id
     failed = machine.actors.failed
-    kept = {each.number: each.event for each in failed.after(run_id, 0)}
-    while kept and (more := [*failed.after(run_id, max(kept))]):
-        kept |= {each.number: each.event for each in more}
-    kept = {number: keys.opened(event) for number, event in kept.items()}
-    if kept != book.failed or failed.count(run_id) != len(kept):
-        text = f"has failed messages {sorted(kept)} and counts {failed.count(run_id)}"
+    stored = {each.number: each.event for each in failed.after(run_id, 0)}
+    # ``after`` may return only one page, so continue from the highest number.
+    while stored and (more := [*failed.after(run_id, max(stored))]):
+        stored |= {each.number: each.event for each in more}
+    stored = {number: keys.opened(event) for number, event in stored.items()}
+    if stored != book.failed or failed.count(run_id) != len(stored):
+        text = f"has failed messages {sorted(stored)} and counts {failed.count(run_id)}"
         raise book.failure("I73", f"{text}, but {sorted(book.failed)} have failed")
 
 
@@ -225,6 +228,7 @@ def check_state(book: ActorBook, machine: Machine, keys: ClusterKeys) -> None:
         current = machine.actors.active[run.run_id].current
         events = [*run.inbox.values(), *([current.event] if current else [])]
         fired = [keys.opened(event) for event in events if isinstance(event, Reminder)]
+    # This is the earliest due time of all the group's actors. No reminder may need an earlier one.
     next_ns = machine.actors.next_due_ns
     for reminder in (records.decode(rows[key]) for key in rows if key.startswith(REMINDER)):
         is_overdue = reminder.due_ns <= machine.clock_ns  # more were due than one entry fires

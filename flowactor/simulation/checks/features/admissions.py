@@ -16,6 +16,10 @@ signals and messages, and keeps its own lists of waiting and admitted runs in a 
 Both rules apply to each shard separately. Nodes and groups disagree about the time, so windows
 are measured by the clock of the queue's actor. A run is earlier than another if the queue heard
 of it first.
+
+The word *hold* has two uses here. ``_Shard.holds`` and ``held_ns`` are the pauses of a key after a
+``RetryAfter``. ``AdmissionsChecker.held`` concerns the hold of a single run: the reasons why it may
+not execute, such as waiting in a queue.
 """
 
 from collections import Counter, deque
@@ -78,7 +82,10 @@ class _Shard:
         own_limits: key -> the limits that override the queue's settings for it, by name.
         known: the highest number of which the actor has surely taken note. It may admit a run
             before it has read the rest of its news.
-        is_reviewed: keys may be waiting for their own limits, or are being freed little by little.
+        queue: the queue's settings after the latest activation; None until it has any.
+        now_ns: the actor's time in that activation.
+        is_reviewed: a key may be waiting for a reason that ``_admit`` does not model: a limit of
+            its own, its rate, a ``RetryAfter``, or a change of ``per_key``.
             Once it is set, the order between different keys is no longer checked.
         starting: the key of each run or attempt that was admitted under the present settings, and
             has not begun. The ticket of a run is 0 here.
@@ -125,6 +132,7 @@ class AdmissionsChecker:
         """A run has sent a message. Keep the parent and the number of a queued child."""
         start = sent.send.message
         is_queued = isinstance(start, StartChild) and start.place and not start.delay_ns
+        # Older versions of the replicated rules (*levels*) do not promise the children's order.
         if is_queued and level >= CHILDREN_IN_TURN:
             self._children[sent.send.run_id] = (sent.lane.run_id, sent.number)
 
@@ -169,14 +177,14 @@ class AdmissionsChecker:
                 if event.name == "resume_key":
                     shard.holds = []
                     shard.held_ns = {}
-        before = shard.queue
+        old_queue = shard.queue
         state = shard.actor.at_rest()
         shard.queue = state.queue
         shard.own_limits = {
             key: {name: per_key if name == "per_key" else rate for name in names}
             for key, (names, per_key, rate) in state.own_limits.items()
         }
-        has_new_key_limit = before and shard.queue and before.per_key != shard.queue.per_key
+        has_new_key_limit = old_queue and shard.queue and old_queue.per_key != shard.queue.per_key
         # ``state.tokens`` counts the admissions that still use up the rate of a key.
         if shard.own_limits or shard.holds or state.tokens or has_new_key_limit:
             shard.is_reviewed = True
@@ -190,7 +198,7 @@ class AdmissionsChecker:
                 self._attempts.add(ticket)
                 if not has_new_settings:
                     _check_key(shard, key, fact.advance.now_ns)
-        if (before and has_new_settings) or fact.advance.now_ns < shard.now_ns:
+        if (old_queue and has_new_settings) or fact.advance.now_ns < shard.now_ns:
             shard.starting.clear()
             shard.begun_ns.clear()
         shard.now_ns = fact.advance.now_ns
@@ -273,11 +281,11 @@ def _admit(shard: _Shard, ticket: _Ticket) -> str:
         if other.has_left or may_be_unread:
             continue
         if other.key == run.key:
-            is_passed = (-other.priority, other.order) < (-run.priority, run.order)
+            is_overtaken = (-other.priority, other.order) < (-run.priority, run.order)
         else:
             is_full = other.key and per_key and slots[other.key] >= per_key
-            is_passed = other.priority > run.priority and not (is_full or shard.is_reviewed)
-        if is_passed:
+            is_overtaken = other.priority > run.priority and not (is_full or shard.is_reviewed)
+        if is_overtaken:
             raise shard.actor.failure("I97", f"admits {_told(run)} before {_told(other)}")
     shard.admitted[ticket] = run
     return run.key

@@ -2,10 +2,15 @@
 history and the stored answers of each run, when the cluster is idle.
 
 I60: an update arrives at most once, and is answered at most once; in a closed run exactly once.
-Every caller of its id hears that answer. One that only ever was refused has not arrived.
+Every caller of its id hears that answer. An update that was refused before it reached the log
+does not count as having arrived.
 
 I61: a promise is settled at most once. At most one client is told that its answer was the first,
 and the run got the value of that client.
+
+``keys.opened`` decrypts and decompresses the values in a record. The last column of a stored row is
+its encoded record. ``machine.updates.find`` returns an update's answer, a pending update, or None
+if the id is unknown.
 """
 
 from collections import Counter
@@ -127,18 +132,19 @@ def check_answers(calls: Iterable[Observed], group: ExecutionGroup, keys: Cluste
     for call in calls:
         if isinstance(call, ObservedUpdate | ObservedResolve):
             by_workflow.setdefault(call.act.id, []).append(call)
+    # Pass pending changes to the store, so that the scans see them.
     group.hand_over_rows()
-    for workflow_id, own in by_workflow.items():
+    for workflow_id, workflow_calls in by_workflow.items():
         run = group.machine.find(workflow_id, "")
         if run is None or group.machine.elsewhere(workflow_id) is not None:
             continue
         if run.version == ACTOR_VERSION:
-            continue  # see I72
+            continue  # ``actor_calls`` checks the updates of keyed actors (I72)
         rows = kept_rows(group.state, run.run_id)
         machine = group.machine
         history = [keys.opened(records.decode(row[-1])) for row in rows]
-        updates = [call for call in own if isinstance(call, ObservedUpdate)]
-        resolves = [call for call in own if isinstance(call, ObservedResolve)]
+        updates = [call for call in workflow_calls if isinstance(call, ObservedUpdate)]
+        resolves = [call for call in workflow_calls if isinstance(call, ObservedResolve)]
         if _has_forgotten(group, run):
             updates = [each for each in updates if machine.updates.find(run.run_id, each.update_id)]
             resolves = [x for x in resolves if machine.promises.is_settled(run.run_id, x.key)]
@@ -205,10 +211,13 @@ def _of_promises(
     events = [fact.event for fact in history if isinstance(fact, Arrived)]
     settled = [event for event in events if isinstance(event, PromiseSettled)]
     firsts = [call.key for call in calls if call.was_first]
-    for keys in ([event.key for event in settled], firsts):
-        yield from (f"promise {key} has {n} answers" for key, n in Counter(keys).items() if n > 1)
+    for promise_keys in ([event.key for event in settled], firsts):
+        yield from (
+            f"promise {key} has {n} answers" for key, n in Counter(promise_keys).items() if n > 1
+        )
     values = {event.key: payload_to_json(event.value) for event in settled if event.value}
     for call in calls:
+        # The run converts a value to the promise's type, so only plain integers are compared.
         given = call.act.value
         if not machine.promises.is_settled(run.run_id, call.key):
             yield f"the answer to promise {call.key} was acknowledged, and is lost"

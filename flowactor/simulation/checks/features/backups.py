@@ -24,7 +24,7 @@ from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.world import World
 
 DISTINCT_CALLS: Final = "distinct calls"
-"""A ledger in which equal values mean the same call."""
+"""The name of a ledger (a log of simulated side effects) in which equal values mean one call."""
 
 
 @frozen
@@ -116,7 +116,8 @@ class Continuation:
 
     Attributes:
         is_moving: slots were moving at the cut.
-        messages, slots: see their classes.
+        messages: checks that each message between runs is handled once, and in order.
+        slots: checks which group serves each hash slot.
         workflows: the latest run of each workflow id.
     """
 
@@ -166,7 +167,7 @@ class Continuation:
 
 
 def check_keys(before: World, after: World) -> None:
-    """Check that a call has the same key before and after a restore, and that no other call has it.
+    """Check that a step call keeps its idempotency key in a restore, and shares it with no other.
 
     This needs a workload whose steps describe their call in the ledger ``DISTINCT_CALLS``.
     """

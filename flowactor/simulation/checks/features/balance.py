@@ -39,6 +39,7 @@ def check_balance(entry: Entry, outcome: Applied, machine: Machine) -> None:
     Only entries that do nothing but start runs for clients are checked. Other entries may
     change the load, so the state afterwards would not show the load at the time of the choice.
     """
+    # Older versions of the replicated rules (*levels*) do not promise this.
     if machine.level < BALANCED_OWNERS:
         return
     opened = {each.run_id for each in outcome.notices if isinstance(each, notices.RunOpened)}
@@ -54,6 +55,7 @@ def check_balance(entry: Entry, outcome: Applied, machine: Machine) -> None:
     idle = set(machine.voters) - {run.owner for run in busy}
     for run in busy:
         if run.run_id in opened and run.version != ACTOR_VERSION and before[run.owner] >= _CROWDED:
+            # This leaves out the nodes that may take no runs, such as dead or draining nodes.
             for node in sorted(filter(machine.candidate_process, idle)):
                 if machine.nodes[node].has(run.workflow_type, run.version):
                     said = f"{run.workflow_id!r} starts on busy node {run.owner}"

@@ -7,6 +7,11 @@ the *base*. This is safe only under two conditions:
 
 - Values that are still needed after the history is gone are never deltas. These are a run's
   input, its result, and the values in an actor's activations.
+
+A row can also be *shared*: instead of repeating bytes, it points to where they are already stored.
+``whole_row`` fills these bytes in, and gives None as the data if they were deleted. ``pieces_of``
+lists them as (source row, offset, size). Rows before ``history_start`` are obsolete, and only wait
+to be deleted.
 """
 
 from flowactor.cluster.group.actor import ExecutionGroup
@@ -33,11 +38,11 @@ def check_bases(group: ExecutionGroup, keys: ClusterKeys) -> None:
         run_id, number, *_, data = row
         if (run := group.machine.find("", run_id)) is None:
             continue
-        if number < (first := history_start(rows, run_id)):
+        if number < (first_visible := history_start(rows, run_id)):
             continue
         place = f"row {number} of run {run_id}"
         whole = whole_row(rows, row)[-1]
-        if whole is None or any(source < first for source, _, _ in pieces_of(data, number)):
+        if whole is None or any(source < first_visible for source, _, _ in pieces_of(data, number)):
             raise CheckFailed("I82", f"{place} refers to a row that is deleted or obsolete")
         try:
             if is_shared(data):
@@ -67,4 +72,5 @@ def _has_delta(record: object) -> bool:
     def marked(value: bytes) -> bytes:
         return b"" if is_delta(value) else value
 
+    # The three functions convert payloads, the inputs of starts, and errors.
     return converted(record, Conversion(marked, marked, lambda failure: failure)) is not record

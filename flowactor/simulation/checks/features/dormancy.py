@@ -39,6 +39,7 @@ def check_dormant_runs(machine: Machine) -> None:
         if problem := _problem_of(machine, run, dormant.due_ns):
             raise CheckFailed("I104", f"run {run.run_id} is dormant, but {problem}", [run.run_id])
         due_times.append(dormant.due_ns)
+        # The last argument says whether the run has begun.
         totals[OfVersion(run.workflow_type, run.version, bool(run.position))] += 1
         totals[WithPromises()] += len(machine.promises.open(run.run_id))
         for error_type in machine.failing.first_by_error(run):
@@ -63,6 +64,8 @@ def _problem_of(machine: Machine, run: RunState, wakes_ns: int) -> str:
     times = [run.deadline_ns, *run.timers.values()]
     if hold is not None:
         times.append(hold.until_ns)
+    # A held run need not wake for the retries of its steps, unless it has given its queue slot back
+    # (``is_aside``) and must rejoin the queue then.
     if hold is None or hold.is_aside:
         times += [step.due_ns for step in run.steps.values()]
     if any(due_ns and not 0 < wakes_ns <= due_ns for due_ns in times):

@@ -101,6 +101,7 @@ class MessagesChecker:
         counted.
         """
         run_id = fork.run_id
+        # ``plan.again`` has the keys of these messages, and ``plan.kept`` is the copied history.
         again = dict(fork.plan.again)
         for send in fork.plan.commands:
             if isinstance(send, Send):
@@ -131,21 +132,21 @@ class MessagesChecker:
                 self._cancelled.add(fact.run_id)
             elif isinstance(event, MessageAnswered | ReplyReceived):
                 self._consumed(fact.run_id, event)
-        for send in fact.advance.commands:
-            if isinstance(send, ContinueAsNew | EndMessage):
+        for command in fact.advance.commands:
+            if isinstance(command, ContinueAsNew | EndMessage):
                 # The code that sent the earlier messages has ended, and waits for no response.
                 for (run_id, _), asked in self._asked.items():
                     if run_id == fact.run_id:
                         asked.is_awaited = False
-            if isinstance(send, Send):
-                if (fact.run_id, send.key) in self._asked:
-                    raise _failed("I50", fact.run_id, send.key, "was sent twice")
-                self._asked[fact.run_id, send.key] = _Asked(send)
-                if isinstance(send.message, StartChild):
-                    self._children[send.run_id] = (
+            if isinstance(command, Send):
+                if (fact.run_id, command.key) in self._asked:
+                    raise _failed("I50", fact.run_id, command.key, "was sent twice")
+                self._asked[fact.run_id, command.key] = _Asked(command)
+                if isinstance(command.message, StartChild):
+                    self._children[command.run_id] = (
                         fact.run_id,
-                        send.target,
-                        send.message.on_parent_close,
+                        command.target,
+                        command.message.on_parent_close,
                     )
 
     def _consumed(self, run_id: RunId, event: MessageAnswered | ReplyReceived) -> None:
@@ -179,9 +180,10 @@ class MessagesChecker:
         for it, or the target is a child whose ``on_parent_close`` policy requires it.
         """
         if isinstance(send.message, SendCancel | SendTerminate):
+            # This relies on the descriptions of these messages being the values of the policies.
             policy = ParentClose(describe_message(send.message))
-            is_due = self._children.get(send.run_id) == (lane.run_id, lane.target, policy)
-            if not is_due and (lane.run_id, send.key) not in self._asked:
+            is_required = self._children.get(send.run_id) == (lane.run_id, lane.target, policy)
+            if not is_required and (lane.run_id, send.key) not in self._asked:
                 said = f"the end of {lane.sender!r} would {policy.value} {lane.target!r}"
                 raise CheckFailed("I51", f"{said}, which is not its child with this policy")
 
@@ -205,8 +207,10 @@ class MessagesChecker:
             if (asked.refused or send.wanted is Wanted.ANY) and not asked.answers:
                 raise _failed("I52", run_id, key, "never gets its answer")
             has_reply = isinstance(send.message, StartChild | AwaitEnd | SendUpdate)
-            is_due = has_reply and not asked.refused and run_ids.get(send.target) not in self._open
-            if is_due and not asked.replies:
+            is_reply_owed = (
+                has_reply and not asked.refused and run_ids.get(send.target) not in self._open
+            )
+            if is_reply_owed and not asked.replies:
                 raise _failed("I52", run_id, key, f"gets no reply, but {send.target!r} has ended")
 
 

@@ -4,7 +4,8 @@
 runs and steps that really wait in it or hold one of its slots.
 
 ``check_idle_slots`` checks the runs that a log entry has changed. A *parked* run is one that
-cannot continue until a problem is fixed. These must not hold a slot:
+cannot continue until a problem is fixed. A *job* is a run that consists of a single step, and a
+*task* is a job that returns its slot during each backoff. These must not hold a slot:
 
 - a step of a parked run, or of a paused run that has moved to a new owner;
 
@@ -76,9 +77,9 @@ def check_queues(machines: Iterable[Machine]) -> None:
             elif queued:
                 actual[queued.place.queue, "running"] += 1
             for key, step in run.steps.items():
-                if step.command.place and (found := machine.queued_steps.of(run, key)):
+                if step.command.place and (queued_step := machine.queued_steps.of(run, key)):
                     # The status is "waiting" or "running", or empty between attempts.
-                    actual[step.command.place.queue, found.status] += bool(found.status)
+                    actual[step.command.place.queue, queued_step.status] += bool(queued_step.status)
         for name, shard in machine.declarations.served_queues():
             for state, size in queue_sizes(machine.actors.rows, shard):
                 counted[name, state] += size

@@ -59,6 +59,7 @@ class RepairsChecker:
         for notice in outcome.notices:
             if isinstance(notice, notices.HoldChanged):
                 due_ns = self._delays.pop(notice.run_id, 0)
+                # ``until_ns`` is the end of the remaining delay, or 0 if there is none.
                 if notice.until_ns:
                     self._delays[notice.run_id] = notice.until_ns
                 elif machine.clock_ns < due_ns and not _hurries(entry):
@@ -90,7 +91,11 @@ class RepairsChecker:
 
 
 def fires_all(entry: Entry) -> bool:
-    """True if nothing may be overdue after this entry."""
+    """True if nothing may be overdue after this entry.
+
+    ``Machine.apply`` fires everything that is due before it applies operations. An entry without
+    operations may fire only a portion.
+    """
     return entry.kind is EntryKind.PAYLOAD and bool(decode_batch(entry.data).operations)
 
 
@@ -114,15 +119,17 @@ def check_succession(machine: Machine, workflow_id: str, earlier: RunId, later: 
 
 def check_repaired(machines: Sequence[Machine], run_ids: Iterable[RunId]) -> None:
     """When the cluster is idle, every ancestor of a completed fork knows that it is repaired.
-    ``machines`` has one of each group.
+
+    A run is *repaired* if its fork, or a later descendant, has completed. ``noted_fork`` is the
+    run's own record of that. ``machines`` has one replica of each group.
     """
-    found = {
+    located = {
         run_id: (machine, run)
         for run_id in run_ids
         for machine in machines
         if (run := machine.find("", run_id))
     }
-    for fork_id, (machine, fork) in found.items():
+    for fork_id, (machine, fork) in located.items():
         if fork.status is not RunStatus.COMPLETED:
             continue
         origin = machine.lineage.origin_of(fork_id)
@@ -131,8 +138,8 @@ def check_repaired(machines: Sequence[Machine], run_ids: Iterable[RunId]) -> Non
         started = machine.history.started(fork_id)
         if not started or started.level < REPAIRED_ANCESTORS:
             continue
-        while origin is not None and origin.run_id in found:
-            origin_machine, _ = found[origin.run_id]
+        while origin is not None and origin.run_id in located:
+            origin_machine, _ = located[origin.run_id]
             lineage = origin_machine.lineage
             noted = lineage.noted_fork(origin.run_id)
             if noted is None or noted.status is not RunStatus.COMPLETED:

@@ -42,8 +42,8 @@ def _check_indexes(group: ExecutionGroup) -> None:
         filing = records.decode(data)
         if run is None:
             continue
-        place = (run.workflow_type, "open" if run.status.is_open else run.status.value)
-        wanted = [(name, text_of(value), *place) for name, value in filing.attributes]
+        type_and_phase = (run.workflow_type, "open" if run.status.is_open else run.status.value)
+        wanted = [(name, text_of(value), *type_and_phase) for name, value in filing.attributes]
         indexed = [
             (name, value, workflow_type, phase)
             for _, name, value, workflow_type, phase, _ in rows.scan("attributes", (run_id,))
@@ -52,7 +52,7 @@ def _check_indexes(group: ExecutionGroup) -> None:
         actual = [
             (name, value, workflow_type, phase)
             for name, value, workflow_type, phase in indexed
-            if name != QUEUE_ROW or (workflow_type, phase) != place
+            if name != QUEUE_ROW or (workflow_type, phase) != type_and_phase
         ]
         if actual != wanted:
             raise CheckFailed("I81", f"run {run_id} cannot be found by its attributes")
@@ -65,6 +65,7 @@ def _check_indexes(group: ExecutionGroup) -> None:
 def _check_deleted(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
     """Check that deleted runs have no rows, unless their removal or an import is in progress."""
     rows = group.state
+    # "remains" lists the deleted runs whose rows are still being removed.
     in_progress = {run_id for table in ("remains", "imports") for run_id, *_ in rows.scan(table)}
     fully_deleted = set(deleted) - in_progress
     if not fully_deleted or group.machine.moves:
@@ -87,6 +88,7 @@ def _check_queue(group: ExecutionGroup, run_id: RunId, indexed: dict[str, str]) 
     if any(isinstance(event, RunStarted) and event.level >= QUEUE_APART for event in events):
         places = (row.place for row in history if isinstance(row, Held))
         queue = next((place.queue for place in places if place), "")
+        # The reserved row exists only if the attribute "queue" does not name the real queue.
         if (found := indexed.get(QUEUE_ROW, indexed.get("queue", ""))) != queue:
             raise CheckFailed("I81", f"run {run_id} of queue {queue!r} is indexed under {found!r}")
 

@@ -50,11 +50,12 @@ class SchedulesChecker:
             return
         others = [name for whose, name in self._open.values() if whose is actor]
         self._open[run_id] = (actor, workflow_id)
-        text, _, trigger = workflow_id.rpartition("@")[2].partition("~")
+        time_text, _, trigger = workflow_id.rpartition("@")[2].partition("~")
         if trigger:
             return
         state = actor.at_rest()
-        time = dt.datetime.fromisoformat(text)
+        time = dt.datetime.fromisoformat(time_text)
+        # ``backlog`` has the times of backfills, which may repeat a time that has had its run.
         if (actor.info.run_id, time) in self._times and not state.backlog:
             raise actor.failure("I98", f"starts {workflow_id}, but that time has had its run")
         self._times.add((actor.info.run_id, time))

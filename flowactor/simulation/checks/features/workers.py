@@ -126,6 +126,7 @@ class WorkersChecker:
         worker.idle.clear()
         worker.bodies[body] = _Execution(begin, taken)
         self._results.setdefault(_step_of(begin), [])
+        # The new body always counts, even if its slots have already been returned.
         used = sum(
             execution.begin.slots
             for execution in worker.bodies.values()
@@ -164,6 +165,7 @@ class WorkersChecker:
         have encoded it again.
         """
         results = self._results.get((run_id, step))
+        # None means that no worker has begun this step, so there is nothing to compare.
         if results is None or result in results:
             return
         if repr(payload_to_json(result)) not in (repr(payload_to_json(one)) for one in results):
@@ -179,15 +181,15 @@ class WorkersChecker:
         for body, execution in worker.bodies.items():
             if body.outcome is None and not body.scope.cancel_called:
                 _check_lease(worker, execution, nodes)
-        waiting = {
+        wanted_slots = {
             number: [kind.slots for kind in waiting_in(node.pool) if kind.label == worker.label]
             for number, node in nodes.items()
         }
         # The worker serves offers in order, so the largest step may hold up all others.
-        needed = min(max(chain(*waiting.values()), default=1), worker.slots)
+        needed = min(max(chain(*wanted_slots.values()), default=1), worker.slots)
         is_free = worker.slots - sum(each.begin.slots for each in worker.bodies.values()) >= needed
         for number, node in nodes.items():
-            is_wanted = is_free and node.answers and bool(waiting[number])
+            is_wanted = is_free and node.answers and bool(wanted_slots[number])
             is_wanted = is_wanted and any(one.name == worker.name for one in node.pool.workers())
             seconds = worker.idle.get(number, 0.0) + LOOK_SECONDS if is_wanted else 0.0
             worker.idle[number] = seconds
@@ -208,12 +210,12 @@ def _check_lease(
     attempts = {
         number: node.pool.remote_attempt_of(execution.begin.key) for number, node in nodes.items()
     }
-    waiting = {
+    claimants = {
         number for number, remote in attempts.items() if remote and remote.worker == worker.name
     }
-    execution.owners |= waiting
+    execution.owners |= claimants
     is_heard = any(node.answers for number, node in nodes.items() if number in execution.owners)
-    execution.unclaimed = 0.0 if waiting else execution.unclaimed + LOOK_SECONDS
+    execution.unclaimed = 0.0 if claimants else execution.unclaimed + LOOK_SECONDS
     execution.unheard = 0.0 if is_heard else execution.unheard + LOOK_SECONDS
     if (seconds := max(execution.unclaimed, execution.unheard)) > worker.lease + _LATE_SECONDS:
         raise CheckFailed(
