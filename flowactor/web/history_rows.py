@@ -6,6 +6,10 @@ fails once and then succeeds has three bars: ``failed``, ``backoff`` and ``done`
 An event names its step or child only in its ``detail`` string, such as ``charge attempt 2``. The
 patterns below parse these strings, so they must match the wording in
 ``cluster.service.event_views``. This module does no I/O.
+
+A *key* such as ``0.1/charge#2`` names one call: its branch, its name and its occurrence. A *branch*
+is a concurrent task of the workflow, and "0.1" is a sub-branch of "0". ``Row.branch`` keeps the
+slash of the key, whereas the branches in ``_sagas`` have none.
 """
 
 import re
@@ -19,10 +23,13 @@ from flowactor.protocol.requests import EventView
 _ATTEMPT: Final = re.compile(
     r"(?P<key>.+?) attempt (?P<attempt>\d+)(?:: (?P<error>.*))?", re.DOTALL
 )
+# The final failure of a step, such as "charge after 3: ValueError: declined".
 _ENDED: Final = re.compile(r"(?P<key>.+?) after (\d+): (?P<error>.*)", re.DOTALL)
 _OWNER: Final = re.compile(r"node (?P<node>\d+), epoch (\d+)")
+# "NAME (ID)", followed by ": ERROR" if the update has failed.
 _UPDATE: Final = re.compile(r"(?P<name>.+?) \((?P<id>.*?)\)(?:: (?P<error>.*))?", re.DOTALL)
 _KEY: Final = re.compile(r"(?P<branch>[-\d.]+/)?(?P<name>.*?)(?:#\d+)?", re.DOTALL)
+# "in branch 0.1, beside 2 earlier branches". Either part may be missing.
 _SAGA: Final = re.compile(
     r"(?:in branch (?P<branch>[-\d.]+))?(?:, )?(?:beside (?P<earlier>\d+) .*)?"
 )
@@ -61,6 +68,7 @@ class Bar:
         kind: ``done``, ``running``, ``failed``, ``lost``, ``cancelled``, ``backoff``, ``timer``,
             ``promise``, ``saga``, ``owner``, ``signal``, ``cancel``, ``queued`` or ``checkpoint``.
         node: the node that worked on it.
+        attempt: counts a step's attempts from 1. It is 0 for a backoff, and in other rows.
         left, width: the position in percent, once it is drawn.
     """
 
@@ -262,6 +270,8 @@ class DisplayRows:
                     row.bars.append(Bar("running", stamp, node=event.node, attempt=attempt))
 
     def _keep_log(self, step: str, event: EventView) -> None:
+        # An event has a ``failure`` only if the attempt wrote log lines. The entry is removed first
+        # so that it moves to the end, and the oldest entry is the one evicted.
         if event.failure is not None:
             self.logged.pop(step, None)
             self.logged[step] = event
@@ -328,7 +338,7 @@ class DisplayRows:
         A call and its answer are paired by the key (kind, id or target, whether it expects a
         reply). A message without a reply ends when it is delivered.
         """
-        first, _, rest = event.detail.partition(": ")
+        id_or_target, _, rest = event.detail.partition(": ")
         match event.kind.split("_"):
             case ["update", outcome] if found := _UPDATE.fullmatch(event.detail):
                 if outcome == "received":
@@ -339,18 +349,20 @@ class DisplayRows:
                 key, _, expects = event.detail.partition(" of ")
                 self._ask(event, ("promise", key, True), f"{expects} {key}", expects)
             case ["promise", _]:
-                self._answer(event, ("promise", first, True), rest)
+                self._answer(event, ("promise", id_or_target, True), rest)
             case ["message", "sent"]:
                 has_reply = rest.startswith(("update", "wait"))
-                self._ask(event, ("message", first, has_reply), first, rest)
+                self._ask(event, ("message", id_or_target, has_reply), id_or_target, rest)
             case ["message", "delivered"]:
-                self._answer(event, ("message", first, False), "")
+                self._answer(event, ("message", id_or_target, False), "")
             case ["message", "refused"]:
                 # The event does not say which kind was refused. Prefer a message without a reply.
-                has_reply = ("message", first, False) not in self._unanswered
-                self._answer(event, ("message", first, has_reply), rest)
+                has_reply = ("message", id_or_target, False) not in self._unanswered
+                self._answer(event, ("message", id_or_target, has_reply), rest)
             case ["reply", "received"]:
-                self._answer(event, ("message", first, True), "" if rest == "completed" else rest)
+                self._answer(
+                    event, ("message", id_or_target, True), "" if rest == "completed" else rest
+                )
 
     def _ask(self, event: EventView, key: tuple[str, str, bool], name: str, subject: str) -> None:
         """Add a row that waits for an answer.

@@ -3,6 +3,10 @@
 ``read_run_page`` first reads the data that the panels share. Each panel then has a function that
 returns the values for its template, or None to hide the panel. To add a panel, write that function,
 list it in ``PANELS``, and add its template to ``templates/panels``.
+
+``page.run`` is the node's view of the run's current state, and its lists may be truncated.
+``page.history`` has a row for each call in the history. A *fork* is the new run that a retry
+creates, and its *origin* is the run that was retried.
 """
 
 import json
@@ -164,6 +168,7 @@ async def _waits(page: RunPageData) -> Values | None:
     return {
         "groups": [each for each in items if isinstance(each, Group)],
         "singles": page.slice(singles, f"{PAGE_PREFIX}waits"),
+        # The queue lines in which the run waits, by step key, or by "" for the run itself.
         "lines": await lines_of(page.visit.client, run) if page.visit.may_see(QUEUE_TYPE) else {},
     }
 
@@ -264,6 +269,7 @@ async def _streams(page: RunPageData) -> Values | None:
     newest: dict[str, str] = {}
     readable = page.run.calls.streams[:_STREAMS_SHOWN] if page.may_read_values else ()
     for stream in readable:
+        # A stream still has the values after offset ``dropped``, up to ``last``.
         after = max(stream.dropped, stream.last - _VALUES_SHOWN)
         reader = page.handle.stream_json(stream.name, after=after, follow=False)
         with suppress(NotFound, Forbidden, UnsealError):  # dropped just now, or encrypted
@@ -306,6 +312,7 @@ async def _data(page: RunPageData) -> Values | None:
 async def _variables(page: RunPageData) -> Values | None:
     run = page.run
     values = list(run.variables if run.status.is_open else page.history.variables.items())
+    # ``large`` has the names and sizes of the variables that did not fit into the view.
     if not (values or run.large):
         return None
     return {"variables": page.slice(values, f"{PAGE_PREFIX}variables"), "large": run.large}
@@ -327,6 +334,7 @@ async def _graph(page: RunPageData) -> Values | None:
 
 
 async def _logs(page: RunPageData) -> Values | None:
+    """The run's log lines. ``logs`` is None if the visitor may not read them."""
     if not page.may_read_values:
         return {"logs": None}
     try:
@@ -344,6 +352,7 @@ async def _history(page: RunPageData) -> Values | None:
     return {
         "events": events,
         "start_ns": page.run.started_ns,
+        # True if earlier events are left out, so that the panel links to the full history.
         "hidden": bool(events) and events[0].kind != "started",
         "types": page.types,
     }

@@ -95,6 +95,8 @@ class BelowPrefix:
         path = scope["path"]
         if not prefix or _is_below(root, prefix):  # the server of a service may know it already
             return scope
+        # With the prefix "/run", the path "/run" is the page of a run whose prefix was removed.
+        # That is why the site's own paths are excluded.
         has_proxy_kept_prefix = not root and path not in self._paths and _is_below(path, prefix)
         if not has_proxy_kept_prefix:
             path = prefix + path

@@ -1,4 +1,13 @@
-"""The part of the retry dialog that lists what a retry will repeat and reuse."""
+"""The part of the retry dialog that lists what a retry will repeat and reuse.
+
+``visit.asked`` returns a URL parameter, or "" if it is missing. Two parameters matter here.
+``retry`` is set if the visitor has asked for the lists, however long they take to compute.
+``repair`` names a step whose failed calls the visitor wants to treat as the cause of the failure.
+
+A *closing call*, such as a final report, finished after the error and may depend on the failed
+work. A failed call is *unexplained* if the run's failure cannot be traced to it. A retry repeats
+such a call only if ``repair`` names its step.
+"""
 
 from typing import Final
 
@@ -47,12 +56,13 @@ class RetryDialog:
 
 
 async def retry_dialog(visit: Visit, page: RunPageData) -> RetryDialog:
-    """Read the history of a closed run, and plan its retry without starting it."""
+    """Read the history of a finished run, and plan its retry without starting it."""
     if page.history.count > _EVENTS_MAX and not visit.asked("retry"):
         return RetryDialog(is_deferred=True)
     handle = visit.client.get_handle(page.run.workflow_id, page.run.run_id)
     try:
         with anyio.move_on_after(None if visit.asked("retry") else _EXPORT_SECONDS) as waiting:
+            # With ``opened``, the node decrypts and decompresses the values.
             origin = await handle._export(opened=True)  # noqa: SLF001  # as a retry reads it
         if waiting.cancelled_caught:
             return RetryDialog(is_deferred=True)

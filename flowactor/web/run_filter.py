@@ -19,6 +19,7 @@ from flowactor.protocol.run_views import SelectedRuns
 from flowactor.web.run_kinds import ACTORS, WORKFLOWS, Kinds
 from flowactor.web.visit import Visit
 
+# This is a search criterion, not a stored status. In ``STATUSES``, "" means any status.
 FAILING: Final = "failing"
 STATUSES: Final = tuple(
     dict.fromkeys(("", "running", FAILING, *(status.value for status in RunStatus)))
@@ -111,7 +112,7 @@ class RunFilter:
         return {"id_prefix": self.q} if self.is_prefix else parse_terms(self.q, now)
 
     def among(self, statuses: Collection[RunStatus]) -> list[RunStatus]:
-        """The statuses that a chosen run may have."""
+        """Return the ``statuses`` that both the field ``status`` and the search terms allow."""
         searched = self._terms(_EPOCH).get("status")
         chosen = (each for each in statuses if self.status in {"", FAILING, each.value})
         return [each for each in chosen if searched is None or each.value in searched]
@@ -150,7 +151,11 @@ class RunFilter:
         return visit.client.select(**options)
 
     def describe(self, found: SelectedRuns, kind: str = "") -> str:
-        """The choice in words: ``1,204 failed runs of Order``. ``kind`` stands for no status."""
+        """The choice in words: ``1,204 failed runs of Order``.
+
+        The parameter ``kind`` is unrelated to the field. It is the adjective to use if the filter
+        has no status.
+        """
         words = [
             "" if found.is_exact else "More than",
             f"{found.total:,}",

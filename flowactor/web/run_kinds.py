@@ -1,4 +1,8 @@
-"""Tells workflow runs from keyed actors, which have separate pages."""
+"""Tells workflow runs from keyed actors, which have separate pages.
+
+``cluster.level`` is the feature level that all nodes support. From ``RANGE_SEARCHES`` on, a search
+can ask for actors or workflows directly. Below it, the search must list their types.
+"""
 
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -40,6 +44,7 @@ class Kinds:
         actors = frozenset(name for name, _, version in known if version == actor)
         workflows = {name for name, _, version in known if version != actor}
         if cluster.level < RANGE_SEARCHES and actors:
+            # ``page(0)`` only counts the runs, as (type, status, number).
             stored = await visit.client.select().page(0)
             workflows |= {name for name, _, _ in stored.counts} - actors
         return cls(cluster, frozenset(workflows), actors)

@@ -83,11 +83,15 @@ class _Answering:
 
     async def answer(self, request: Request) -> Response:
         """Check the request, then call the page."""
-        token = request.cookies.get(FORM_COOKIE, "")
-        form_token = token or self._site.entropy.token_hex(16)
+        cookie_token = request.cookies.get(FORM_COOKIE, "")
+        # A browser without a CSRF cookie gets a new token. Only the token that it has sent is
+        # checked.
+        form_token = cookie_token or self._site.entropy.token_hex(16)
         visit = Visit(self._site, request, self._site.visitors.account_of(request), form_token)
         try:
-            answer = partial(self._checked, visit, token)
+            answer = partial(self._checked, visit, cookie_token)
+            # With login tokens, the page is aborted by ``RightsLost`` if its token is revoked
+            # meanwhile.
             if self._site.visitors.logins is None:
                 response = await answer()
             else:
@@ -104,7 +108,7 @@ class _Answering:
         # Compile the templates of a run's page after this response, before a visitor needs them.
         if response.background is None and not RUN_PAGE_COMPILED.is_set():
             response.background = BackgroundTask(compile_run_page)
-        if not token:
+        if not cookie_token:
             visit.set_cookie(response, FORM_COOKIE, form_token)
         return response
 

@@ -25,6 +25,7 @@ _UNITS: Final = ((86_400, "d"), (3_600, "h"), (60, "min"))
 _SECOND: Final = float(NANOSECONDS)
 _TEXT_MAX: Final = 100_000
 """Characters of a value in a page."""
+# A tag, or the opening tag of a textarea with its content. The group makes ``split`` keep them.
 _MARKUP: Final = re.compile(r"(<textarea[^>]*>[^<]*|<[^>]*>)")
 
 
@@ -56,6 +57,7 @@ def stopwatch(length_ns: int) -> str:
 
 def attributes(run: RunView) -> list[tuple[str, str, str]]:
     """Name, value and search term of each attribute. Only the term has fractions of a second."""
+    # ``filing`` has the run's search attributes, as (name, encoded value).
     pairs = run.filing.attributes if run.filing else ()
     values = decode_attributes(pairs)
     found = []
@@ -151,6 +153,7 @@ def note(run: RunView) -> str:
     for step in run.steps:
         if step.last_failure is not None:
             attempt = f"attempt {step.attempt}: {summary(step.last_failure)}"
+            # The run of a Django task has only one step, so the step's key would add nothing.
             return attempt if run.task else f"{step.key}, {attempt}"
     if run.failed_messages and run.status is RunStatus.RUNNING:
         return failed_count(run)

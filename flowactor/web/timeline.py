@@ -1,6 +1,10 @@
 """The timeline of a run: its rows, with repetitions in groups, as bars on a shared axis.
 
 Pure: rows go in, positions in percent come out.
+
+A *row* is one step, timer, child or message, and its *bars* are the periods of its life. The
+*owners* are the nodes that executed the run. The axis squeezes long periods without work, and
+``breaks`` marks those places.
 """
 
 from collections.abc import Iterable, Sequence
@@ -104,6 +108,7 @@ class RunTimeline:
         ]
 
     def _placed(self, bar: Bar) -> Bar:
+        """Set the bar's position in place. Pass a copy, because requests share the history."""
         bar.left = self._axis.position(bar.start_ns)
         bar.width = max(_WIDTH_MIN, round(self._axis.position(bar.end_ns) - bar.left, 3))
         return bar

@@ -93,6 +93,7 @@ class Visit:
             answer = await self.client._sender.read(DescribeKeys(everywhere=False))  # noqa: SLF001
         except Refused:  # the node is too old to have keys
             return True
+        # ``family`` is the fingerprint of the node's key file, and is empty if it has none.
         return not any(node.family for node in expect(answer, KeysView).nodes)
 
     @property
@@ -138,7 +139,7 @@ class Visit:
         return str(self.request.query_params.get(name, default))
 
     def url(self, path: str, **query: object) -> str:
-        """The address of a page, wherever the site is mounted. Empty parameters are left out."""
+        """The address of a page, wherever the site is mounted. It omits "", None and 0 values."""
         chosen = {name: value for name, value in query.items() if value not in {"", None, 0}}
         root = self.request.scope.get("root_path", "")
         return f"{root}{path}" + (f"?{urlencode(chosen)}" if chosen else "")

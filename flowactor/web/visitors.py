@@ -100,6 +100,7 @@ class NodeVisitors:
         certified: Account | None = request.scope.get(CERTIFIED)
         if self.logins is None:
             return certified or ANYBODY
+        # An invalid login does not fall back to the certificate, which may have more rights.
         has_login = self.logins.cookie in request.cookies
         return self.logins.account_of(request) if has_login else certified
 

@@ -1,5 +1,8 @@
 """``Worker``: a process that executes steps for a cluster, without a disk, a vote or an open port.
 
+A *body* is one execution of a step, and its *owner* is the node that waits for the outcome. A node
+*offers* steps to the worker, and the worker sends it heartbeats, or *beats*.
+
 - This module: the settings of a worker, its thread, and entering and leaving it.
 - ``links``: its connections to the nodes, with their offers and beats.
 - ``bodies``: the bodies that it runs, their leases, and their adoption by a new owner.
@@ -252,7 +255,7 @@ class Worker:
         self._choose_cluster()
         app = self.app
         shared = resources or Resources()
-        shared.share()
+        shared.share()  # steps that start from this context can now get the resources
         with single_error(), ExitStack() as closing:
             observer = self._open_sink(host, closing)
             async with trio.open_nursery() as tasks:
@@ -331,13 +334,13 @@ class Worker:
         if host is not None and host is not current_loop():
             sink.call = partial(current_loop().call, host)
         elif host is None and not has_mock_clock():
-            sink.call_apart()
+            sink.call_apart()  # ``on_event`` gets a thread of its own
         return sink
 
     def _step_client(self, tasks: trio.Nursery, portal: LoopPortal) -> Client:
         """Create the client that ``fa.step_client()`` returns in this worker's steps."""
         options = self._options
-        levels = dict[str, int]()
+        levels = dict[str, int]()  # each node's feature level by address, which ``dial`` fills in
         dial = dial_one_cluster(self._transport, levels, _token_fact(options))
         remote = RemoteChannel(options.addresses, dial, self._entropy.seed(), levels)
         channel = _ChannelOnDemand(remote, tasks)

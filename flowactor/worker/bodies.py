@@ -25,7 +25,7 @@ have sent to a stream. Checkpoints need no such rule: the body waits until each 
 and the worker sends unanswered requests again to the next owner.
 
 Adoption saves work, but correctness does not depend on it. If a new owner has not yet heard of a
-body, it starts the step again.
+body, it starts the step again. ``tests/features/workers/test_adoption.py`` checks these rules.
 """
 
 import math
@@ -306,7 +306,7 @@ class Bodies:
 
         try:
             with body.scope:
-                seconds = begin.timeout_ms / 1000 or None
+                seconds = begin.timeout_ms / 1000 or None  # 0 means no timeout
                 outcome = await self._executor.run(call, info, seconds, ended)
                 # The executor returns None for a timeout. So ``outcome`` stays None only if the
                 # scope is cancelled.
@@ -361,8 +361,8 @@ class Bodies:
         if self._bodies.get(body.key) is body:
             del self._bodies[body.key]
             if may_hold(body):
-                # Or the scope would count as cancelled at its deadline, and ``may_hold`` would
-                # fail.
+                # Clear the deadline. Once it had passed, the scope would count as cancelled, and
+                # the result could no longer be adopted.
                 body.scope.deadline = math.inf
                 self._keep(body)
 

@@ -1,15 +1,16 @@
 """The connections of a worker: one to every node, which it finds by asking any of them.
 
-The worker's own thread sends a ``Beat`` to each node every second, or four times in a short lease.
+The *lease* is how long either side tolerates silence. The worker's own thread sends a heartbeat
+(``Beat``) to each node every second, or four times in a short lease.
 An idle worker sends only every third one, which keeps large fleets cheap for the nodes.
-``cluster.workers.connected`` explains the leases.
+The node's side is in ``cluster.workers.connected``.
 
 A *body* is one execution of a step, and takes some of the worker's *slots*. A node sends ``Offer``,
 the worker reserves slots and answers ``Take``, and the node sends ``Begin``, or ``Nothing`` to
 withdraw the offer. These messages share a ``number``. Reserved slots must always be released or
 passed on to ``Bodies``.
 
-A node answers each beat with ``Nodes``. The link ends one *lease* after the last answered beat was
+A node answers each beat with ``Nodes``. The link ends one lease after the last answered beat was
 sent. Its *claims*, the bodies for which the node waits, then end too, but another node may adopt
 those bodies.
 """
@@ -105,7 +106,7 @@ class Link:
 
     @property
     def unsent_bytes(self) -> int:
-        """See ``Claimant``."""
+        """The size of the messages that wait to be sent."""
         return self._outbox.statistics().bytes
 
     @property
@@ -119,7 +120,7 @@ class Link:
         return not self._beats
 
     def send(self, message: object) -> None:
-        """See ``Claimant``."""
+        """Queue a message. For an older node, remove the type descriptions that it cannot read."""
         if self._level < DESCRIBED_VALUES:
             message = with_payloads(message, without_descriptions)
         self._outbox.put(records.encode(message))
@@ -278,6 +279,7 @@ class Links:
     @property
     def connected(self) -> tuple[int, ...]:
         """The ids of the nodes that have accepted the worker."""
+        # Other threads read this property, so it iterates over a copy.
         return tuple(sorted(node for node, link in self._links.copy().items() if link.nodes))
 
     async def open(self) -> None:

@@ -6,7 +6,8 @@ report to a buffer from any thread, and ``_signal`` wakes the worker's event loo
 kept until it is answered, so that ``repeat`` can send it to a new owner.
 
 A body is *preparing* while the worker holds it back, for example until its process has started. The
-node suspends the body's time limits during that time.
+node suspends the body's time limits during that time. A *wait* is such a delay after the body has
+begun, and the node is told about both with the same flag, ``is_preparing``.
 """
 
 import math
@@ -52,6 +53,7 @@ class BodyReports:
         unsent_bytes: returns how much is waiting in the connections of the body's owners.
 
     Attributes:
+        last_details: the payload of the last heartbeat of earlier attempts, or empty.
         is_over: the body has ended or was cancelled, so further reports do not count.
         has_streamed: the body has sent a value to a stream.
     """
@@ -172,7 +174,7 @@ class BodyReports:
         return values
 
     async def save_checkpoint(self, key: str, value: bytes) -> None:
-        """See ``CheckpointStore``. While the body has no owner, this waits for the next one."""
+        """Return once the checkpoint is committed. Without an owner, wait for the next one."""
         await self._ask(partial(SaveCheckpoint, key=key, value=value))
 
     async def _ask(self, request: Message) -> CheckpointAnswer:

@@ -251,14 +251,18 @@ class App:
                 )
             self.steps += definition.steps
             definition.resolve()
-            order_sets(definition.cls)
+            order_sets(definition.cls)  # recompiles its code, so that sets iterate in a fixed order
             definitions[key] = definition.with_hooks(self.around)
         self._definitions = dict(sorted(definitions.items()))
 
     def _with_handler(
         self, workflows: list[Any], on_failure: object, after: Span | None
     ) -> list[Any]:
-        """Add the failure handler and its queue, unless the app lists them."""
+        """Return ``workflows`` including the failure handler.
+
+        This also sets ``self.handler``, and adds the alert queue to ``self.queues`` if it is
+        missing. So it must run before the queues are turned into declarations.
+        """
         self.handler: Handler | None = None
         if on_failure is None:
             if after is not None:
@@ -312,6 +316,7 @@ class App:
         if definition is None:
             known = describe_types(self._definitions) or "nothing"
             asked = f"{workflow_type!r} version {version}" if version else repr(workflow_type)
+            # Replays compare error messages, so ``worded`` gives older runs their original wording.
             raise UnknownWorkflowType(
                 f"{asked} is not registered; {worded('the registered types are')}: {known}"
             )

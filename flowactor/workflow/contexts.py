@@ -2,6 +2,7 @@
 
 Clients and steps keep the context in a context variable. Workflow code keeps it in the running
 task, or in the scheduler for code that has no task, so nothing can leak in from the node.
+``ACTIVE.scheduler`` is None outside workflow code.
 
 A caller's context is stored inside the encoded arguments (``codec.payloads.context_envelope``). It
 therefore reaches children, forks, queues and continued runs without a field in any record. Code
@@ -151,6 +152,7 @@ def attach_context(arguments: bytes) -> bytes:
         InvalidInput: the result is too large.
     """
     scheduler = ACTIVE.scheduler
+    # A run that began before this feature recorded its calls without a context, and must replay so.
     if scheduler is not None and scheduler.level < CONTEXTS:
         return arguments
     return with_context(arguments, _current())

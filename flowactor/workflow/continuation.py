@@ -1,4 +1,9 @@
-"""``continue_as_new``: the same run continues with a new history."""
+"""``continue_as_new``: the same run continues with a new history.
+
+The call only stores a command in ``scheduler.continuation``, and raises ``ContinuedAsNew`` to
+unwind ``run``. ``scheduler.level`` is the feature level of the run, whose behavior a replay must
+reproduce. To *park* a run is to suspend it until its code is fixed.
+"""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -70,6 +75,7 @@ def continue_as_new(run: Callable[..., Awaitable[object]], /, *args: object) -> 
             "continue_as_new works only in the task of run, not in a handler or a branch: set an"
             " attribute there, and wait for it in run"
         )
+    # This raises in read-only code, or if an earlier call lacked its ``await``.
     scheduler.acting_task("continue_as_new")
     if not definition or definition.name != info.workflow_type:
         raise WorkflowMisuse(_NOT_ITS_RUN)
@@ -90,12 +96,14 @@ def _with_kept_fields(scheduler: Scheduler, encode: Callable[[], bytes]) -> byte
     if (kept := scheduler.kept) is None or scheduler.level < NAMED_VALUES:
         return encode()
     try:
+        # ``encoded`` writes these fields back for the objects that were read with them. ``check``
+        # raises if such an object may have been replaced by a copy, which lacks them.
         kept.begin()
         arguments = kept.encoded(encode, "continue_as_new")
         kept.check("continue_as_new")
     except FieldWouldBeLost as error:
         # Setting ``unreadable`` parks the run. A replay must follow its history instead.
-        if scheduler.recorded is None:
+        if scheduler.recorded is None:  # this is not a replay
             scheduler.unreadable = str(error)
         return encode()
     return arguments

@@ -88,7 +88,7 @@ class WorkflowDefinition:
         name: the workflow type.
         version: a run keeps the version it was started with.
         cls: the class of the run's object. For a function, a class whose ``run`` is that function.
-        standby: which nodes interpret a run; see ``workflow``.
+        standby: when nodes other than the owner also run the code: always, after a delay or never.
         run: the signature of the main method, without ``self``.
         around: the hooks of the app that this copy of the definition belongs to.
         is_job: it only calls one step, and gives its queue slot back while it is parked.
@@ -277,6 +277,7 @@ def declare_handler(
     _check_method(function, f"{kind.value} {called}")
     signature = Signature(function, f"arguments of {kind.value} {called}", skip_self=True)
     if kind is not HandlerKind.QUERY:
+        # ``is_input`` tells the input of a run from the arguments of a handler.
         signature = signature.keeping_names(is_input=False)
     handler = HandlerDefinition(kind, called, function, signature, is_async, is_awaited=is_awaited)
     setattr(function, _HANDLER, handler)

@@ -38,22 +38,23 @@ def collect_app(module: ModuleType | None, *workflows: object, schedules: bool =
     given = {(each.name, each.version) for each in found}
     found += [each for each in _definitions(members) if (each.name, each.version) not in given]
     found = list(dict.fromkeys(found))
-    used: list[Any] = []
+    referenced: list[Any] = []
     steps: list[Step[..., Any]] = []
     for definition in found:  # the list grows as the loop finds more
         # ``Program`` finds the functions and objects to which the workflow's code refers.
         program = Program(definition.cls, definition.cls.__mro__)
-        used += program.objects
+        referenced += program.objects
         found += [each for each in _definitions(program.objects) if each not in found]
         if any("run" in names_in(function.__code__) for function in program.functions):
             steps += _of_type(program.objects, Step)  # it may start ``step.run`` as a child
+    # Leave out the variants from ``Step.options``, which share the name of their declared step.
     steps = [each for each in _of_type(steps, Step) if not has_options(each)]
     # A step is registered as a workflow type only if its name is unambiguous.
     names = Counter([*(each.name for each in found), *(each.name for each in steps)])
     return App(
         [*(each.cls for each in found), *(each for each in steps if names[each.name] == 1)],
         loop="asyncio",
-        queues=_of_type([*members, *used], Queue),
+        queues=_of_type([*members, *referenced], Queue),
         schedules=_of_type(members, Schedule) if schedules else (),
     )
 

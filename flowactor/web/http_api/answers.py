@@ -4,6 +4,9 @@ An ``Exchange`` is a request whose caller and parameters have been checked. ``ex
 is a parameter's value, and ``arguments`` and ``named`` validate and convert the JSON body. The
 body's *fingerprint* reveals an idempotency key that is reused with other arguments. A *control* is
 an operator's request, such as cancel or pause.
+
+A sequence of ``versions`` is sorted, so its last item is the newest. A ``Run`` is (workflow id, run
+id), and an empty run id means the current run of that workflow id.
 """
 
 from collections.abc import Mapping, Sequence
@@ -43,6 +46,8 @@ async def start(definition: WorkflowDefinition, exchange: Exchange) -> Response:
         if options[name] is not None and options["queue"] is None:
             raise ParameterConflict(f"the parameter {name} needs the parameter queue")
     workflow_id, key = exchange[parameters.NEW_ID], exchange[parameters.IDEMPOTENCY_KEY]
+    # Derive the id from the key, so that a repeated request finds the same run. Changing this
+    # formula would start a second run for a request that is repeated across an upgrade.
     if key and not workflow_id:
         digest = blake2b(f"{definition.name}\n{key}".encode(), digest_size=16).hexdigest()
         workflow_id = f"{definition.name:.100}-{digest}"

@@ -6,6 +6,9 @@ Errors become the JSON responses in ``problems``. The *document* is the OpenAPI 
 
 Two kinds of token occur here. A login token identifies a caller. The token of a promise is the last
 part of ``PROMISE_PATH``, and lets a webhook resolve that promise without a login.
+
+``visitors.logins`` is None if there are no login tokens. ``account.types`` has the workflow types
+to which an account is limited, and is empty for an account without such a limit.
 """
 
 import logging
@@ -143,13 +146,13 @@ class Api:
         check_address(request)
         values = {each: each.read(request) for each in operation.parameters}
         client = self._visitors.client_of(account, remote_of(request, "HTTP API"))
-        while_allowed = partial(self._while_allowed, request, path, account)
+        guarded = partial(self._while_allowed, request, path, account)
         if account is _WEBHOOK:
             await self._check_webhook(request, client, values[TOKEN])
-        body = await while_allowed(partial(_read_body, request)) if operation.body else ""
-        answer = partial(operation.answer, Exchange(client, values, body, while_allowed))
+        body = await guarded(partial(_read_body, request)) if operation.body else ""
+        answer = partial(operation.answer, Exchange(client, values, body, guarded))
         with in_context(self._context_of(values.get(CONTEXT))):
-            return await while_allowed(answer, is_change=operation.needs is not Role.READER)
+            return await guarded(answer, is_change=operation.needs is not Role.READER)
 
     async def _while_allowed(
         self,
@@ -205,6 +208,8 @@ class Api:
         if not isinstance(claimed, dict):
             raise InvalidInput(f"{where} must be a JSON object of strings, not {header!r:.80}")
         try:
+            # ``context`` validates and merges the values. The later block overrides the earlier
+            # one.
             with in_context({}), context(claimed), context(trusted):
                 return current_context()
         except InvalidInput as error:

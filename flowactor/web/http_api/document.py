@@ -42,6 +42,7 @@ def document_of(
         is_promise = operation.path == PROMISE_PATH
         if is_promise and webhooks:
             described["security"] = []  # in OpenAPI, this means that no login is needed
+        # The braces in "/promises/{token}" mark a path parameter, so they must not be quoted.
         path = operation.path if is_promise else quote(operation.path)
         paths[path] = {operation.method.lower(): described}
     content = {PROBLEM_TYPE: {"schema": named("Problem")}}

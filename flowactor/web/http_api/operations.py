@@ -33,7 +33,7 @@ _FOLDERS: Final = {
 }
 
 MakeSchema = Callable[[Schemas], Schema]
-"""Schemas are made only when somebody asks for the document."""
+"""Schemas are made only when somebody asks for the document. ``{}`` allows any value."""
 
 
 @frozen
@@ -69,6 +69,7 @@ class Operation:
 
 def operations_of(app: App) -> Iterator[Operation]:
     """The operations for each type of the app, and those that every app has."""
+    # The definitions are sorted by type and version, so ``versions[-1]`` is the newest.
     for name, group in groupby(app.definitions, lambda definition: definition.name):
         versions = list(group)
         is_actor = isinstance(versions[-1], ActorDefinition)
@@ -131,6 +132,7 @@ def _handlers(versions: Sequence[WorkflowDefinition]) -> Iterator[Operation]:
     handlers: dict[tuple[HandlerKind, str], dict[int, HandlerDefinition]] = {}
     for each in versions:
         for handler in (*each.updates.values(), *each.signals.values(), *each.queries.values()):
+            # Handlers with two leading underscores are internal, and get no route.
             if not handler.name.startswith("__"):
                 handlers.setdefault((handler.kind, handler.name), {})[each.version] = handler
     return (_handler(versions[-1], by_version) for by_version in handlers.values())
@@ -180,6 +182,7 @@ def _body_of_control(kind: type[RunControl], schemas: Schemas) -> Schema:
     for field in body["properties"].values():
         for choice in field.get("anyOf", [field]):
             if choice.get("type") == "integer":
+                # Nodes check the numbers of a request in ``protocol.validation``, which allows -1.
                 choice.update(minimum=-1, maximum=REQUEST_NUMBER_MAX)
     return body
 

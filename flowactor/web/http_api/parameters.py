@@ -48,6 +48,7 @@ class Parameter:
         """
         where = f"the {'header' if self.place == 'header' else 'parameter'} {self.name}"
         if self.place == "path":
+            # The only path parameter is ``TOKEN``, which is the last segment.
             texts = [request.scope["path"].rpartition("/")[2]]
         else:
             source = request.headers if self.place == "header" else request.query_params
@@ -56,6 +57,7 @@ class Parameter:
             raise InvalidInput(f"{where} is given {len(texts)} times: give it once")
         if not texts and self.is_required:
             raise InvalidInput(f"{where} is missing. {self.description}")
+        # This also accepts an empty ``q=``, which ``_parse`` would refuse.
         if not texts or texts[0] == self.schema.get("default"):
             return self.schema.get("default")
         return self._parse(texts[0], where)
@@ -73,6 +75,7 @@ class Parameter:
         if not re.match(schema.get("pattern", ""), text):
             value = None
             wanted = f"a string like {schema['pattern']}"
+        # ``_range`` always sets both bounds.
         if "minimum" in schema and (
             value is None or not schema["minimum"] <= value <= schema["maximum"]
         ):
@@ -182,6 +185,7 @@ SEARCH: Final = Parameter(
 LIMIT: Final = Parameter(
     "limit", "The size of the page.", _range("integer", PAGE_ITEMS_MAX, 1, default=100)
 )
+# ``answers.list_runs`` writes and parses this value as "STARTED_NS:RUN_ID:WORKFLOW_ID".
 PAGE: Final = Parameter(
     "after",
     "The value of next in the previous page.",

@@ -69,8 +69,8 @@ async def _types(visit: Visit) -> dict[str, list[int]]:
     for node in (await visit.client.cluster.view()).nodes:
         # A node lists its types as "Order v2" or "Cart actor".
         for name, _, version in (each.rpartition(" ") for each in node.workflows):
-            is_users = name not in BUILT_IN_TYPES and name != BACKUP_TYPE
-            if is_users and visit.user.may(Role.OPERATOR, name):
+            is_user_defined = name not in BUILT_IN_TYPES and name != BACKUP_TYPE
+            if is_user_defined and visit.user.may(Role.OPERATOR, name):
                 number = ACTOR_VERSION if version == "actor" else int(version[1:])
                 versions.setdefault(name, set()).add(number)
     return {name: sorted(versions[name], reverse=True) for name in sorted(versions, key=str.lower)}
@@ -135,10 +135,13 @@ async def call_handler(visit: Visit) -> Response:
     name = visit.asked("name") or next((each for of, each in handlers if of == kind), "")
     # The fields besides the arguments: the actor's key, and the handler's name if it is unknown.
     options: Schema = {} if run else {"key": _NAME | {"description": _KEY_TEXT}}
+    # The inputs of these fields have the prefix "option.". A submitted name keeps its field, even
+    # if the handlers have become known since the form was shown.
     if "option.name" in visit.form or (unknown and not name):
         options["name"] = _NAME | {"title": f"Name of the {kind}"}
     elif not name:
         raise NotFound(f"{workflow_type} has no {kind} handlers")
+    # An actor has no target yet, because its key comes from the form.
     target: Run = (run.workflow_id, run.run_id) if run else ("", "")
     call = HandlerCall(workflow_type, version, target, HandlerKind(kind), name)
     form = await open_form(visit, call, {"properties": options, "required": [*options]}, unknown)

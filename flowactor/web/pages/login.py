@@ -36,6 +36,7 @@ async def log_in(visit: Visit) -> Response:
         visit.url("/").removesuffix("/") + (target if is_on_this_site else "/"),
         HTTPStatus.SEE_OTHER,
     )
+    # End any previous login of this browser, whose cookie is about to be replaced.
     logins.end(visit.request)
     visit.set_cookie(response, logins.cookie, logins.begin(token))
     return response
@@ -47,6 +48,7 @@ async def log_out(visit: Visit) -> Response:
     if logins := visit.site.visitors.logins:
         logins.end(visit.request)
     for name in visit.request.cookies:
+        # The browser supplies these names, and ``set_cookie`` raises for an illegal one.
         if name.startswith(LOGIN_COOKIES) and name.isascii() and name.isidentifier():
             visit.set_cookie(response, name, "")
     return response

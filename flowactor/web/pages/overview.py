@@ -115,6 +115,8 @@ async def _status(client: Client) -> ClusterView:
     """The status, with each group as its leader sees it, so that all nodes show the same."""
     view = await client.status()
     everywhere = await client.cluster.view(everywhere=True)
+    # ``remote_groups`` has the groups without a replica on this node, which ``groups`` now
+    # includes.
     return evolve(view, groups=everywhere.groups, nodes=everywhere.nodes, remote_groups=())
 
 
@@ -126,6 +128,7 @@ def _alerts(visit: Visit, view: ClusterView) -> Iterator[OverviewAlert]:
         if each.kind != "steps_failing":  # they have a table
             yield OverviewAlert(each.summary, _link(visit, each), each.advice)
     already_shown = {problem.summary for problem in problems}
+    # Warnings about fault tolerance are left out if the cluster is not meant to have replicas.
     lines = [
         line for line in warnings(view) if line not in already_shown and expects_replicas(view)
     ]
@@ -157,6 +160,8 @@ def _failing_link(visit: Visit, runs: FailingRuns) -> str:
 
 def _growth(recent: RunStatistics | None) -> int | None:
     """How many more runs have started than ended. None if some runs could not be counted."""
+    # ``missing`` lists the Raft groups that were not counted. With ``is_moving``, runs were moving
+    # between groups, and may be counted twice or not at all.
     if recent is None or recent.missing or recent.is_moving:
         return None
     return sum(recent.started) - sum((*recent.completed, *recent.failed, *recent.stopped))

@@ -46,6 +46,7 @@ async def _open_tasks(visit: Visit) -> tuple[OpenTasks, ...]:
         found = await visit.client.cluster.statistics(now, bucket=1, buckets=1)
     except FlowactorError:
         return ()
+    # ``missing`` lists the Raft groups whose runs were not counted.
     return () if found.missing else found.open_tasks
 
 
@@ -55,6 +56,7 @@ async def change_queue(visit: Visit) -> Response:
     queues = visit.client.queues
     name = visit.asked("name")
     get = visit.form.get
+    # None means the whole queue. The key in the URL is preferred, because it is exact.
     key = visit.asked("key") or get("key")  # a browser changes the line breaks in a form's fields
     match get("action"):
         case "pause":

@@ -1,4 +1,9 @@
-"""The page of a run, and the actions on it."""
+"""The page of a run, and the actions on it.
+
+``visit.asked`` and ``visit.number`` read URL parameters, and return "" or 0 for a missing one. A
+retry creates a *fork*: a new run that reuses the results of this run. ``action.fits`` tells whether
+an action applies to a run, and ``page.ended`` is None while the run is open.
+"""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -98,6 +103,8 @@ async def _value(visit: Visit) -> Response:
     run = await _handle(visit).describe()
     number = visit.number("event")
     events = await _events(visit, run, number - 1, 1) if number else []
+    # ``event`` counts from 1, and ``at`` is the event's timestamp. After continue-as-new, the same
+    # number may belong to another event, which the timestamp reveals.
     if not events or events[0].stamp_ns != visit.number("at"):
         raise NotFound(f"this value is not in the history of {run.workflow_id} any more")
     return visit.page("value.html", run=run, event=events[0], types=types_of(run))
@@ -181,26 +188,30 @@ def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
             fields=(ActionField("repair", "Repair step", value=repair), match_by_arguments),
         )
     # Sagas get an extra sentence at the end. The cases to which it does not apply clear this list.
-    sagas = [row for row in history.rows if row.kind == "saga"]
+    sagas_to_mention = [row for row in history.rows if row.kind == "saga"]
     if ended.status is RunStatus.CANCELLED:
         title = "Continue from before the cancellation"
         does = "continues as if it had not been cancelled"
     elif ended.status is not RunStatus.FAILED:
         title = "Continue where it stopped"
         does = "repeats the unfinished ones"
-        sagas = []
+        sagas_to_mention = []
     elif (cause := _cause(ended.failure, history)) is None:
         title = "Retry from the failure"
         does = "continues from just before the error"
-    elif any(saga.start_ns >= cause.end_ns for saga in sagas):
+    elif any(saga.start_ns >= cause.end_ns for saga in sagas_to_mention):
         title = "Retry from the first compensated step"
         does = "repeats what the saga has undone"
-        sagas = []
+        sagas_to_mention = []
     else:
         title = f"Retry from the failed {cause.kind}"
         does = f"tries {cause.title} again"
-        sagas = []
-    note = " If a saga has compensated because of this, its steps run again too." if sagas else ""
+        sagas_to_mention = []
+    note = (
+        " If a saga has compensated because of this, its steps run again too."
+        if sagas_to_mention
+        else ""
+    )
     return evolve(FORK, title=title, help=f"{_KEEPS} {does}.{note}")
 
 
@@ -245,6 +256,8 @@ async def _parent_warning(visit: Visit, run: RunView) -> tuple[str, str, str] | 
 
 def _cause(failure: Failure | None, history: DisplayRows) -> Row | None:
     """The step or child whose error has failed the run. None if the code raised its own error."""
+    # A row has its error only as text, so the match is by text. It only decides the button's
+    # wording.
     errors = tuple(_errors_in(failure))
     rows = (row for row in reversed(history.rows) if row.kind in ("step", "child"))
     return next((r for r in rows if r.outcome == "failed" and r.error.endswith(errors)), None)

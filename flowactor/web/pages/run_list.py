@@ -28,6 +28,7 @@ from flowactor.web.visit import Visit
 ROWS: Final = 50
 _RUN_ID: Final = re.compile(r"[0-9a-f]{32}")
 _TYPE_TERM: Final = re.compile(r"type=[^\s/]+")
+# "COUNT FIRST LAST", which the page of schedules puts into the parameter ``did`` after a backfill.
 _BACKFILL: Final = re.compile(r"(\d+) ([-+:\dTZ]+) ([-+:\dTZ]+)")
 _ONLY_FOR_ACTORS: Final = ("skip", "redeliver", "discard")
 
@@ -37,7 +38,7 @@ async def show(visit: Visit) -> Response:
     wanted = evolve(RunFilter.of(visit), kind=WORKFLOWS, key="")
     after = place_of(visit)
     kinds = await Kinds.of(visit)
-    found, every = await _find(visit, kinds, wanted, after)
+    found, any_status = await _find(visit, kinds, wanted, after)
     is_only_text = wanted.q and wanted == RunFilter(q=wanted.q, kind=WORKFLOWS)
     if is_only_text and (run := await _named(visit, wanted, found)):
         return visit.redirect("/run", id=run.workflow_id, run=run.run_id)
@@ -55,12 +56,13 @@ async def show(visit: Visit) -> Response:
         is_first=after is None,
         backfill=_BACKFILL.fullmatch(visit.asked("did")),
         heading=wanted.describe(found),
-        statuses=await status_numbers(visit, kinds, wanted, every),
+        statuses=await status_numbers(visit, kinds, wanted, any_status),
         periods=PERIODS,
         types=sorted(filter(visit.may_see, types)),
         columns=columns,
         other_columns=sorted({name for run in runs for name in run.attributes} - {*columns}),
         actors=actors,
+        # This relies on the wording "has lost its majority" in ``group_health``.
         warnings=[line for line in warnings(kinds.cluster) if "lost" in line],
         actions=[
             action
@@ -86,13 +88,13 @@ async def _find(
     if not wanted.status:
         found = await wanted.select(visit, kinds).page(ROWS + 1, after=after)
         return found, found
-    every = await wanted.with_status("").select(visit, kinds).page(0)
-    statuses = {status for _, status, _ in every.counts}
+    any_status = await wanted.with_status("").select(visit, kinds).page(0)
+    statuses = {status for _, status, _ in any_status.counts}
     # Skip the second search if the counts already show that no run has this status.
-    are_counts_complete = every.is_exact and "status=" not in wanted.q
+    are_counts_complete = any_status.is_exact and "status=" not in wanted.q
     if are_counts_complete and wanted.status not in {FAILING, *statuses}:
-        return SelectedRuns((), (), is_exact=True), every
-    return await wanted.select(visit, kinds).page(ROWS + 1, after=after), every
+        return SelectedRuns((), (), is_exact=True), any_status
+    return await wanted.select(visit, kinds).page(ROWS + 1, after=after), any_status
 
 
 async def _named(visit: Visit, wanted: RunFilter, found: SelectedRuns) -> RunView | None:

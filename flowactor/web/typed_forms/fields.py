@@ -34,6 +34,7 @@ _FIELDS_MAX: Final = 2000
 """A larger form would take too long to render, and nobody could fill it in."""
 _DEPTH_MAX: Final = 12
 """Values that are nested more deeply are entered as JSON."""
+# The value of the menu entry for None. It must be valid JSON, because ``_choice`` parses it.
 _NONE: Final = "null"
 _REQUIRED: Final = "This field is required."
 
@@ -334,6 +335,7 @@ class _Builder:
         if shape.default not in (MISSING, None, [], {}):
             field.placeholder = f"Default: {shown(shape.default):.100}"
         # Only an outermost collection starts with a row, or a recursive type would never end.
+        # ``_blank`` has already cleared ``is_required`` if None is allowed.
         has_row = field.is_required and not self._rows_above
         sent = self._form.get(f"{field.name}:rows", "0" if has_row else "")
         numbers = list(dict.fromkeys(map(int, re.findall(r"[0-9]{1,9}", sent))))

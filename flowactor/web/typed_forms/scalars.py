@@ -43,7 +43,7 @@ class Scalar:
         control: the ``type`` of its ``input``, or ``lines`` or ``json`` for a ``textarea``.
         hint: what the form says about its format.
         parse: returns the JSON for the text and the time zone, or raises ``ValueError``.
-        zone: the initial time zone, if the control has one.
+        zone: the initial text of its time zone input, which may be empty. None means no such input.
     """
 
     control: str

@@ -5,6 +5,7 @@ Both members are strings in JSON, so the shape is *ambiguous*, and the submitted
 which member the user chose: ``{"$type": "date", "$value": "2030-01-31"}``.
 
 The keywords ``x-wrapper`` and ``x-in-union`` are notes that this module adds to schemas.
+``CLASS_KEYWORD`` comes from the codec, and holds the ``"$type"`` that selects a class.
 """
 
 import json
@@ -81,6 +82,7 @@ def shape_of(schema: Schema, definitions: Mapping[str, Schema]) -> ValueShape:
             members[-1] = members[-1] | {_WRAPPER: name}
     if any(member.get("format") == "decimal" for member in members):
         # Pydantic also takes a decimal as a number, which would lose digits.
+        # So the number member is dropped, and the decimal member inherits its limits.
         number = next((x for x in members if x.get("type") == "number"), {})
         others = (x for x in members if x is not number)
         members = [number | x if x.get("format") == "decimal" else x for x in others]

@@ -8,7 +8,12 @@ A *batch* is a list, a set or the keys of a dict in the arguments of a call.
 
 The *repaired item* is the item of the call that had failed: Cid, in the example. Its *companions*
 are the other elements of its batch: Ann and Bob. Elements are compared by their *names*, which are
-the strings and numbers inside them. ``item_values`` explains the *values* of a call.
+the strings and numbers inside them. The *values* of a call (``item_values``) are the parts of its
+data that may identify an item.
+
+Calls of one step or message have the same ``kind``. ``has_work`` means that executing a call again
+would repeat an effect. A change must err towards reporting an overlap, which only makes the retry
+ask. ``tests/features/repair/test_batch_property.py`` tests retries of batches.
 """
 
 from collections.abc import Container, Iterator, Sequence
@@ -59,6 +64,8 @@ class FinishedBatches:
             return None
         for finished in self._finished(new.kind):
             # The items may also be listed in another way, as in pay_all(*people).
+            # The new call then has all values of the finished call, including one that the failed
+            # call lacks.
             has_grown = finished.values < values and not added.isdisjoint(finished.values)
             overlaps = has_grown or not companions.isdisjoint(finished.listed)
             if overlaps and finished.call.number in unmatched:

@@ -11,8 +11,10 @@ of the *earlier calls* that the failed run made from there on:
     mail("cid")        had finished        gets the recorded result
 
 A *repair* is thus the stretch in which a task makes the calls that the error had skipped. A call
-names its item by its *values* (``item_values``). A *rival* of a new call is a finished call that it
-may stand for, and whose work it would then do twice. The rules are:
+names its item by its *values*, such as the strings in its arguments (``item_values``). A *rival* of
+a new call is a finished call that it may stand for, and whose work it would then do twice. A
+*closing call*, such as a final report, finished after the error and is not another item's work. A
+*strict* retry asks before it reuses one. The rules are:
 
 1. A call matches the equal earlier call, if there was only one. A repair cannot skip ahead to it.
 2. Any other call runs if it has no rival, or if it belongs to the repair: it has a value of the
@@ -47,13 +49,14 @@ calls would rewind cursors. Accounting for every finished call would stop each j
 - ``has_work``: it is reused or has checkpoints, so a fresh execution would repeat an effect.
 - ``is_handling``: the code made it while handling an error, as cleanup.
 - ``is_unique``: the failed run made no equal call.
-- ``role``: after an error, it was another item's work, or a *closing call* such as a final report.
-- ``needs_decision``: the retry is *strict*, so it asks before it reuses this closing call, or puts
+- ``role``: after an error, it was another item's work, or a closing call.
+- ``needs_decision``: the retry is strict, so it asks before it reuses this closing call, or puts
   the items of this cleanup into another batch.
 - ``target`` is the receiver of a message, or ``ANY_TARGET`` for a child with a generated id.
 
-**Names in this file.** ``new`` is the call that the retry is making, ``place`` is the cursor of its
-task, ``following`` is the earlier call that came next at that cursor, and ``failed`` is the failed
+**Names in this file.** ``new`` is the call that the retry is making, ``known`` is the ``Evidence``
+about it, and ``place`` is the *cursor* of its task: how far the task has got among the earlier
+calls. ``following`` is the earlier call that came next at that cursor, and ``failed`` is the failed
 call that is being repaired. ``x.key[0]`` is the path of the task that made ``x``.
 
 For each new call, the caller uses ``judge``, then ``resolve`` if there is a doubt, and finally
@@ -362,7 +365,7 @@ class Matching:
     ) -> tuple[EarlierCall | None, Likeness] | None:
         """Apply the decision that was ``given`` for this call, one for the remaining calls of its
         step, or the step's declaration. Returns the earlier call that it then matches, or None if
-        the doubt remains.
+        the doubt remains. A ``given`` decision for all remaining calls is also stored.
         """
         # In the result, ``EQUAL`` takes over the earlier call's work, ``CHOSEN`` does so despite
         # other values, and ``CHANGED`` runs in its place. Without a call, the new one simply runs.

@@ -39,6 +39,7 @@ from flowactor.machine.events import CallRole, EarlierCall
 from flowactor.workflow.engine.item_values import is_string, values_in_order, values_of_payload
 
 _Path = tuple[int, ...]
+# (the kind of a call, the line that makes it)
 _Site = tuple[tuple[str, bool], str]
 
 
@@ -225,12 +226,12 @@ class _ControlFlow:
         made = self._history[index]
         failure = self._history[failed]
         ancestors = zip(_with_ancestors(made.task), _with_ancestors(failure.task), strict=False)
-        for own, other in ancestors:
-            if own != other:  # the sibling branches at which the two paths part
+        for branch, failed_branch in ancestors:
+            if branch != failed_branch:  # the sibling branches at which the two paths part
                 assert failure.failed_at is not None, "the call has failed"
-                first = self._first_in_task[own]
+                first = self._first_in_task[branch]
                 has_overlapped = first.made_at < failure.failed_at
-                return has_overlapped or first.site == self._first_in_task[other].site
+                return has_overlapped or first.site == self._first_in_task[failed_branch].site
         return False
 
 

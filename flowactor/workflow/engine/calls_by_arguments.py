@@ -51,6 +51,8 @@ class CallsByArguments:
         # name then move from ``_unread`` to ``_by_meaning`` (see ``meaning_of``).
         self._unread: Final[dict[_Name, list[EarlierCall]]] = {}
         self._by_meaning: Final[dict[_Name, dict[bytes, deque[EarlierCall]]]] = {}
+        # Calls that have completed or have a child run (``is_reused``) come first, so that
+        # ``claim`` prefers them to an equal call that had failed.
         for call in sorted(calls, key=lambda each: not each.is_reused):
             self._unread.setdefault((call.key[1], bool(call.target)), []).append(call)
             if call.is_reused:
@@ -116,4 +118,5 @@ def meaning_of(arguments: bytes, signature: Signature | None, level: int) -> byt
         elif arguments:
             value = payloads.decode_payload(arguments, None, "arguments", keeps_type=True)
             arguments = payloads.encode_exact(value, None, "arguments", level=level)
+    # This removes differences in the form of the encoding, and in the order of dicts.
     return comparable(arguments)
