@@ -88,6 +88,7 @@ def number_lines(metric: Metric, sample: Sample) -> Iterator[str]:
 
 def histogram_lines(metric: Metric, histograms: Mapping[Labels, Histogram]) -> Iterator[str]:
     """Yield the text lines of a family of histograms. Prometheus expects cumulative buckets."""
+    # This list and the bucket counts below are copies, because another thread may add to them.
     series = list(histograms.items())
     if not series:
         return
@@ -117,6 +118,7 @@ def merged_pages(pages: Mapping[int, str]) -> str:
         family = ""
         for line in filter(None, page.split("\n")):
             if line.startswith("#"):
+                # Such a line is "# HELP NAME TEXT" or "# TYPE NAME KIND".
                 _, kind, family, *_ = line.split(" ", 3)
                 heads.setdefault(family, {}).setdefault(kind, line)
                 continue

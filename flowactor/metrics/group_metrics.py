@@ -172,6 +172,7 @@ class GroupMetrics:
     def _adopt(self, machine: AnyMachine) -> None:
         """Learn the types of the open runs of a machine."""
         self._machine = machine
+        # The management group's machine is not a ``Machine``, and has no runs.
         self._tally = machine.records.tally if isinstance(machine, Machine) else {}
         self._tally.clear()
         runs = machine.runs if isinstance(machine, Machine) else {}
@@ -203,6 +204,7 @@ class GroupMetrics:
 
     def _find(self, run_id: RunId) -> RunState | RunSummary | None:
         assert isinstance(self._machine, Machine)
+        # With an empty workflow id, ``find`` searches by run id, also among closed runs.
         return self._machine.runs.get(run_id) or self._machine.find("", run_id)
 
     def _counts(self, run: RunState | RunSummary | None) -> bool:

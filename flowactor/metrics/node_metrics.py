@@ -168,7 +168,7 @@ class NodeMetrics:
                 self._sent_bytes.add(amount=event.size_bytes)
 
     def probe(self, node: NodeId, group: GroupId) -> GroupMetrics:
-        """A ``ProbeFactory``."""
+        """Create the probe that a group calls after each step of Raft and each applied entry."""
         return GroupMetrics(node, group, self._groups, self._clock)
 
     def measured(self, steps: StepExecutor) -> StepExecutor:
@@ -410,6 +410,7 @@ def _run_readings(
     updates = promises = 0
     for replica in replicas:
         machine = replica.group.machine
+        # The management group has another kind of machine, without runs.
         if not isinstance(machine, Machine):
             continue
         known = machine.nodes.get(node)
@@ -426,6 +427,8 @@ def _run_readings(
             updates += machine.records.table(PENDING_UPDATES).count()
             promises += machine.records.table(OPEN_PROMISES).count()
             promises += machine.dormant.counts(WithPromises).total()
+            # For overdue dormant runs, ``next_due_ns`` is the next paced wake-up, which would hide
+            # how late they are.
             due_ns = earliest(machine.next_due_ns, machine.dormant.wake_times.next_ns)
             if due_ns is not None:
                 delay_ns = max(delay_ns, replica.group.clock.now_ns() - due_ns)

@@ -83,13 +83,13 @@ class MeasuredSteps:
     async def open_resources(
         self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
     ) -> None:
-        """See ``StepExecutor``."""
+        """Enter the app's lifespan in the inner executor. This is not measured."""
         await self._inner.open_resources(lifespan, resources, tasks)
 
     async def run(
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:
-        """See ``StepExecutor``."""
+        """Run and count one attempt. Returns None if it takes longer than ``seconds``."""
         begun_ns = self._clock.monotonic_ns()
         outcome_name = "cancelled"  # unless the executor returns
         try:
@@ -100,7 +100,7 @@ class MeasuredSteps:
             self._totals.count(call, info, outcome_name, self._clock.monotonic_ns() - begun_ns)
 
     def begin(self, call: StepCall, info: StepInfo, ended: Callable[[], None]) -> Body:
-        """See ``StepExecutor``."""
+        """Start an attempt, which is counted when its result is taken or it is cancelled."""
         body = self._inner.begin(call, info, ended)
         return _MeasuredBody(body, call, info, self._totals, self._clock)
 

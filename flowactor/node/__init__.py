@@ -7,6 +7,10 @@
 - ``leaving``: takes a node out of its cluster before it stops.
 - ``sharing``: one node for several processes, such as the workers of a web server.
 - ``redirection``: lets a test give the program's node another data directory and clock.
+
+A ``World`` is a node's clock, randomness, network and disk, which simulations replace. A *portal*
+lets other threads call into the node's event loop. The *holder* of a shared node is the process
+that currently runs it. To *wind down* is to drain and to leave the cluster, as configured.
 """
 
 import logging
@@ -260,6 +264,7 @@ class Node:
     async def __aenter__(self) -> Self:
         with single_error():
             async with AsyncExitStack() as opening:
+                # The context variables for the node's thread, plus any that the lifespan sets.
                 context = self._inherited.for_block()
                 if self._embedded:
                     with copying_changes_to(context):
@@ -320,6 +325,7 @@ class Node:
         with self._serving():
             await self._check_sockets()
             self._deliver_events_to(host)
+            # Steps that are started from this context can now read the lifespan's value.
             self._resources.share()
             if self.config.shared and not has_mock_clock():  # virtual time has only one process
                 if self.config.keys is not None:

@@ -12,6 +12,10 @@ All tasks of a node run in one nursery, which ends with the node. The stages are
 Any part can stop the node by failing the promise ``Assembly.failure``. The node's block then raises
 that error. After a failure, no rows are written, because the state in memory may be wrong. The next
 start recovers them from the log.
+
+With ``--cores``, each process of a machine is a node. ``config.core`` then describes this process,
+and its ``index`` is 0 for the first one. Otherwise it is None. The *sealer* compresses and encrypts
+values.
 """
 
 import math
@@ -223,7 +227,8 @@ class Assembly:
                         self.report_unfinished_steps()
                 await self.hand_over()
                 nursery.cancel_scope.cancel()
-            # Only after a clean exit: a machine that broke an invariant must not be written.
+            # Store the applied rows, but only after a clean exit: a state machine that broke an
+            # invariant must not be written.
             self.replicas.hand_over_rows()
         observe(NodeStopped(self.node_id))
 
@@ -592,6 +597,8 @@ class Assembly:
             app=self._app,
             node=self.node_id,
             disk=self.membership.identity.disk,
+            # Not ``_incarnation``: a replica that is created again within this process must not
+            # mistake the runs of its predecessor for its own.
             incarnation=self._world.entropy.token_hex(8),
             peers=self._links,
             others=RoutedGroups(

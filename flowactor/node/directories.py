@@ -126,6 +126,7 @@ def check_directories(data: Path) -> None:
             if stored := read_identity(disk):
                 check_usable(stored, identity, disk.describe())
         if identity.cores:
+            # Its own records must agree on which node is the first, and on its own index.
             indexes = identity.cores.get(first.node), identity.cores.get(identity.node)
             is_in_place = indexes == (0, index)
         else:
@@ -137,6 +138,7 @@ def check_directories(data: Path) -> None:
                 f" which is not process {index + 1} of this machine: move it to where it belongs"
             )
         present.add(identity.node)
+    # On sets, ``<`` tests for a proper subset.
     lacks_a_member = present < first.addresses.keys()
     # Only a machine that is the whole cluster is sure to know the latest topology.
     is_whole_cluster = first.addresses.keys() <= first.cores.keys()

@@ -88,6 +88,7 @@ async def identify_node(
         )
     now_ns = world.clock.now_ns()
     fields = identity_facts(identity)
+    # Store the identity before the disk id's own file is deleted, so a crash cannot lose the id.
     open_identity(disk, identity.cluster, identity.node, now_ns, fields)
     forget_disk_id(disk)
     return identity
@@ -135,6 +136,7 @@ async def _join_machine(
         try:
             async with _seed(config, world, ring) as client:
                 view = await client.cluster.view()
+            # ``view.node`` is the node that has answered: the first process of this machine.
             state = next(node.state for node in view.nodes if node.node == view.node)
             if state != NodeState.MEMBER.value:
                 reason = f"node {view.node} is {state or 'waiting for the other nodes'}"
@@ -174,6 +176,7 @@ async def _join(
     async with _seed(config, world, ring) as client:
         while True:
             fresh = world.entropy.token_hex(8)
+            # This returns the id of an earlier request, or else durably stores ``fresh``.
             disk_id = keep_disk_id(disk, fresh)
             request = AdmitNode(disk_id, own, world.level, tuple(sorted(labels.items())))
             try:

@@ -1,5 +1,10 @@
 """Keeps a node that would store plain values out of a cluster that encrypts.
 
+A *hello* is the first message on a connection, and *facts* are its optional fields. A ``KeyRing``
+is the content of a key file. Its *family* is a fingerprint that all copies of that file share. A
+node that encrypts sends ``keys=FAMILY`` and ``key=ID``. Any other node passes on what it has heard,
+as ``seen=FAMILY:NODE:ID:NODE:ID...``. The ``Sealer`` encrypts the node's values.
+
 A node that has encrypted remembers that in its data directory. A new node, and a process that
 shares a node, compare their keys with the hello of a node that is already running. Running members
 never stop each other, which could cost the cluster its majority. Instead, a member learns from the
@@ -10,11 +15,6 @@ The file ``encrypted`` marks a directory that has encrypted, and a restored back
 node that lacks its peers' key also reassigns its runs, and its groups drop its own operations with
 new values, which covers those that were already waiting for a leader. The file ``peer-keys`` has
 the key ids of the peers.
-
-A *hello* is the first message on a connection, and *facts* are its optional fields. A ``KeyRing``
-is the content of a key file. Its *family* is a fingerprint that all copies of that file share. A
-node that encrypts sends ``keys=FAMILY`` and ``key=ID``. Any other node passes on what it has heard,
-as ``seen=FAMILY:NODE:ID:NODE:ID...``. The ``Sealer`` encrypts the node's values.
 """
 
 import json

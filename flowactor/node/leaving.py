@@ -3,6 +3,10 @@
 If all nodes leave at once, the management group refuses the last one, which keeps running until the
 others have left. A leaving node gives up after 10 seconds without a leader, without a running node
 that stays, or while a group of its machine cannot change its members.
+
+With ``--cores``, each process of a machine is a node, and the first one leaves for all. A group's
+``members`` are the *planned* members, which may differ from its actual voters. The setting
+``replace_after_seconds`` says when a silent node is declared dead, and 0 means never.
 """
 
 from collections.abc import Callable
@@ -109,13 +113,13 @@ def _can_change(topology: Topology, group: GroupRecord) -> bool:
     voters = topology.actual_members(group).voters
     nodes = topology.nodes.values()
     silent = {node.id for node in nodes if node.liveness is not Liveness.ALIVE}
-    lost = silent.intersection(group.members)  # planned members that are not expected back
+    not_returning = silent.intersection(group.members)  # planned members that are not expected back
     if topology.settings.replace_after_seconds:
-        lost &= {node.id for node in nodes if node.liveness is Liveness.DEAD}
-    elif lost.difference(voters):
+        not_returning &= {node.id for node in nodes if node.liveness is Liveness.DEAD}
+    elif not_returning.difference(voters):
         return False  # a silent node has yet to become a voter, and will never be replaced
     has_majority = 2 * len(silent.intersection(voters)) < len(voters)
-    has_planned_majority = 2 * len(lost) < len(group.members)
+    has_planned_majority = 2 * len(not_returning) < len(group.members)
     return has_majority and has_planned_majority
 
 

@@ -1,16 +1,18 @@
 """A node's list of the members of its cluster, and the copy of that list on disk.
 
+A *node* is one process. With ``--cores``, a *machine* runs several nodes. In a node's record,
+``core`` is its index among them, and ``machine`` is the id of the first one. A cluster's first
+nodes are its *founders*, and a founder's *greeting* is its feature level and its zone. Any later
+node joins through a *seed*, a member that tells it about the others.
+
 The topology in the management group is the authority on who is a member. But a node needs the
 addresses of its peers before it can read that group, so ``Membership`` stores a copy in the data
 directory and updates it from three sources: the handshakes of the founders during bootstrap, each
 applied change of the topology, and other nodes' answers while there is no leader.
 
 It also stops a node that must not take part: one that was removed, one whose directory is an old
-copy, and one that does not know the cluster's level.
-
-Old copies are recognized by *marks*: rising counters that each node writes to its directory and
-tells its peers. The *founders* are the cluster's first nodes, and a founder's *greeting* is its
-feature level and its zone.
+copy, and one that does not know the cluster's level. Old copies are recognized by *marks*: rising
+counters that each node writes to its directory and tells its peers.
 """
 
 from collections.abc import Callable, Mapping
@@ -84,7 +86,8 @@ class Membership:
         self._zone: Final = zone
         # The (feature level, zone) of this node, and of each node that has greeted it.
         self._greetings: Final = {identity.node: (world.level, zone)}
-        # Set only if the addresses of the machine's other processes follow from this one.
+        # The address from which ``on_topology`` derives the addresses of the machine's other
+        # processes. None without consecutive ports, and the topology's addresses then apply.
         self._own_address: Final = identity.addresses[identity.node] if has_next_ports else None
         self._peer_keys: Final = peer_keys
         self.disk: Final = disk
@@ -218,6 +221,7 @@ class Membership:
         addresses = {node.node: node.address for node in view.nodes}
         self._links.set_members({**addresses, **self.identity.addresses})
         disks = {node.node: node.disk for node in view.nodes if node.disk}
+        # A founder that has missed a handshake can finish its bootstrap from such reports.
         self._bootstrap.on_report(view.node, disks)
 
     def on_topology(self, topology: Topology) -> None:
@@ -242,6 +246,7 @@ class Membership:
         disks = {node.id: node.disk for node in nodes}
         cores = {node.id: node.core for node in nodes if node.machine == this_node.machine}
         if self._own_address is not None:  # the machine may have just changed its address
+            # ``shifted`` adds to the port. If index 1 has port 7401, index 0 has 7400.
             addresses |= {
                 process: shifted(self._own_address, core - this_node.core)
                 for process, core in cores.items()
@@ -258,10 +263,13 @@ class Membership:
                 self.identity = learned
 
     def on_removed(self, how: str) -> None:
-        """Record in the data directory that this node was removed, and stop the node.
+        """Handle the news that this node was removed, or that its directory may be an old copy.
 
-        ``how`` is the value of a ``NodeState``. It can also be ``OLD_COPY`` followed by the mark
-        that a peer expects, and ``disk_marks`` then decides whether this directory is outdated.
+        For a removal, ``how`` is the value of a ``NodeState``. The removal is stored, and the node
+        stops with an error unless it has left on purpose.
+
+        Otherwise ``how`` is ``OLD_COPY`` followed by the mark that a peer expects. That removes
+        nothing: ``disk_marks`` calls ``_on_outdated`` only if the directory really is outdated.
         """
         if how.startswith(OLD_COPY):
             if mark := DirectoryMark.parse(how.removeprefix(OLD_COPY)):

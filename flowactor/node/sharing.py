@@ -113,6 +113,7 @@ class SharedNode:
         self._drain_seconds: Final = config.drain or SHARED_DRAIN_SECONDS
         self._entropy: Final = entropy
         self._run: Final = run
+        # A local socket needs no random WebSocket masks, and is faster without them.
         self._transport: Final = WebSocketTransport(UnixNetwork(self._socket), random_masks=False)
         self._levels: Final[dict[str, int]] = {}  # the node's feature level, set by each handshake
         self._keys: Final = config.keys

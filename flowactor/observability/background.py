@@ -95,6 +95,7 @@ class BackgroundQueue(Generic[T]):
                     self._thread = None
                     return
             self._is_handling = True
+            # Start the GIL watch's thread if necessary, because users' code is about to run.
             GIL_WATCH.stir()
             try:
                 self._waiting.popleft()()

@@ -162,7 +162,7 @@ class EventSink:
             _LOGGER.exception("on_event failed on %s", describe(event))
 
     def close(self) -> None:
-        """See ``BackgroundQueue.close``."""
+        """Close all parts, and wait a limited time for their queued items."""
         for part in (self._audit, self._apart, self._log, self.spans):
             if part is not None:
                 part.close()
@@ -195,7 +195,7 @@ class EventLog:
             self._queues[logger].put(_record(logger, level, event_text(event), event))
 
     def close(self) -> None:
-        """See ``BackgroundQueue.close``."""
+        """Wait a limited time until the queued records are logged."""
         for queue in self._queues.values():
             queue.close()
 

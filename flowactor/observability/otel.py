@@ -158,7 +158,10 @@ def _context(span: SpanPlan | TraceContext) -> Context:
 
 
 def _sampled(tracer: Any, *span: object) -> int:
-    """The flags that the sampler will give a span when it is recorded."""
+    """The flags that the sampler will give a span when it is recorded: 1 if sampled, else 0.
+    ``span`` is the parent context, the trace id and the name, and optionally the kind and the
+    attributes.
+    """
     return int(tracer.sampler.should_sample(*span).decision.is_sampled())
 
 

@@ -87,8 +87,9 @@ GroupBody = (
 
 
 def set_members(topology: Topology, group: GroupRecord, members: Iterable[NodeId]) -> GroupRecord:
-    """Set the desired members of a group. A founder that is removed loses its rights as a
-    founder.
+    """Set the desired members of a group. A founder that is removed is listed as ``dismissed``,
+    like any other removed member. It may then no longer start an empty replica as one of the
+    group's initial voters.
     """
     chosen = tuple(sorted(members))
     gone = set(group.members) - set(chosen)
@@ -169,10 +170,10 @@ def drop_unfounded_groups(topology: Topology) -> None:
 def planner_input(topology: Topology) -> planner.PlannerInput:
     """Return the topology in the form that the planner reads."""
     # A move counts like a slot for both its groups, so that neither ends while it is in progress.
-    busy = topology.slot_counts()
+    slots_and_moves = topology.slot_counts()
     for move in topology.moves.values():
-        busy[move.source] += 1
-        busy[move.target] += 1
+        slots_and_moves[move.source] += 1
+        slots_and_moves[move.target] += 1
     present = [node for node in topology.nodes.values() if not node.state.is_gone]
 
     def select(test: Callable[[NodeRecord], bool]) -> frozenset[NodeId]:
@@ -183,7 +184,7 @@ def planner_input(topology: Topology) -> planner.PlannerInput:
             key: planner.GroupShape(
                 group.members,
                 draining=not group.is_active,
-                slots=busy[key],
+                slots=slots_and_moves[key],
                 kept=group.kept,
                 placed=group.placed,
             )

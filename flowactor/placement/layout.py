@@ -1,5 +1,9 @@
 """Places groups on machines and zones, from level ``MACHINES`` on. Pure and deterministic.
 
+Each process of a machine is a node, and a machine is identified by the id of its first node. A
+group is *merged* by draining it: its hash slots move to the other groups, and it then ends. An
+operator's ``kept`` groups are never merged.
+
 The layout has these properties, as far as the machines allow:
 
 1. Each group has ``replicas_of`` voters, each on another machine.
@@ -19,10 +23,6 @@ keeps the old voters until the new ones are ready.
 
 **Rejected alternative.** Adding a filter for machines to ``planner``, whose steps react to each
 other. With machines of 3, 1 and 1 processes, it creates and drains groups forever.
-
-Each process of a machine is a node, and a machine is identified by the id of its first node. A
-group is *merged* by draining it: its hash slots move to the other groups, and it then ends. An
-operator's ``kept`` groups are never merged.
 """
 
 from collections import Counter
@@ -148,7 +148,8 @@ class MemberLayout:
 
     def _replace(self, members: list[NodeId], *, is_open: bool) -> None:
         """Replace members that leave or have died. A group without a majority cannot be copied, so
-        it waits for its dead members.
+        it waits for its dead members. Only in a group that ``is_open``, meaning automatically
+        managed, must a substitute respect the limit per zone.
         """
         can_copy = 2 * len(self._dead.intersection(members)) < len(members)
         for node in sorted(members):

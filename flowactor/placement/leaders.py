@@ -35,11 +35,12 @@ def preferred_leaders(topology: Topology) -> dict[GroupId, NodeId]:
         return {}
     led: dict[NodeId, list[GroupId]] = {node: [] for node in able}
     nodes = topology.nodes
-    machines = Counter[NodeId]()
+    led_by_machine = Counter[NodeId]()
     for group in choices:
         ways = _ways_to_lead(group, choices, led)
-        node = min(ways, key=lambda each: (len(led[each]), machines[nodes[each].machine]))
-        machines[nodes[node].machine] += 1
+        node = min(ways, key=lambda each: (len(led[each]), led_by_machine[nodes[each].machine]))
+        led_by_machine[nodes[node].machine] += 1
+        # The chain ends with node 0. Only its first node leads one more group than before.
         while node:
             taken, previous = ways[node]
             led[node].append(taken)

@@ -134,6 +134,7 @@ class ManagementMachine:
         self._changed = True
         self._sessions.expire(self._clock_ns)
         before = self._current_state()
+        # Despite its name, this only declares suspect nodes dead. They remain members.
         remove_dead_nodes(self.topology, self._clock_ns)
         for operation in cast("tuple[ManagementOperation, ...]", batch.operations):
             self._perform(operation, term)
@@ -187,12 +188,12 @@ class ManagementMachine:
         """Apply a client's request, or repeat the stored reply if it was applied before."""
         # Sessions read the session, the sequence and the acknowledgement, never the body,
         # and store any record as the reply.
-        admitted = self._sessions.admit(cast("ClientOperation", request), self._clock_ns)
-        if isinstance(admitted, SessionState):
+        session_or_reply = self._sessions.admit(cast("ClientOperation", request), self._clock_ns)
+        if isinstance(session_or_reply, SessionState):
             reply = self._request(request.body)
-            admitted.remember(request.sequence, cast("Reply", reply))
+            session_or_reply.remember(request.sequence, cast("Reply", reply))
         else:
-            reply = cast("ManagementReply", admitted)
+            reply = cast("ManagementReply", session_or_reply)
         self._replies.append((request.session, request.sequence, reply))
 
     def _request(self, body: ManagementBody) -> ManagementReply:
@@ -210,18 +211,20 @@ class ManagementMachine:
 
     def _change_settings(self, changes: tuple[tuple[str, int], ...]) -> ManagementReply:
         topology = self.topology
-        changed = change_settings(topology.settings, changes, topology.feature_level)
-        if isinstance(changed, str):
-            return Rejected("InvalidInput", changed)
+        result = change_settings(topology.settings, changes, topology.feature_level)
+        if isinstance(result, str):
+            return Rejected("InvalidInput", result)
         before = topology.settings
-        topology.settings = changed
+        topology.settings = result
         # Groups normally keep surplus voters, but here the operator has asked for a size.
         if plans_by_machines(topology) and dict(changes).keys() & {"failures", "group_size_target"}:
             follow_plan(topology, trim=True)
-        return Done(changed=changed != before)
+        return Done(changed=result != before)
 
     def _follow_up(self) -> None:
-        """Apply all changes that follow from the state itself."""
+        """Apply all changes that follow from the state itself. Each step reads the results of the
+        earlier ones, so their order is part of the replicated rules.
+        """
         drop_unfounded_groups(self.topology)
         follow_plan(self.topology)
         balance(self.topology, self._clock_ns)

@@ -228,8 +228,9 @@ def announce(topology: Topology, operation: AnnounceMember) -> str:
 
 
 def _pin_failures(topology: Topology) -> None:
-    """Keep an upgraded cluster from copying its groups to more machines. A new cluster is not
-    affected, because it reaches its level with the first announcement of a founder.
+    """Set ``failures`` to the planned tolerance, so that an upgraded cluster does not copy its
+    groups to more machines. A new cluster is not affected, because it reaches its level with the
+    first announcement of a founder.
     """
     settings = topology.settings
     planned = max(1, planned_failures(topology))
@@ -345,6 +346,7 @@ def conclude_leaving(topology: Topology) -> None:
     """Mark leaving nodes as left once no group should contain them and no report shows that one
     still does. The first process of a machine leaves last.
     """
+    # False sorts first, so the further processes come before the first ones.
     for node in sorted(topology.nodes_in_order(), key=lambda node: not node.core):
         is_free = node.state is NodeState.LEAVING and not _is_in_a_group(topology, node.id)
         if is_free and (node.core or len(topology.processes_of(node.id)) == 1):

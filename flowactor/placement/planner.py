@@ -5,6 +5,10 @@ belongs to one group. A *place* is a node's membership in a group, and a node's 
 of its places in active groups. To *drain* a group is to move all its slots away, so that it can
 end. The minimum, target and maximum sizes of a group are settings.
 
+This is the older planner, which ignores machines and zones. ``tolerance.plans_by_machines`` says
+when ``layout`` replaces it. Old logs must still give the same plans. With the setting ``shared``, a
+node may have places in several groups.
+
 ``plan`` returns the first necessary change. Applied repeatedly, it terminates:
 
 =============  ===================================================================================

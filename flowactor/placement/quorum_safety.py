@@ -1,11 +1,11 @@
 """Decides whether a group keeps its majority if a node is removed permanently. A removed node never
 votes again.
 
-Group 0 knows the members of other groups from reports, which may be outdated. A leader that died
-right after a membership change reports nothing more, and without a majority no other node does. So
-a silent node counts as a voter if it may have become one. A live node counts only if it is a voter
-whatever became of the change. The two differ only while a change is in progress; it ends soon, or
-waits for the silent nodes.
+The management group (group 0) knows the members of other groups from reports, which may be
+outdated. A leader that died right after a membership change reports nothing more, and without a
+majority no other node does. So a silent node counts as a voter if it may have become one. A live
+node counts only if it is a voter whatever became of the change. Possible and certain voters differ
+only while a change is in progress; it ends soon, or waits for the silent nodes.
 
 The planned members cannot stand in for the actual ones: a group of two that will shrink to one
 still needs both voters until it has shrunk.

@@ -10,8 +10,9 @@ was created.
 Each function compares the management state, as applied on this node, with what the node itself
 knows, and returns the next steps. Nothing is remembered between calls, so after a crash, a lost
 leadership or a lost step the next call continues. A step may be carried out twice, or by two nodes
-that both believe to lead. The group's log and the fences of the management group make that
-harmless.
+that both believe to lead. That is harmless, because the group's log orders the steps, and the
+management group *fences* them: it ignores an operation whose term, index, epoch or phase is
+outdated.
 
 The arguments must describe committed state. On a leader, they must be as of an index in its own
 term, so that they include everything committed before it was elected.
@@ -78,7 +79,8 @@ class LocalGroup:
         reachable: itself, the members whose replicas it has heard from within a lease, and the
             other nodes that have a connection.
         caught_up: members that have all entries, except for those in flight.
-        stages: of the moves in the management state that concern the group.
+        stages: the group's own progress in each of the moves in the management state that concern
+            the group.
         runs, bytes: the size of the group's contents.
         settled: these sizes have been stable for a while.
     """

@@ -67,7 +67,8 @@ def replace_members(
     if not any(group.is_active for group in topology.groups.values()):
         for group in topology.groups_in_order():
             topology.groups[group.id] = evolve(group, state=GroupState.ACTIVE)
-    # Old reports may be ahead of the restored logs, and would then hide all new ones.
+    # Old reports may be ahead of the restored logs, and would then hide all new ones. So the log
+    # index and the configuration index start at 0.
     versions = {group.id: group.version for group in topology.groups.values()}
     topology.reports = {
         group: GroupReport(group, term, 0, 0, versions.get(group, 0), GroupMembers((source,)))
@@ -77,6 +78,7 @@ def replace_members(
         topology.last_group += 1
         new = GroupId(topology.last_group)
         founders = (sources[MANAGEMENT_GROUP],)
+        # The founder is also the only member. ``first`` means founded with all slots.
         topology.groups[new] = GroupRecord(new, founders, founders, first=True)
         assign_slots(topology, range(SLOTS), new)
 

@@ -13,6 +13,7 @@ VALUE_MAX: Final = 1_000_000
 """No setting needs more. It keeps sums of settings within the integers of SQLite."""
 AUTOMATIC: Final = -1
 """The value of ``failures`` with which it follows from the number of machines."""
+# The settings of the older planner. Changing one may keep it in use (``plans_by_machines``).
 _SIZES: Final = (
     "group_size_target",
     "group_size_min",

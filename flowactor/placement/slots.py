@@ -1,4 +1,4 @@
-"""The slot table and its moves. A move is a fenced migration in fixed phases.
+"""The slot table and its moves. A move takes slots to another group in fixed phases.
 
 Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
 that stores runs. The *management group* (group 0) records the nodes, the desired members of each
@@ -101,16 +101,16 @@ def ready_groups(topology: Topology) -> frozenset[GroupId]:
         for group, report in topology.reports.items()
         if group in topology.groups and topology.groups[group].is_active
     }
-    needed = min(FAULT_TOLERANT_VOTERS, max(voters.values(), default=0))
-    full = needed
+    needed_if_manual = min(FAULT_TOLERANT_VOTERS, max(voters.values(), default=0))
+    needed_if_managed = needed_if_manual
     if plans_by_machines(topology):
         sizes = (len(topology.actual_members(each).voters) for each in topology.groups.values())
-        full = min(replicas_of(topology), max(sizes, default=0))
+        needed_if_managed = min(replicas_of(topology), max(sizes, default=0))
     is_automatic = topology.settings.automatic
     ready = []
     for group, count in voters.items():
         is_managed = is_automatic and not topology.groups[group].placed
-        if count >= max(1, full if is_managed else needed):
+        if count >= max(1, needed_if_managed if is_managed else needed_if_manual):
             ready.append(group)
     return frozenset(ready)
 

@@ -28,7 +28,9 @@ from flowactor.placement.terms import MoveId, MovePhase, Pin
 
 MANAGEMENT_GROUP = GroupId(0)
 NOBODY = GroupId(0)
-"""The owner of each slot before any group exists."""
+"""The owner of each slot before any group exists. The management group never owns a slot, so its id
+is free for this.
+"""
 
 # The labels in which a node says where it runs.
 ZONE_LABEL: Final = "flowactor.zone"
@@ -297,7 +299,9 @@ class Topology:
         return counts
 
     def moving_slots(self) -> frozenset[Slot]:
-        """Return the slots that cannot start another move now."""
+        """Return the slots that cannot start another move now. In ``DISCARD``, the last phase of an
+        aborted move, the source already serves them again.
+        """
         return frozenset(
             slot
             for move in self.moves.values()

@@ -141,7 +141,7 @@ def rows_of(topology: Topology, clock_ns: int) -> Iterator[Row]:
         ),
     )
     for name, value in sorted(attrs.asdict(topology.settings).items()):
-        if value != AUTOMATIC:  # older versions do not know that setting
+        if value != AUTOMATIC:  # older versions do not know ``failures``
             yield ("settings", (name,), (int(value),))
     for node in topology.nodes_in_order():
         yield ("nodes", (node.id,), _node_values(node))
@@ -171,6 +171,7 @@ def read_clock_ns(rows: RowReader) -> int:
 
 def _read_meta(rows: RowReader) -> Sequence[int]:
     """Return the values of the ``meta`` row, or their initial values if nothing is stored yet."""
+    # The clock and the four counters begin at 0, and the feature level at 1.
     meta = rows.get("meta", META_KEY) or (SCHEMA_VERSION, 0, 0, 0, 0, 0, 1)
     if meta[0] != SCHEMA_VERSION:
         raise StorageRefused(

@@ -109,7 +109,9 @@ def wanted_failures(topology: Topology) -> int:
 
 
 def planned_failures(topology: Topology) -> int:
-    """Return how many voters the smallest group that the planner controls is planned to lose."""
+    """Return how many voters the smallest group that the planner controls could lose with its
+    planned members. An operator controls the ``placed`` groups.
+    """
     groups = (each for each in topology.groups.values() if each.is_active and not each.placed)
     return min(((len(each.members) - 1) // 2 for each in groups), default=USUAL_FAILURES_MAX)
 

@@ -31,6 +31,7 @@ def choose_voters(topology: Topology) -> frozenset[NodeId]:
     members = [node for node in nodes if node.state is NodeState.MEMBER and not node.core]
     # The group needs a voter, even if only nodes pinned as learners are left.
     able = [node for node in members if node.pin is not Pin.LEARNER] or members
+    # An automatic ``failures`` is -1, so only ``management_voters_max`` counts then.
     count = min(len(able), max(settings.management_voters_max, 2 * settings.failures + 1))
     pinned = sum(node.pin is Pin.VOTER for node in able)
     if count % 2 == 0:
@@ -91,8 +92,9 @@ def next_membership(
     now.
 
     New nodes are added as learners. Below level ``MACHINES``, they are promoted one by one once
-    they have caught up, and only then surplus voters are removed. From that level on, see
-    ``next_voters``. No step leaves fewer reachable voters than a majority.
+    they have caught up, and only then surplus voters are removed. From that level on,
+    ``next_voters`` swaps old voters for new ones in a single change. No step leaves fewer reachable
+    voters than a majority.
 
     Args:
         desired: the target. Without voters, nothing is done.

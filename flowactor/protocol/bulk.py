@@ -28,12 +28,15 @@ BULK_TYPE: Final = "flowactor.Bulk"
 BULK_SESSION: Final = "bulk "
 """A bulk operation sends its requests in a session named by this prefix and its run id."""
 _ACTIONS: Final = ("fork", "signal", "update", *(control.command for control in CONTROLS))
+# The answers to a *doubtful call*, which a retry has made and which may repeat finished work.
 _DECISIONS: Final = (ReuseCall.command, RerunCall.command)
+# The valid pairs of action and option. A fork's option says how it matches earlier calls.
 _OPTIONS: Final = (
     ("fork", "arguments"),
     ("fork", "strict"),
     *((action, "remaining") for action in _DECISIONS),
 )
+# Any operator may start a bulk operation, so none of its actions may need a higher role.
 assert {control.needs for control in CONTROLS} == {Role.OPERATOR}, "StartBulk would widen a role"
 
 

@@ -145,24 +145,25 @@ def expects_replicas(view: ClusterView) -> bool:
 
 def describe_tolerance(view: ClusterView) -> str:
     """Say what the cluster can lose, and how to raise that. Empty if the node is too old."""
-    known = view.tolerance
-    if known is None:
+    tolerance = view.tolerance
+    if tolerance is None:
         return ""
-    text = f"tolerates the loss of {known.failures} of its {known.machines} machines"
-    if known.machines == 1:
+    text = f"tolerates the loss of {tolerance.failures} of its {tolerance.machines} machines"
+    if tolerance.machines == 1:
         text = "tolerates no failure, because it has a single machine"
-    elif not known.failures:
-        text = f"needs all of its {known.machines} machines"
-    if known.zones and not known.needed_zones:
-        text += f", or of any one of its {len(known.zones)} zones"
+    elif not tolerance.failures:
+        text = f"needs all of its {tolerance.machines} machines"
+    if tolerance.zones and not tolerance.needed_zones:
+        text += f", or of any one of its {len(tolerance.zones)} zones"
+    # A machine is identified by its first process, whose own ``machine`` is 0.
     if silent := len({each.machine or each.node for each in view.nodes if is_silent(each)}):
         text += f"; {silent} {'machine is' if silent == 1 else 'machines are'} silent now"
-    usual = usual_failures(known.machines)
-    if known.machines <= 2 * known.wanted:
-        return f"{text}; failures={known.wanted} needs {2 * known.wanted + 1} machines"
-    if known.failures < known.wanted:
-        return f"{text}; not all groups have the voters for failures={known.wanted} yet"
-    if known.failures < usual:
+    usual = usual_failures(tolerance.machines)
+    if tolerance.machines <= 2 * tolerance.wanted:
+        return f"{text}; failures={tolerance.wanted} needs {2 * tolerance.wanted + 1} machines"
+    if tolerance.failures < tolerance.wanted:
+        return f"{text}; not all groups have the voters for failures={tolerance.wanted} yet"
+    if tolerance.failures < usual:
         return f"{text}; `flowactor groups settings failures={usual}` raises that"
     return text
 

@@ -67,9 +67,11 @@ def _fits(piece: ImportRun, number: int, fact: HistoryRecord) -> bool:
                 and (piece.failure is not None) == (fact.status is RunStatus.FAILED)
             )
         case Advance():
-            foreign = BeginMessage | EndMessage | ContinueAsNew
+            # Only keyed actors have the first two, and ``ContinueAsNew`` truncates its own row
+            # away.
+            impossible = BeginMessage | EndMessage | ContinueAsNew
             return fact.run_id == piece.run_id and not any(
-                isinstance(command, foreign) for command in fact.commands
+                isinstance(command, impossible) for command in fact.commands
             )
         case Arrived():
             return not isinstance(fact.event, Reminder)

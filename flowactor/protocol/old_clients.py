@@ -7,14 +7,17 @@ lose its meaning that way, the request is refused with the advice to upgrade.
 Clients plan forks from exported histories. So when a client of level 6 or below sends a fork,
 ``_fork`` reads the original history and restores fields that the client never saw.
 
-Level 6 added the short encoding of models, the marks of sagas, the scheduled time, and how
-attempts are counted. Level 7 added the identities of calls, level 8 further details of retries
-and sagas, and level 9 the log lines of failures.
+The constants name the levels that introduced features:
 
-The constants are the levels that introduced features: ``FAITHFUL_FORKS`` and ``SCHEDULED_TIMES``
-are 6, ``REUSED_CALLS`` is 8, ``CHECKED_RETRIES`` and ``FAILING_STEPS`` are 9, and
-``ACCOUNTED_RETRIES`` is 10. A conversion must keep the number of rows, and give the same bytes each
-time, because clients page by row and offset.
+- 6 (``FAITHFUL_FORKS``, ``SCHEDULED_TIMES``): the short encoding of models, the marks of sagas, the
+  scheduled time, and how attempts are counted.
+- 7 (``STABLE_KEYS``): the identities of calls, from which idempotency keys derive.
+- 8 (``REUSED_CALLS``): a retry's list of earlier calls, and further details of sagas.
+- 9 (``CHECKED_RETRIES``, ``FAILING_STEPS``): checked matching, and the log lines of failures.
+- 10 (``ACCOUNTED_RETRIES``): the roles of earlier calls.
+
+**What a change must preserve.** A conversion must keep the number of rows, and give the same bytes
+each time, because clients page by row and offset.
 """
 
 from collections.abc import Awaitable, Callable
@@ -117,6 +120,7 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory, level: 
     stored = [records.decode(piece) for piece in part.pieces]
     if level < FAILING_STEPS:
         stored = list(map(without_logs, stored))
+    # Keep the fields of level 6 for now. Some cannot be dropped, and cause a refusal below.
     rows = [_at_level(row, max(level, FAITHFUL_FORKS)) for row in stored]
     events = (row.event for row in rows if isinstance(row, Arrived))
     if level < CHECKED_RETRIES and any(isinstance(event, CallDecided) for event in events):

@@ -99,6 +99,7 @@ class Problem:
 
 def problems_of(view: ClusterView) -> tuple[Problem, ...]:
     """All problems in a view. Problems with the groups themselves come first."""
+    # ``remote_groups`` have no replica on the answering node, which makes no difference here.
     view = evolve(view, groups=(*view.groups, *view.remote_groups), remote_groups=())
     of_workers = () if view.workers is None else problems_of_workers(view.workers)
     of_keys = () if view.keys is None else problems_of_keys(view.keys)
@@ -149,8 +150,8 @@ def problems_of_keys(view: KeysView) -> Iterator[Problem]:
 
 def _differences(nodes: Sequence[NodeKeys]) -> Iterator[Problem]:
     """Compare the key files of nodes: their origin, each key's fingerprint, and the key in use."""
-    if found := _disagreement((each.family, each.node) for each in nodes):
-        summary = f"the key files of the nodes were created separately ({found})"
+    if disagreement := _disagreement((each.family, each.node) for each in nodes):
+        summary = f"the key files of the nodes were created separately ({disagreement})"
         advice = (
             "Choose one file, add the keys of the others with `flowactor keys import --foreign`,"
             " copy it to all nodes, and restart them."
@@ -158,8 +159,8 @@ def _differences(nodes: Sequence[NodeKeys]) -> Iterator[Problem]:
         yield Problem("keys_differ", "", 1, summary, advice)
     for key_id in sorted({key_id for each in nodes for key_id, _ in each.keys}):
         prints = [(dict(each.keys).get(key_id, ""), each.node) for each in nodes]
-        if found := _disagreement(prints):
-            summary = f"the nodes have different keys with the id {key_id} ({found})"
+        if disagreement := _disagreement(prints):
+            summary = f"the nodes have different keys with the id {key_id} ({disagreement})"
             advice = (
                 "Do not use this key. If it has never been in use, remove it on all nodes, add it"
                 " on one, and copy it to the others with `flowactor keys import`."
@@ -169,8 +170,8 @@ def _differences(nodes: Sequence[NodeKeys]) -> Iterator[Problem]:
             summary = f"the key {key_id} is missing on {named(lacking)}"
             advice = "Add it with `flowactor keys import` before any node uses it."
             yield Problem("keys_differ", key_id, 1, summary, advice)
-    if found := _disagreement((each.in_use, each.node) for each in nodes):
-        summary = f"the nodes encrypt with different keys ({found})"
+    if disagreement := _disagreement((each.in_use, each.node) for each in nodes):
+        summary = f"the nodes encrypt with different keys ({disagreement})"
         advice = "Finish the rotation with `flowactor keys use` on each node."
         yield Problem("keys_differ", "", 1, summary, advice)
 
@@ -271,10 +272,10 @@ def _of_groups(view: ClusterView) -> Iterator[Problem]:
 
 def _of_zones(view: ClusterView) -> Iterator[Problem]:
     """Yield a problem for each zone that the cluster depends on, unless it has only one zone."""
-    known = view.tolerance
-    if known is None or len(known.zones) < 2 or not known.expects_replicas:
+    tolerance = view.tolerance
+    if tolerance is None or len(tolerance.zones) < 2 or not tolerance.expects_replicas:
         return
-    for zone in known.needed_zones:
+    for zone in tolerance.needed_zones:
         summary = f"the cluster would not survive the loss of zone {zone}"
         advice = (
             "Run machines in at least 3 zones, and with failures=2 at least 2 machines in two of"
@@ -381,7 +382,7 @@ def _combined(view: ClusterView) -> list[Finding]:
 
 
 def _problem(found: Finding) -> Problem:
-    """Describe a finding. Its ``detail`` is a piece of text whose meaning depends on the cause."""
+    """Describe a finding. ``detail`` depends on the cause. All queue cases share the last lines."""
     name = found.name
     count = found.count
     detail = found.detail

@@ -106,6 +106,7 @@ class SignalJson:
     needs = Role.OPERATOR
     span = "signal {0.name}"
     feature = "a signal with an id"
+    # Not sent. It lets validation treat this class like ``SignalRun``, which has such a field.
     fingerprint = b""
 
     workflow_id: str
@@ -470,6 +471,8 @@ class Request:
         if self.wait_ms and level < WAITING_STARTS:
             return evolve(self, wait_ms=0).for_level(level)
         request = with_payloads(self, without_descriptions) if level < DESCRIBED_VALUES else self
+        # The branches that start again from ``self`` replace the body, which is all that has
+        # changed so far.
         body = request.body
         if level < QUEUE_APART and isinstance(body, SelectRuns | StartBulk) and body.criteria.queue:
             request = evolve(self, body=evolve(body, criteria=body.criteria.by_attribute()))

@@ -154,7 +154,9 @@ def added(series: Iterable[Sequence[int]], buckets: int) -> tuple[int, ...]:
 
 
 def joined(parts: Sequence[RunStatistics], buckets: int) -> RunStatistics:
-    """Combine the statistics of different runs."""
+    """Combine the statistics of different runs. The result has no ``slots``, and the caller must
+    set ``missing`` and ``is_moving``.
+    """
     types = defaultdict[str, list[TypeStatistics]](list)
     tasks = defaultdict[str, list[TaskStatistics]](list)
     open_tasks = Counter[tuple[str, str, str]]()

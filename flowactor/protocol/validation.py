@@ -109,6 +109,7 @@ Serve = Callable[[Request], Awaitable[Answer]]
 ANY_VALUE: Final = Signature(lambda _value: None, "a value")
 """Stands for the signature of a check in which any class may take part."""
 
+# The answers whose payloads are converted for clients below level ``UPDATES``.
 _WITH_PAYLOADS: Final = (
     PayloadAnswer,
     Ended,
@@ -122,7 +123,7 @@ _REQUEST_FIELDS: Final[tuple[tuple[str, type], ...]] = (("session", str), ("time
 _TEXT_LIMITS: Final = {"reason": TEXT_BYTES_MAX, "arguments": OPERATION_BYTES_MAX}
 """Limits for strings that are not names."""
 _NESTING_MAX: Final = 40
-"""Log entries and answers add levels of their own, and must still be decodable."""
+"""Log entries and answers add further nesting, and must still be decodable."""
 _BITS_MAX: Final = 128
 """No sum of times has more, and a float can hold it."""
 _CHECKED_TYPES: Final = (
@@ -259,6 +260,7 @@ def _check(name: str, value: Any, kind: type) -> None:
     elif isinstance(value, Criteria | ListPlace):
         _check(name, (value,), tuple)
     elif isinstance(value, int):
+        # Durations cannot be negative. Other numbers may be -1, like the index of a moved event.
         least = 0 if name.endswith("_ms") else -1
         if not least <= value <= REQUEST_NUMBER_MAX:
             raise InvalidInput(
@@ -387,13 +389,13 @@ def _with_defaults(data: bytes, signature: Signature, *, is_foreign: bool) -> by
     """Check a caller's arguments. If they lack a field with a default factory, return them with all
     fields filled in: a factory such as ``uuid4`` would give each replay another value.
     """
-    with noting_differences() as found:
+    with noting_differences() as differences:
         signature.decode(data, strict=True)
         # ``is_foreign``: the caller had other names or types. ``tail`` is empty if the types need
         # no description. Both decodings add the missing fields to ``found``.
         if is_foreign and description_of((*signature.hints.values(),)).tail:
             signature.decode(data)  # a strict reader does not note what a dict lacks
-    return signature.with_defaults(data, found)
+    return signature.with_defaults(data, differences)
 
 
 def check_from_caller(where: str, decode: Callable[[T], object], given: T) -> None:
