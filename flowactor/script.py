@@ -11,8 +11,9 @@ call has delivered, and only that run is replaced by a new one. Another variable
 await delivery. If a call's own id is not among them, it tries to start under each of these ids, so
 the node decides whether the input is the same.
 
-``script_journal`` remembers the outcomes of the calls that have finished, and which interrupted run
-belongs to which context. Calls that differ only in their context then get different ids.
+The *journal* (``script_journal``) is a file that remembers the outcomes of the calls that have
+finished, and which interrupted run belongs to which *context*, the values of ``fa.context``. Calls
+that differ only in their context then get different ids.
 
 **Why.** After a crash, a script must find its unfinished run without being given an id. With one
 directory for all scripts, two workflows named ``main`` would collide. With one for each call,
@@ -101,6 +102,7 @@ _CALLERS: Final = "flowactor.run/callers"
 """The context and the command line with which each awaited run was started."""
 _COMMAND: Final = ""
 """The key of the command line there. No name in a context is empty."""
+# Matches the end of a default workflow id, which ``_digest`` produces.
 _HASH: Final = "-[0-9a-f]{16}"
 _RETRY_ADVICE: Final = (
     "The step will be retried, by default until it succeeds. To stop the retries, press Ctrl-C, fix"
@@ -399,6 +401,7 @@ class _ScriptCall:
         handle = start(
             client, id=workflow_id, if_running=self.if_running, if_closed=self.if_running
         )
+        # If that run was already delivered, this call is a new one, and needs a new run.
         if handle.run_id == _delivered(client, workflow_id).read().value:
             handle = start(client, id=workflow_id, if_closed="replace")
         ended = _wait(client, handle, self.config.data)

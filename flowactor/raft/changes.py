@@ -9,6 +9,9 @@ The leader numbers its heartbeats in *rounds*, and each reply names the latest r
 follower has received. Raising the round sends a message to every follower, and tells fresh answers
 from delayed ones.
 
+A peer's ``ticks_silent`` counts from its last message of any kind, and ``ticks_unanswered`` from
+its last reply to an append.
+
 ``ChangeConfiguration`` names the complete target. The leader refuses it while another change or a
 transfer is in progress, and before an entry of its own term is committed. Without that entry, two
 leaders could have disjoint majorities; ``tests/raft/membership_search.py`` finds that bug when the
@@ -71,6 +74,7 @@ def _begin_when_confirmed(state: RaftState, role: Leader) -> None:
         role.change = None
         _configure(state, role, next_configuration(state.membership.current, event.wanted))
         index = state.membership.index
+        # An acceptance names the first and the last index, which are the same here.
         state.effects.accepted.append((event.token, state.term, index, index))
 
 
@@ -143,6 +147,7 @@ def settle(state: RaftState, role: Leader) -> None:
     elif len(role.peers) > len(membership.peers):
         for peer in [peer for peer in role.peers if peer not in membership.peers]:
             progress = role.peers[peer]
+            # It has the entry that removes it, and was sent a commit index that covers that entry.
             is_informed = min(progress.match_index, progress.commit_sent) >= membership.index
             if is_informed or progress.ticks_silent >= state.config.election_ticks_max:
                 del role.peers[peer]

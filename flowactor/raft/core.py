@@ -2,7 +2,8 @@
 effects.
 
 The *driver* is the code that calls ``step`` and performs the effects: it writes the log, sends
-messages and applies entries. The rules that docstrings name are in ``docs/internals/rules.md``.
+messages and applies entries. A follower's *window* is the limit on its unanswered appends. The
+rules that docstrings name are in ``docs/internals/rules.md``.
 
 A proposal passes through these stages:
 
@@ -120,13 +121,13 @@ class Raft:
         state.effects = effects = Effects([], None, [], [], [], [], [], [])  # faster than factories
         self._status = None
         # An idle group is "quiet" and ignores ticks. If it ignores all events, nothing has changed.
-        slept = state.quiet
+        ignored_all = state.quiet
         for event in events:
             # This call also wakes the node if the event requires it.
             if not quiescence.ignores(state, event):
-                slept = False
+                ignored_all = False
                 self._handle(event)
-        if slept:
+        if ignored_all:
             return effects
         self._finish()
         before = self._landmarks
@@ -262,6 +263,7 @@ class Raft:
         state = self._state
         replication.settle(state, role)
         changes.settle(state, role)
+        # A leader without a vote is being removed, and hands over once that is committed.
         if role.transfer is not None or not state.membership.is_voter:
             handover.settle(state, role)
         # Nonzero once the leader has asked its idle followers to go quiet.

@@ -63,6 +63,8 @@ class Durability:
     def cut_from(self, first: int) -> None:
         """The log was truncated. Entries from ``first`` on no longer count as durable."""
         self._vouch_up_to(first - 1)
+        # Only entries that were passed to a write need truncating on disk. A second truncation
+        # before ``flush`` passes this test only if it is lower, so it may replace the first.
         if first <= self.submitted_index:
             self.truncate_from = first
             self.submitted_index = first - 1

@@ -184,13 +184,14 @@ def on_vote_reply(state: RaftState, sender: NodeId, reply: VoteReply) -> None:
         return
     match state.role:
         case PreCandidate() as role if reply.pre:
-            fits = not reply.granted or reply.term == asked_term
+            is_current = not reply.granted or reply.term == asked_term
         case PreCandidate(candidacy=Candidate() as role) if not reply.pre:
-            fits = reply.term == asked_term
+            is_current = reply.term == asked_term
         case Candidate() as role if not reply.pre:
-            fits = reply.term == asked_term
+            is_current = reply.term == asked_term
         case _:
             return
-    if fits:
+    # The patterns above have bound ``role`` to the open ballot that this reply is about.
+    if is_current:
         role.votes[sender] = reply.granted
         _count(state, role)

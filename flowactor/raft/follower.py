@@ -40,9 +40,9 @@ def on_append(state: RaftState, sender: NodeId, append: Append) -> None:
     matched = append.previous_index + len(append.entries)
     if matched > role.matched:
         role.matched = matched
-    known = min(append.commit, matched)  # rule commit_at_most_matched: by this message alone
-    if known > state.commit:
-        state.commit_to(known)
+    safe_commit = min(append.commit, matched)  # rule commit_at_most_matched: by this message alone
+    if safe_commit > state.commit:
+        state.commit_to(safe_commit)
     quiescence.go_quiet_if_asked(state, append)
 
 
@@ -126,7 +126,9 @@ def _append_new(state: RaftState, entries: tuple[Entry, ...]) -> bool:
 
 
 def _refusal(state: RaftState, append: Append) -> AppendReply:
-    """A refusal whose hint skips all terms that the leader's log cannot contain (paper 5.3)."""
+    """A refusal with a *hint*, the highest index at which the logs may still match. The hint skips
+    all terms that the leader's log cannot contain there (paper 5.3).
+    """
     log = state.log
     hint, term = log.last_not_above(append.previous_index, append.previous_term)
     return AppendReply(

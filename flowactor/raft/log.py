@@ -118,6 +118,7 @@ class RaftLog:
         Terms never decrease, so this skips a whole conflicting term at once. If the window has no
         such entry, the result is the position just below it.
         """
+        # The number of entries up to ``index``. It is 0 or less for an index below the window.
         count = min(index, self.last_index) - self.first_index + 1
         offset = bisect_right(self._entries, term, hi=max(count, 0), key=_term_of)
         found = self.first_index + offset - 1

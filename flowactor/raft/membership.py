@@ -1,8 +1,9 @@
 """The configurations in a log, and the steps from one to the next (thesis 4).
 
 A configuration takes effect when it is appended to the log, committed or not, and is reverted when
-it is truncated. A change by one voter takes one step. Any other change goes through a joint
-configuration, which the leader leaves as soon as it is committed.
+it is truncated. A change by one voter takes one step. Any other change goes through a *joint*
+configuration, in which a decision needs a majority of both the old and the new voters. The leader
+leaves it as soon as it is committed.
 
 **Why both kinds of change.** With single steps only, replacing one of 3 voters would pass through 2
 voters, where any failure stops the group, or through 4, where the loss of a zone may stop it. With
@@ -82,6 +83,7 @@ class ConfigurationHistory:
 
     def cut_from(self, first: int) -> None:
         """Entries from ``first`` on were removed: return to the configuration before them."""
+        # The first configuration is committed and is never truncated, so the list cannot run empty.
         while self.history[-1][0] >= first:
             self.history.pop()
         self._update_current()
@@ -104,4 +106,5 @@ def next_configuration(present: Configuration, wanted: Configuration) -> Configu
     """
     if len(set(present.voters) ^ set(wanted.voters)) <= 1:
         return wanted
+    # The third argument is ``outgoing``, the old voters.
     return Configuration(wanted.voters, wanted.learners, present.voters, wanted.context)

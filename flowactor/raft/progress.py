@@ -22,8 +22,8 @@ from flowactor.raft.messages import Append
 
 class ReplicationMode(enum.Enum):
     """``PROBE``: the matching index is a guess, tested with one append at a time. ``REPLICATE``: it
-    is known, and appends are pipelined within a window. ``SNAPSHOT``: the next entries are deleted,
-    and the driver transfers a snapshot to the follower.
+    is known, and appends are pipelined up to the limits in ``room_bytes``. ``SNAPSHOT``: the next
+    entries are deleted, and the driver transfers a snapshot to the follower.
     """
 
     PROBE = "probe"
@@ -53,8 +53,8 @@ class FollowerProgress:
         loading: entries for it are being read from disk.
         load_round: the first round in which to read from disk again, after that found nothing.
         previous_entry: (index, term) just before ``next_index``, as of the last append. Heartbeats
-            ask about it even after the entry has left the window; otherwise a lost append might
-            never be noticed.
+            ask about it even after the entry has left the leader's memory; otherwise a lost append
+            might never be noticed.
     """
 
     next_index: int

@@ -35,8 +35,10 @@ from flowactor.raft.state import RaftState
 
 
 def ignores(state: RaftState, event: RaftEvent) -> bool:
-    """Whether a quiet node ignores this event. Any other event may wake the node first, and tells a
-    leader that its group is not idle.
+    """True for a tick on a quiet node, which is the only event that is ever ignored.
+
+    As a side effect, an event that means work wakes a quiet node, and restarts a leader's count of
+    idle ticks. So call this before handling each event.
     """
     if isinstance(event, Tick):
         return state.quiet

@@ -79,6 +79,7 @@ def append(state: RaftState, role: Leader, entries: list[Entry]) -> None:
     state.append(entries)
     role.uncommitted_bytes += state.log.bytes - before
     if role.timed is None:
+        # ``_time_commits`` measures how long this entry takes to commit.
         role.timed = (state.log.last_index, role.ticks)
 
 
@@ -321,8 +322,9 @@ def _advance_commit(state: RaftState, role: Leader) -> None:
 
 
 def send_appends(state: RaftState, role: Leader) -> None:
-    """Send each follower as many entries as its window allows. Without entries, send a heartbeat if
-    a new round has begun or clients there wait for the commit index.
+    """Send each follower as many entries as its *window*, the limit on unanswered appends, allows.
+    Without entries, send a heartbeat if a new round has begun or clients there wait for the commit
+    index.
     """
     built: dict[tuple[int, int], Batch] = {}  # by first index and size limit
     last = state.log.last_index
@@ -368,6 +370,7 @@ def _heartbeat(state: RaftState, role: Leader, progress: FollowerProgress) -> Ap
     log = state.log
     if index >= log.previous_index:
         term = log.term_at(index)
+    # The entry has left memory, but the last append has noted its (index, term).
     elif index == progress.previous_entry[0]:
         term = progress.previous_entry[1]
     else:

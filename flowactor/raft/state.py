@@ -144,7 +144,9 @@ class RaftState:
             self.election_elapsed = -min(2 * took_ticks, SLOW_VOTE_TICKS_MAX)
 
     def restart_election_clock(self) -> None:
-        """Start a new random election timeout (paper 5.2). A sole voter needs no random one."""
+        """Start a new random election timeout (paper 5.2). A sole voter needs no random one, and
+        keeps its timeout, which is one tick after a start.
+        """
         self.election_elapsed = 0
         if not self.membership.decides_alone:
             low = self.config.election_ticks_min
@@ -156,8 +158,8 @@ class RaftState:
         if not self.commit < index <= self.log.last_index:
             raise AssertionError(f"commit {self.commit} to {index}")
         if isinstance(self.role, Leader):
-            newly = self.log.bytes_between(self.commit + 1, index)
-            self.role.uncommitted_bytes -= newly
+            committed_bytes = self.log.bytes_between(self.commit + 1, index)
+            self.role.uncommitted_bytes -= committed_bytes
         self.commit = index
         self.membership.committed(index)
 

@@ -152,6 +152,7 @@ class ScriptJournal:
         self._is_foreign = False
         self._choice, self._is_strict = parse_variable(os.environ.get(VARIABLE, ""))
         self._question = ""  # empty until this execution asks a question, and never cleared
+        # ``command`` in the encoded form that the journal's entries have.
         self._command: Final = records.encode_plain(self.command)
         self._earlier = JournaledCalls((), self._command)
         self._loops: Final[dict[tuple[object, ...], Loop]] = {}  # by workflow name and stack
@@ -172,7 +173,8 @@ class ScriptJournal:
         reuses: bool,
         declared: AfterRepair | None = None,
     ) -> JournaledCall:
-        """Note a call, and look for its stored outcome.
+        """Number a call, match it with the earlier calls, and append the resulting entries to the
+        journal. A stored outcome is used up by this, so call it only once for each call.
 
         ``reuses`` is False for ``if_running="replace"``, which discards a stored outcome.
         ``declared`` is the ``after_repair`` option, if the call runs a single step.
@@ -252,7 +254,8 @@ class ScriptJournal:
             declared=declared,
         )
         if match is None:
-            # This is not a checked retry, so equal calls are simply matched in order.
+            # No call has failed, or the user has turned the checks off. So equal calls are simply
+            # matched in order.
             return earlier.take(call, signature)
         if match.question:
             self._ask(match.question, self._calls, match.earlier or ())
@@ -266,8 +269,8 @@ class ScriptJournal:
         ``offered`` is the (execution, number) of the call that ``reuse`` would pick, or empty.
         """
         self._question = f"{question}\nTo start over instead, delete {self._path}"
-        failed = CallsReusable(tuple(sorted(self._failed)), are_reusable=False)
-        self._append(failed, CallDoubted(self._earlier.execution, number, offered))
+        discard_failed = CallsReusable(tuple(sorted(self._failed)), are_reusable=False)
+        self._append(discard_failed, CallDoubted(self._earlier.execution, number, offered))
 
     def claimed(self, begun: JournaledCall, workflow_id: str) -> None:
         """Record the workflow id of a call, before its run is started."""

@@ -319,6 +319,8 @@ class JournaledCalls:
         equal_positions = sorted(positions[each] for each in equal)
         verdict = retry.match(new, equal_positions, stack, answer, declared)
         if isinstance(verdict, Doubt):
+            # The rival is the finished call that this call may repeat. Its ``number`` is a
+            # position.
             offered = self._order[verdict.rival.number].begun if verdict.rival else None
             question = retry.question(new, signature.names, verdict)
             return CallMatch(question=question, earlier=offered)
@@ -393,7 +395,8 @@ class JournaledCalls:
             # The new call runs in place of the earlier call, without its outcome or its run.
             match = evolve(match, finished=None, workflow_id="", other_values=())
         is_undecided = likeness is Likeness.EQUAL and not declared
-        # An execution that is still in step has completed no work that a closing call could lack.
+        # An execution that is still *in step*, with the same calls and outcomes so far, has
+        # completed no work that a closing call could lack.
         may_lack_work = earlier.role is CallRole.CLOSING and not retry.is_in_step
         return evolve(
             match,
@@ -438,6 +441,7 @@ class JournaledCalls:
         continued = tuple(job for job, last in self._last.items() if last in found)
         self.continued.extend(continued)
         if finished := found[0].outcome:
+            # A call without a command line is from an older journal, which has no contexts either.
             names = differing_names(found[0].context, context) if found[0].command else ()
             return CallMatch(finished=finished, continued=continued, other_values=names)
         return CallMatch(

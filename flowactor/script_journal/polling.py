@@ -48,7 +48,7 @@ class Loop:
 
     @property
     def is_endless(self) -> bool:
-        """True after ``ROUNDS_MAX`` equal rounds."""
+        """True after ``ROUNDS_MAX`` equal rounds. ``_repeated`` does not count the first round."""
         return self._repeated > (ROUNDS_MAX - 1) * self.period
 
     def begin(self, call: Call, signature: Signature, failed: Container[RunId]) -> list[Entry]:
@@ -56,20 +56,20 @@ class Loop:
         key = self._key(call, signature)
         index = len(self._keys)
         entries: list[Entry] = []
-        before = self._indexes.get(key)
-        if before in self._runs and self._runs[before] in failed:
+        previous_equal = self._indexes.get(key)
+        if previous_equal in self._runs and self._runs[previous_equal] in failed:
             # The script retries the call, and only the next outcome counts.
-            entries.append(CallsReusable((self._runs.pop(before),), are_reusable=False))
-            before = None
-        if before is not None and self.period and self._keys[index - self.period] == key:
+            entries.append(CallsReusable((self._runs.pop(previous_equal),), are_reusable=False))
+            previous_equal = None
+        if previous_equal is not None and self.period and self._keys[index - self.period] == key:
             self._repeated += 1
         else:
             entries += self.leave()
             self._polls = []
-            if before is None:
+            if previous_equal is None:
                 self.period = self._repeated = 0
             else:  # this may be the first call of a second round
-                self.period = index - before
+                self.period = index - previous_equal
                 self._repeated = 1
         self._keys.append(key)
         self._indexes[key] = index

@@ -67,6 +67,7 @@ class SignalWatch:
 
 def main_script() -> Path | None:
     """The program's main file, if this process executes it as a script."""
+    # ``sys.ps1`` exists only in an interactive interpreter.
     if hasattr(sys, "ps1") or sys.flags.interactive or multiprocessing.parent_process():
         return None
     script, process = _script()
@@ -79,6 +80,9 @@ def _script() -> tuple[Path | None, int]:
 
     Only a script makes the same calls again when it is restarted. A server, a test runner or
     another installed command would hand old outcomes to new requests.
+
+    The first call must come before ``fa.run`` starts a node, whose port would look like a server's.
+    A forked child inherits the cached result, and the process id reveals that.
     """
     file = getattr(sys.modules.get("__main__"), "__file__", None)
     path = Path(file).resolve() if file else None

@@ -1,18 +1,19 @@
 """Decides which stored outcomes a script can reuse when it is run again after a failed call.
 
-It uses ``Matching``, which implements the same rule for the retry of a workflow. A *repair* is the
-work that follows from a failed call that now succeeds. A *doubt* means that the rule cannot tell
-whether a call is new work or repeats a finished call, which is the doubt's *rival*.
+An *execution* is one start of the script. This module uses ``Matching``, which implements the same
+rule for the retry of a workflow. A *repair* is the work that follows from a failed call that now
+succeeds. A *doubt* means that the rule cannot tell whether a call is new work or repeats a finished
+call, which is the doubt's *rival*.
 
 A script has no branches, and this process has the stack of each call. So it knows two things that a
 workflow does not: that it has made exactly the earlier calls so far, and whether a call is in the
 loop that had all failures. A doubt ends the execution, and the next one reads the decision from the
 environment.
 
-An *execution* is one start of the script. For example, the first execution pays Ann, fails to pay
-Bob, pays Cid and raises the error. The second is *in step* with it while it makes the same calls
-with the same outcomes, so Ann's call gets its stored outcome without further checks. Once Bob's
-payment has succeeded, the script may take another path, and ``Matching`` judges each call.
+For example, the first execution pays Ann, fails to pay Bob, pays Cid and raises the error. The
+second is *in step* with it while it makes the same calls with the same outcomes, so Ann's call gets
+its stored outcome without further checks. Once Bob's payment has succeeded, the script may take
+another path, and ``Matching`` judges each call.
 
 **The state that this file shares with** ``Matching``. A call is *finished* if it has an
 ``outcome``. ``is_reused`` is also true for an interrupted run, which can be continued. ``kind`` is
@@ -202,8 +203,10 @@ class ScriptRetry:
         """
         # A repair outside this loop may have added an item to it, and so shifted its positions.
         is_in_loop = bool(self._failed_at) and all(_is_in_loop(stack, x) for x in self._failed_at)
-        known = Evidence([self._calls[number] for number in equal], is_in_loop, declared=declared)
-        verdict = self._decide(new, known, answer)
+        evidence = Evidence(
+            [self._calls[number] for number in equal], is_in_loop, declared=declared
+        )
+        verdict = self._decide(new, evidence, answer)
         if isinstance(verdict, Doubt):
             return verdict
 

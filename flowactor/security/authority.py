@@ -57,18 +57,20 @@ def read_certificate(directory: Path) -> tuple[Certificate, tuple[str, ...]]:
     found = _load(directory / CERTIFICATE_FILE, x509.load_pem_x509_certificate)
     names = found.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     try:
-        others = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        alternative_names = found.extensions.get_extension_for_class(
+            x509.SubjectAlternativeName
+        ).value
     except x509.ExtensionNotFound:
-        others = x509.SubjectAlternativeName([])
+        alternative_names = x509.SubjectAlternativeName([])
     # ``Certificate.parse`` expects the format of ``ssl.SSLObject.getpeercert``.
     facts = {
         "subject": tuple((("commonName", name.value),) for name in names),
-        "subjectAltName": [(_KINDS.get(type(each), ""), each.value) for each in others],
+        "subjectAltName": [(_KINDS.get(type(each), ""), each.value) for each in alternative_names],
         "serialNumber": f"{found.serial_number:X}",
         "notAfter": found.not_valid_after_utc.strftime("%b %d %H:%M:%S %Y GMT"),
     }
-    hosts = others.get_values_for_type(x509.DNSName)
-    addresses = others.get_values_for_type(x509.IPAddress)
+    hosts = alternative_names.get_values_for_type(x509.DNSName)
+    addresses = alternative_names.get_values_for_type(x509.IPAddress)
     return Certificate.parse(facts), (*hosts, *map(str, addresses))
 
 
@@ -192,17 +194,18 @@ class Authority:
         if is_node:
             purposes.append(ExtendedKeyUsageOID.SERVER_AUTH)
         names = [x509.UniformResourceIdentifier(uri) for uri in uris_of(account)]
-        others = [_host(host) for host in dict.fromkeys((*hosts, *LOCAL_HOSTS)) if is_node]
+        host_names = [_host(host) for host in dict.fromkeys((*hosts, *LOCAL_HOSTS)) if is_node]
         certificate = (
             _builder(_name_of(account.name), key.public_key(), days, now_ns, self.certificate)
             .issuer_name(self.certificate.subject)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(_usage(signs_certificates=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
-            .add_extension(x509.SubjectAlternativeName([*names, *others]), critical=False)
+            .add_extension(x509.SubjectAlternativeName([*names, *host_names]), critical=False)
             .add_extension(self._key_identifier(), critical=False)
             .sign(self.key, hashes.SHA256())
         )
+        # List the certificate before writing it, so that it can always be revoked by name.
         self._note_issued(f"{certificate.serial_number:x}", renews, account.name)
         self._pass_on_trust(directory)
         write_file(directory / KEY_FILE, _pem_of(key), is_secret=True)

@@ -172,6 +172,7 @@ class Credentials:
         """Build new TLS contexts, and switch to them only if a trial handshake succeeds."""
         server = self._context(ssl.PROTOCOL_TLS_SERVER)
         client = self._context(ssl.PROTOCOL_TLS_CLIENT)
+        # A client's certificate need not be valid for a server, so this trial checks only one side.
         own = _present(server, self._context(ssl.PROTOCOL_TLS_CLIENT, verifies=False))
         if self._is_node:
             if own.account.role is not Role.NODE:
@@ -222,6 +223,7 @@ class Credentials:
         # An intermediate authority in the file is trusted by itself, without its root.
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.load_verify_locations(self._find(AUTHORITY_FILE))
+        # With an empty password, an encrypted key fails instead of prompting on the terminal.
         context.load_cert_chain(self._find(CERTIFICATE_FILE), self._find(KEY_FILE), password="")
         if protocol == ssl.PROTOCOL_TLS_SERVER:
             context.num_tickets = 0  # connections last, so none is resumed

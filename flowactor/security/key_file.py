@@ -124,6 +124,7 @@ class KeyFile(Keys):
     ) -> None:
         self.path: Final = path.absolute()
         self._report: Final = report
+        # Taken before the file is read, so that ``refresh`` notices a change in between.
         self._state = file_state(self.path)
         self._loaded: Final = loaded
         self._lock: Final = threading.Lock()
@@ -206,6 +207,7 @@ def change_ring(path: Path, change: Callable[[KeyRing | None], KeyRing]) -> KeyR
     try:
         directory = os.open(target.parent, os.O_RDONLY)
         try:
+            # Lock the directory, because the file is replaced and may not exist yet.
             fcntl.flock(directory, fcntl.LOCK_EX)
             ring = change(read_ring(path) if target.exists() else None)
             _replace(target, format_ring(ring))

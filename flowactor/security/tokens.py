@@ -30,7 +30,9 @@ PREFIX: Final = "flowactor_"
 TOKEN_BYTES: Final = 32
 _FIELDS: Final = {"name", "role", "types", "sha256"}
 _SECRET: Final = re.compile(rf"{PREFIX}[0-9a-f]{{8,}}|[0-9a-f]{{32}}(_|%5[Ff])[\w%-]*")
-"""The token of an account or of a promise, even if its end is cut off."""
+"""The token of an account or of a promise, even if its end is cut off. A promise's token begins
+with 32 hexadecimal digits and an underscore, which a URL may spell ``%5F``.
+"""
 
 
 def without_tokens(text: str) -> str:
@@ -91,6 +93,7 @@ def _parse_line(line: str, where: str) -> tuple[str, Account]:
         value = json.loads(line)
     except (ValueError, RecursionError) as error:
         raise ConfigurationError(f"{where} is not JSON: {error}") from error
+    # These are subset tests: all required fields, and no unknown ones.
     if not isinstance(value, dict) or not {"name", "role", "sha256"} <= value.keys() <= _FIELDS:
         raise ConfigurationError(f"{where} must have name, role, sha256, and optionally types")
     name, role, digest, types = (value.get(key) for key in ("name", "role", "sha256", "types"))

@@ -72,8 +72,8 @@ class Campaign:
         events: total number of simulated events.
         virtual_seconds: total virtual time.
         real_seconds: total real time, without shrinking.
-        points: total number of points (see ``strike``). If 0, no workflow was started and nothing
-            about workflows was tested.
+        points: total number of moments at which a fault could be injected, such as the start of a
+            step. If 0, no workflow was started and nothing about workflows was tested.
         runs: total number of workflow runs.
         waiting: ``file:line`` -> number of runs that never ended and wait there.
         failed: error -> number of runs that failed with it.
@@ -93,7 +93,7 @@ class Campaign:
 
     @property
     def seeds(self) -> int:
-        """Number of runs."""
+        """Number of simulations. ``runs`` counts the workflow runs inside them."""
         return len(self.digests)
 
     def per_second(self, amount: float) -> float:
@@ -213,6 +213,7 @@ def refused_without_faults(scenario: Scenario, failure: Failure, runner: Runner)
     """
     if failure.checker != ESCAPE:
         return None
+    # An empty ``core`` heals all nodes, and an empty ``old`` starts none on an earlier version.
     calm = evolve(scenario, faults=(), changes=(), core=(), old=())
     again = failure if calm == scenario else runner(calm).failure
     return calm if again is not None and again.checker == ESCAPE else None

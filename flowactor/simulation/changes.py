@@ -1,11 +1,11 @@
 """Changes of the cluster during a run: nodes join, leave, restart or are replaced. Changes of its
 groups are in ``orders``.
 
-Changes are records with a time, like faults. They work at node depth only. Core depth has no
-management group and a fixed set of nodes; there only the set of voters can change (``Reshape``).
-
 The simulator has two *depths*: core depth runs Raft, the state machine and the workflows from an
 event queue, and node depth runs whole nodes on simulated disks and networks.
+
+Changes are records with a time, like faults. They work at node depth only. Core depth has no
+management group and a fixed set of nodes; there only the set of voters can change (``Reshape``).
 
 Machines are numbered: the founders from 1 to ``Scenario.nodes``, then those that join. A machine is
 not a node. The cluster numbers nodes as it admits them, and a machine that returns with an empty
@@ -147,19 +147,19 @@ def _check_downtimes(changes: Sequence[Change], faults: Iterable[Fault]) -> None
     """Reject a change or fault that takes a machine down while it is down already."""
     end = float("inf")
     # The periods in which a machine is down, as (machine, start, end, cause).
-    spells: list[tuple[int, float, float, Fault | Change]] = [
+    downtimes: list[tuple[int, float, float, Fault | Change]] = [
         (change.node, change.at, change_ends(change, end), change)
         for change in changes
         if isinstance(change, Restart | Replace)
     ]
-    spells += [
+    downtimes += [
         (node, fault.at, end_of(fault, end), fault)
         for fault in faults
         if isinstance(fault, (*DOWN, Pause))
         for node in nodes_of(fault)
     ]
-    spells.sort(key=lambda spell: spell[:3])
-    for (node, _, ends, one), (other_node, begins, _, other) in pairwise(spells):
+    downtimes.sort(key=lambda spell: spell[:3])
+    for (node, _, ends, one), (other_node, begins, _, other) in pairwise(downtimes):
         if node == other_node and begins < ends:
             raise ConfigurationError(
                 f"{other} strikes node {node} while {one} has it down:"
@@ -170,6 +170,7 @@ def _check_downtimes(changes: Sequence[Change], faults: Iterable[Fault]) -> None
 def _machines_of(change: Change) -> tuple[int, ...]:
     """The machines that a change names, or else machine 1, which always exists."""
     match change:
+        # ``Found`` is the order that creates a group on these machines.
         case Reshape(voters=machines) | Found(nodes=machines):
             return machines
         case _:
@@ -178,6 +179,7 @@ def _machines_of(change: Change) -> tuple[int, ...]:
 
 def _complaint(change: Change, machines: int) -> str:
     """Say what is wrong with a change, or return an empty string."""
+    # ``misfit`` describes a field that should be a number, but is not.
     if wrong := misfit(change):
         return wrong
     own = _machines_of(change)

@@ -3,9 +3,10 @@
 Simulated clients read and write *variables*, which are replicated values with a version. The
 numbered invariants are listed in ``docs/internals/packages/simulation.md``.
 
-Each check costs no more than sorting the record. Versions show which value is newer, but start
-again after a delete, so I14 and I20 make no claims across a delete. The linearizability checker
-(I18) does, and implies both. These checks are faster, and describe a problem in one line.
+Each check costs no more than sorting the record. Versions show which value is newer, but at older
+levels they start again after a delete, so I14 and I20 make no claims across a delete. The
+linearizability checker (I18) does, and implies both. These checks are faster, and describe a
+problem in one line.
 """
 
 from bisect import bisect_right
@@ -36,7 +37,7 @@ class ObservedCall:
     Calls that certainly had no effect are not recorded.
 
     Attributes:
-        client: number of the client, from 1.
+        client: number of the client, from 1. In ``final_reads``, the negated number of a node.
         number: number of the request at this client, from 1.
         key: the variable. Calls on different keys are independent.
         what, arguments: the request.
@@ -156,6 +157,8 @@ def _stretches(history: Iterable[ObservedCall]) -> list[list[ObservedCall]]:
     history = list(history)
     deletes = [one for one in history if one.what == "delete"]
     begins = [one.invoked_ns for one in deletes]
+    # ``history`` is sorted by sending time. ``ends[i]`` is when the deletes up to ``i`` had all
+    # ended.
     ends = list(accumulate((_end_of(one) for one in deletes), max))
     stretches: list[list[ObservedCall]] = [[] for _ in range(len(deletes) + 1)]
     for one in history:

@@ -82,8 +82,10 @@ def check_deliveries(
     by_workflow: dict[str, list[Accepted]] = {}
     for act in accepted:
         by_workflow.setdefault(act.id, []).append(act)
+    # Pass the applied changes to the store, from which the histories are read below.
     group.hand_over_rows()
     for workflow_id, acts in by_workflow.items():
+        # Skip a workflow id that another group serves.
         if group.machine.elsewhere(workflow_id) is not None:
             continue
         run = group.machine.find(workflow_id, "")

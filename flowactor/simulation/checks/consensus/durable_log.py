@@ -45,6 +45,7 @@ class SyncedLog:
         """The log of a new replica that starts with ``restored``, after the replica of this log was
         deleted.
         """
+        # Only the latest deleted replica is remembered.
         self.before = None
         return SyncedLog(restored.hard_state, list(restored.entries), before=self)
 
@@ -117,6 +118,7 @@ class SyncedLog:
         before = self.hard_state
         if state.term < before.term:
             raise CheckFailed("I3", f"the durable term went from {before.term} to {state.term}")
+        # A vote of 0 means that the node has not voted in this term.
         if state.term == before.term and before.vote not in (0, state.vote):
             raise CheckFailed(
                 "I2",

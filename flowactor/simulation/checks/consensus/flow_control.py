@@ -2,6 +2,9 @@
 
 Counts independently, from each core's events and messages, what the rule
 *inflight_bounded_in_bytes* limits. A violation has no visible effect until memory is full.
+
+A *core* is one node's Raft state machine, and its *window* is the limit on unacknowledged appends
+to one peer.
 """
 
 from collections import deque
@@ -70,7 +73,7 @@ class WindowChecker:
         self._members: Final[dict[int, tuple[int, ...]]] = {}
 
     def recovered(self, node: int) -> None:
-        """A node has restarted and knows nothing of what it sent before."""
+        """Forget what a node has sent, because it has restarted or leads a new term."""
         for leader, term in list(self._sent):
             if leader == node:
                 del self._sent[leader, term]

@@ -64,6 +64,7 @@ class Members:
         """Apply a write to the log."""
         snapshot = write.snapshot
         if snapshot is not None:
+            # Earlier configurations are unknown now. The empty one keeps ``at`` from failing.
             self._known = [(0, Configuration())]
             self._known.append((snapshot.configuration_index, snapshot.configuration))
         if write.truncate_from:
@@ -81,7 +82,9 @@ class Members:
 
 
 def is_quorum(nodes: Collection[int], configuration: Configuration) -> bool:
-    """True if these nodes contain a majority of each set of voters."""
+    """True if these nodes contain a majority of each set of voters. A joint configuration has two
+    sets, the new and the outgoing voters, and any other has one.
+    """
     for voters in map(set, configuration.quorums):
         if 2 * len(voters.intersection(nodes)) <= len(voters):
             return False

@@ -175,6 +175,7 @@ class LeadershipChecker:
 
     def __init__(self, marks: Coverage) -> None:
         self._marks: Final = marks
+        # The view of each node's latest process, by node id.
         self._sights: Final[dict[int, _NodeView]] = {}
         # (term, peer) for each peer that the leader of that term has not heard for a whole lease.
         self._silent: Final[set[tuple[int, int]]] = set()
@@ -343,9 +344,11 @@ class LeadershipChecker:
                     view.free.add(sender)
                 if view.role is Role.LEADER and term <= view.term + 1:
                     self._asked(view, sender)
+            # A real vote request allows its term (``told``), but does not require it (``owed``).
             case Vote(transfer=transfer):
                 if term > view.term and (transfer or not view.in_lease):
                     view.told.add(term)
+            # The leader hands over, so this node may begin the next term without a pre-vote.
             case TimeoutNow():
                 if term == view.term:
                     view.told.add(term + 1)

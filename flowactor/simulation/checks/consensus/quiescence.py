@@ -32,6 +32,7 @@ SLOWEST: Final = 4
 """Factor by which the slowest simulated clock runs slow."""
 WAKE_NS: Final = round((SILENCE_SECONDS + 2 * BEAT_SECONDS) * SLOWEST * NANOSECONDS)
 """Time limit for a node to notice that a process has ended, and to wake the groups concerned."""
+# How many consecutive checks may find a timer overdue.
 TIMER_LOOKS: Final = round((REST_SECONDS_MAX + 1) * NANOSECONDS / LOOK_NS)
 
 Replica = tuple[int, GroupId]
@@ -158,6 +159,7 @@ class QuietChecker:
                 sleep.overdue = 0
                 continue
             self._look_at_others(machine, group, sleep)
+            # ``serving`` has only the first group's replicas, so only its timers are checked.
             if group == serving[machine].group and serving[machine].is_leader:
                 self._look_at_timers(machine, serving[machine], sleep)
         if self._asleep:

@@ -8,8 +8,9 @@ and the ``SyncedLog`` in ``disks`` has what would survive a power cut. For examp
 
 Log indexes begin at 1, so entry ``i`` is ``view.log[i - 1]``. ``view.emitted`` is the last index
 handed over to be applied, and ``view.counted`` is the configuration whose majority counts in this
-step. ``Members.at`` and ``Members.latest`` give (index, configuration). *Marks* count the rare
-states that a simulation has reached.
+step. ``view.may_lead`` is true if the node votes in any configuration that may be in force.
+``Members.at`` and ``Members.latest`` give (index, configuration). *Marks* count the rare states
+that a simulation has reached.
 
 I1 to I14 refer to the list of invariants in ``docs/internals/packages/simulation.md``. Leaders,
 committed entries and logs are this checker's own records; no node ever reads them. The cost of a
@@ -356,8 +357,8 @@ class ConsensusChecker:
             if isinstance(append, InstallSnapshot):
                 continue
             index = append.previous_index
-            took = append.entries and append.entries[0] in view.log[index : index + 1]
-            if took and self._term_at(view, index) != append.previous_term:
+            has_accepted = append.entries and append.entries[0] in view.log[index : index + 1]
+            if has_accepted and self._term_at(view, index) != append.previous_term:
                 raise CheckFailed("I5", f"node {node} appends after a different entry {index}")
 
     def _changes_members(self, node: int, view: _View, entries: Sequence[Entry]) -> None:
@@ -632,6 +633,8 @@ class ConsensusChecker:
         for peer, status in core.status().peers:
             index = status.match_index
             disk = self.disks.get(peer)
+            # Unlike ``holds``, ``held`` accepts a deleted replica if the leader may not know of
+            # that.
             held = not index or (disk and disk.held(index, self._term_at(view, index), view.term))
             if not held and peer not in self._lost:
                 raise CheckFailed("I8", f"leader {node} counts entry {index} on {peer}: missing")

@@ -1,8 +1,9 @@
 """The shared-commit checker: a follower with waiting clients learns of commits as soon as possible.
 
-A driver asks the leader to share its commit index with followers on which somebody waits. A
-follower commits only entries that an append covers, so the leader may first have to wait for an
-acknowledgement. If it forgets the request meanwhile, every answer takes until the next heartbeat.
+The *driver*, the code around a node's Raft core, asks the leader to share its commit index with
+followers on which somebody waits. A follower commits only entries that an append covers, so the
+leader may first have to wait for an acknowledgement. If it forgets the request meanwhile, every
+answer takes until the next heartbeat.
 
 For example, the leader is asked to share commit index 7 with a follower whose log ends at 6.
 The checker records that 7 is *owed*. Once the follower has acknowledged entry 7, the leader
@@ -95,6 +96,7 @@ class SharedCommitChecker:
     def _look(node: int, core: Raft, shared: _Shared) -> None:
         """Fail if the leader still owes a commit index that it could have sent by now."""
         for peer, commit in list(shared.owed.items()):
+            # The index that the peer must have acknowledged before the leader can be blamed.
             needed = max(commit, shared.compacted.get(peer, 0) + 1)
             if shared.told.get(peer, 0) >= commit:
                 del shared.owed[peer]
