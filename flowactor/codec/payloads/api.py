@@ -922,7 +922,7 @@ def _write_quickly(
     depth = 1 if before else 0
     outer = CALL.level
     compact = compact and level >= COMPACT_VALUES and not CALL.is_request
-    if level < DESCRIBED_VALUES:
+    if level < LEVEL:
         CALL.level = level
     made: list[recent_values.Copy] = []
     try:
@@ -955,7 +955,7 @@ def _lowest(level: int) -> int:
 
 def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> Any:
     """Convert a value with the reference encoder. ``root`` begins the path in an error message."""
-    if level < DESCRIBED_VALUES:
+    if level < LEVEL:
         # The encoders take the level from ``CALL``. Passing ``LEVEL`` just skips this branch.
         before = CALL.level
         CALL.level = level

@@ -8,6 +8,7 @@ from contextlib import suppress
 from fractions import Fraction
 from typing import Any, NamedTuple, TypedDict
 
+import attrs
 import pydantic
 import pytest
 from hypothesis import given, settings
@@ -225,3 +226,11 @@ def test_a_zone_in_json_does_not_move_the_instant(day, offset):
     (found,) = decode_payload(data, tuple[dt.datetime], WHERE)
     assert found.tzinfo.key == "Europe/Berlin"
     assert found.timestamp() == dt.datetime.fromisoformat(text).timestamp()
+
+
+@pytest.mark.parametrize(("level", "expected"), [(9, [1, 2]), (10, (1, 2))])
+def test_a_step_writes_an_untyped_field_at_the_level_of_its_run(level, expected):
+    """A node of version 0.6.0 would give the workflow the raw tag of the tuple."""
+    untyped = attrs.make_class("Untyped", ["field"])
+    data = encode_payload(untyped((1, 2)), untyped, WHERE, level=level)
+    assert decode_payload(data, untyped, WHERE).field == expected
