@@ -191,6 +191,7 @@ def test_a_short_value_stays_on_its_line():
     """
     assert source_of_value(Crash(1, 0.5, 2.0)) == "Crash(node=1, at=0.5, until=2.0)"
     assert source_of_value((1,)) == "(1,)"
+    assert source_of_value({float("-inf"), "a"}) == '{"a", float("-inf")}'
     assert source_of_value(["word"], used=95) == '[\n    "word",\n]'
 
 
