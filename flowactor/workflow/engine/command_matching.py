@@ -4,6 +4,9 @@ A *command* is something that workflow code asks for, such as scheduling a step 
 A replay must issue the same commands as the original run. If the history has ``charge(10)`` but the
 code now calls ``charge(12)``, ``compare`` returns a ``Mismatch``, which explains the difference to
 the user. ``_compared_fields`` defines which parts of a command must stay the same.
+
+Commands are compared for one *activation* at a time, which is one recorded batch of events with the
+commands that they caused. A mismatch *parks* the run: it is suspended until its code is fixed.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -256,6 +259,7 @@ def _text(command: Command) -> str:
         case Send():
             data = payload_of(command.message)
             arguments = f" with arguments {_shown(data)}" if data else ""
+            # A sender that awaits a result normally asks to be told only about a refusal.
             waits = "" if command.wanted is Wanted.REFUSAL else ", without waiting for a result"
             return f"{describe_key(command.key)} for {command.target!r}{arguments}{waits}"
         case MarkPatch():

@@ -22,9 +22,11 @@ from flowactor.workflow.guards.program_code import Program, names_in
 
 _ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _KEPT: Final = (type, enum.Enum)
-"""``deepcopy`` keeps these anyway."""
+"""``deepcopy`` never copies instances of these types, so they need no protection."""
 _GROWING: Final = (dict, list, set, deque)
 _CACHE: Final = type(functools.cache(len))
+# The types whose contents are searched although they are not the program's own. ``_CACHE`` is the
+# type of a cached function, whose results may be singletons.
 _HOLDERS: Final = (*_GROWING, tuple, frozenset, MappingProxyType, SimpleNamespace, _CACHE)
 
 

@@ -1,22 +1,7 @@
 """Applies the rule of ``call_matching`` to the calls of a retry, and the operator's decisions.
 
 A retry is a new run that gets a list of the failed run's steps and messages, the *earlier calls*.
-After repeating a failed call, a task is in a *repair*: it makes the calls that the error had
-skipped. A *doubt* arises if a new call may or may not repeat finished work. This module connects
-the rule to the tasks of a running workflow. For example, when a retry awaits ``pay("cid")``:
-
-1. ``claim`` looks for the equal calls of the failed run, which is the retry's *origin*.
-2. ``Matching.judge`` picks the finished one, and the step's command gets a note with its number.
-3. The state machine completes the step with the earlier result, and no attempt is started.
-
-A replay follows these notes instead of applying the rule again, so it never has a doubt.
-
-A doubt makes the activation unrecordable, and the owner parks the run. The decision arrives in the
-inbox, and the activation is then executed again. So a call that the operator reruns can get fresh
-random values, although the code draws them before the call.
-
-A call that resumes a failed step takes the key of that step, because the checkpoints and the
-original idempotency key belong to it. Other calls skip those keys.
+An *activation* delivers some events to the workflow code, and is recorded as a unit.
 
 A key is (task path, name, occurrence). An earlier call has an ``outcome`` only if it completed. It
 ``is_kept`` if it was made before the point where the retry begins, and is executed again. A match
@@ -27,6 +12,23 @@ An earlier call ``is_reused`` if it completed, or has a child run that the retry
 ``has_work`` if it is reused or has checkpoints. It ``is_known`` if its history recorded contexts
 and cleanup, which older versions did not. ``Matching.left`` has the unmatched calls by number, and
 ``scheduler.recorded`` is None except in a replay.
+
+After repeating a failed call, a task is in a *repair*: it makes the calls that the error had
+skipped. A *doubt* arises if a new call may or may not repeat finished work. This module connects
+the rule to the tasks of a running workflow. For example, when a retry awaits ``pay("cid")``:
+
+1. ``claim`` looks for the equal calls of the failed run, which is the retry's *origin*.
+2. ``Matching.judge`` picks the finished one, and the step's command gets a note with its number.
+3. The state machine completes the step with the earlier result, and no attempt is started.
+
+A replay follows these notes instead of applying the rule again, so it never has a doubt.
+
+A doubt makes the activation unrecordable, and the run is suspended. The operator's decision arrives
+as an event, and the activation is then executed again. So a call that the operator reruns can get
+fresh random values, although the code draws them before the call.
+
+A call that resumes a failed step takes the key of that step, because the checkpoints and the
+original idempotency key belong to it. Other calls skip those keys.
 
 A retry has the random seed of its origin. A repair that draws a random id may therefore get the id
 that a later item has already used. ``_has_drawn`` detects that risk, and ``_draw_afresh`` and
@@ -116,8 +118,7 @@ class _Branch:
 class EarlierCalls:
     """Matches the calls of a retry with the calls of its origin.
 
-    An *activation* delivers some events to the workflow code, and is recorded as a unit. The
-    interpreter calls ``begin`` before each activation, checks ``doubt`` after it, and calls
+    The interpreter calls ``begin`` before each activation, checks ``doubt`` after it, and calls
     ``check_end`` before the run succeeds. The scheduler calls ``spawned`` for each new task, and
     ``claim`` for each step or message.
 
@@ -488,4 +489,5 @@ def _undecided(name: str, lines: Iterable[str], doubt: Doubt) -> UndecidedCall:
 
 def as_recorded(call: EarlierCall | None) -> EarlierCall | None:
     """The form of a claimed call in a command, which already has the arguments."""
+    # Fields that were added after level ``REUSED_CALLS`` are reset too.
     return call and evolve(without_later_fields(call, REUSED_CALLS), arguments=b"")

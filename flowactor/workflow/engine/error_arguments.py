@@ -23,7 +23,8 @@ class ErrorArgument:
         hint: the type that is stored instead.
         write: converts the argument to that type.
         read: converts it back.
-        check: like ``read``, for an argument that comes from a caller.
+        check: like ``read``, for an argument from an untrusted caller. It refuses an exception
+            that is too large, or whose decoding would run code of an undeclared class.
     """
 
     hint: Any
@@ -84,11 +85,11 @@ def _in_tuple(members: tuple[Any, ...], inner: list[ErrorArgument | None]) -> Er
             for item, form in zip(value, inner, strict=True)
         )
 
-    stored = [
+    stored_hints = [
         member if form is None else form.hint for member, form in zip(members, inner, strict=True)
     ]
     return ErrorArgument(
-        tuple[tuple(stored)],  # type: ignore[misc]
+        tuple[tuple(stored_hints)],  # type: ignore[misc]
         lambda value: convert(value, lambda form: form.write),
         lambda value: convert(value, lambda form: form.read),
         lambda value: convert(value, lambda form: form.check),

@@ -38,14 +38,14 @@ def fitting(fields: dict[str, Any], room: int, level: int) -> tuple[dict[str, An
     if (size := size_of(fields, level)) <= room:
         return fields, int(size)
     reduced = {}
-    left = room - _RESERVE_BYTES
+    room_left = room - _RESERVE_BYTES
     by_size = sorted(fields, key=lambda name: (size_of({name: fields[name]}, level), name))
     for done, name in enumerate(by_size):  # large fields share the space that is left
-        share = left // (len(fields) - done) - len(name) - _RESERVE_BYTES
+        share = room_left // (len(fields) - done) - len(name) - _RESERVE_BYTES
         value = _Reducer(level).field(name, fields[name], share)
-        if (size := size_of({name: value}, level) + _RESERVE_BYTES) <= left:
+        if (size := size_of({name: value}, level) + _RESERVE_BYTES) <= room_left:
             reduced[name] = value
-            left -= int(size)
+            room_left -= int(size)
     # Restore the original order of the fields.
     reduced = {name: reduced[name] for name in fields if name in reduced}
     return reduced, int(size_of(reduced, level))
@@ -56,7 +56,7 @@ class _Reducer:
 
     def __init__(self, level: int) -> None:
         self._level: Final = level
-        self._tries = _PARTS_MAX
+        self._tries = _PARTS_MAX  # how many more parts may be examined
 
     def field(self, name: str, value: Any, room: int) -> Any:
         if name == _ARGS and type(value) is list:  # the exception is rebuilt from this list

@@ -33,6 +33,9 @@ must then approve any code of the class before it runs.
 
 ``CALL.is_request`` is set while a client encodes a request. ``note_sent`` then remembers that this
 process has itself sent the class.
+
+The tests are in ``tests/workflow/engine``: ``test_error_fields.py``, ``test_library_errors.py``,
+``test_nested_errors.py`` and ``test_wrapped_errors.py``.
 """
 
 import re
@@ -155,8 +158,8 @@ def decode_failure(
     *,
     as_unknown: bool = False,
 ) -> Exception:
-    """The exception that a failure describes, with the traceback that was recorded. ``file_of`` is
-    for ``tracebacks.attach``.
+    """The exception that a failure describes, with the traceback that was recorded. ``file_of``
+    returns the name of the file in which Python looks up a frame's source line.
 
     The type is looked up among modules that are already imported, and must be a subclass of
     ``Exception``. Nothing is imported or executed because a failure names it. An unknown type gives
@@ -541,6 +544,7 @@ def _frame_bytes(frame: Frame) -> int:
 
 def _qualified(cls: type) -> str:
     name = f"{cls.__module__}.{cls.__qualname__}"
+    # A class of flowactor that has moved keeps its released name, which histories contain.
     return STORED_NAMES.get(name, name)
 
 
@@ -662,6 +666,7 @@ def _restore_parts(error: Exception, message: str, restore: dict[str, Any], nest
         return
     for name, marked in nested.items():
         before = error.args if name == _ARGS else _all_fields(error).get(name)
+        # ``_message`` calls the class's ``__str__``, which must not run for an untrusted caller.
         had_message = not CALL.source and _message(error) == message
         with suppress(TypeError, ValueError):  # a marker was too large, and is only a description
             assign(name, nested_errors.without_markers(marked, partial(decode, name)))

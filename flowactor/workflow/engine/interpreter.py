@@ -1,5 +1,13 @@
 """The interpreter of one run: events in, commands out.
 
+**Terms.** An *activation* is one call of ``activate``, and is recorded as a unit. The *owner* is
+the node that drives the run, and a *standby* replays it on another node. A *fork* is a new run that
+begins with a part of the history of its *origin*. A *parked* run waits for an operator or for other
+code. A run keeps the *level* (the version of the rules) at which it started, so any change that
+workflow code can observe needs a check of the level. A *turn* of an activation normally delivers
+one event. ``loop_turns`` counts something smaller: how often the scheduler has resumed a task. A
+*slice* is the part of an activation between two pauses for the node's event loop.
+
 Owners, standbys, queries, replay tests and the simulator all use this class. It has no access to
 nodes, logs or clocks, and never blocks.
 
@@ -11,13 +19,6 @@ A suspended run is just its coroutines, and a new owner rebuilds them by replayi
 replay compares everything that determines the course of a run: the kinds, keys, arguments, due
 times and outcomes of its commands. Retry policies, step timeouts and line numbers may change while
 runs are open.
-
-**Terms.** An *activation* is one call of ``activate``, and is recorded as a unit. The *owner* is
-the node that drives the run, and a *standby* replays it on another node. A *fork* is a new run that
-begins with a part of the history of its *origin*. A *parked* run waits for an operator or for other
-code. A run keeps the *level* (the version of the rules) at which it started, so any change that
-workflow code can observe needs a check of the level. A *turn* of an activation normally delivers
-one event. ``loop_turns`` counts something smaller: how often the scheduler has resumed a task.
 
 **Similar names.** ``_root`` has the run's top-level tasks and their outcome. ``scheduler.root`` is
 the outermost cancel scope, and its ``called`` means that the run was asked to cancel. ``_unread``
@@ -180,7 +181,9 @@ class _Work:
 
     Attributes:
         events: the events that the code has not received yet.
-        last_turn, loop_turns, recorded: see ``Interpreter.activate``.
+        last_turn: the turn that receives all remaining events at once, if any.
+        loop_turns: in a replay, after how many resumptions an endless loop was stopped.
+        recorded: the recorded commands in a replay, and otherwise None.
         refusals: the rejected updates in ``recorded``, computed on first use.
         turns: the number of turns that have begun.
         stop: why the code last stopped running.
@@ -741,6 +744,7 @@ class Interpreter:
             self._signal_ids = self._signal_ids or Counter()
             repeat = self._signal_ids[event.id]
             self._signal_ids[event.id] += 1
+        # The second argument is the length of the path of the handler's task.
         return cause_of(event, len(self._scheduler.root_path) + 1, repeat)
 
     def _drop(self, event: SignalReceived, work: "_Work", problem: str) -> None:

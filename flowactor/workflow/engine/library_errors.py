@@ -27,6 +27,8 @@ class NotStored:
     def __init__(self, where: str, description: str) -> None:
         self.__where = where
         self.__description = description
+        # The (``str``, ``repr``) from ``print_as``. They keep the rebuilt error's message
+        # unchanged.
         self._texts: tuple[str | None, str | None] = (None, None)
 
     def __str__(self) -> str:
@@ -179,4 +181,6 @@ def validation_error(title: str, entries: list[dict[str, Any]]) -> Exception:
     return error
 
 
+# For these error types, Pydantic expects an exception in ``ctx["error"]``. ``validation_data`` has
+# stored only its message.
 _CAUSES: Final = {"value_error": ValueError, "assertion_error": AssertionError}

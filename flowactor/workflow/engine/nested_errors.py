@@ -63,6 +63,7 @@ def without_markers(value: Any, decode: Callable[[Any], Exception]) -> Any:
 
 def _lazy_text(value: Any) -> str | None:
     """The translation, if the value comes from Django's ``gettext_lazy`` or a similar function."""
+    # If Django is not imported, this tests against the empty tuple, which nothing matches.
     if issubclass(type(value), getattr(sys.modules.get("django.utils.functional"), "Promise", ())):
         with suppress(Exception):  # users' code
             return str(value)

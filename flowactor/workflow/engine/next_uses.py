@@ -9,6 +9,9 @@ else, including the instructions of an unknown Python version, gets a real copy.
 For example, while Python reads ``self.orders`` in ``len(self.orders[key].lines)``, the next uses
 are ``(ITEM, "lines", SIZE)``: a subscript, an attribute, and ``len``. In this module, a ``step`` is
 a bytecode instruction, not a workflow step.
+
+When in doubt, a change must report fewer uses, which only costs a copy.
+``tests/workflow/engine/test_cheap_reads.py`` tests these reads.
 """
 
 import dis
@@ -88,6 +91,7 @@ def _uses_at(code: CodeType, offset: int) -> tuple[str, tuple[str, ...], str]:
 
 def _reads_attribute(step: dis.Instruction) -> bool:
     """False for a method that is about to be called."""
+    # A plain read replaces the object on the stack, whereas loading a method pushes one more value.
     return step.opname == "LOAD_ATTR" and not dis.stack_effect(step.opcode, step.arg)
 
 

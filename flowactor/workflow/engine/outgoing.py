@@ -6,14 +6,14 @@ messages also get a *reply* later, such as the result of a child workflow or of 
 At most ``MESSAGES_UNANSWERED_MAX`` messages of a run wait for an answer at once. Further senders
 block, and continue in order as the answers arrive.
 
-For example, a task awaits an update of another run. ``key`` names the message, and ``send`` issues
-a ``Send`` command and keeps a ``SentMessage``. The task waits in its ``waiting``, until the
-interpreter passes the answer and the reply to ``receive``.
-
 An *activation* delivers some events to the workflow code and records the commands that it issues. A
 *replay* executes the code again, and must get the same commands in the same activations. So the
 keys, the moments at which senders block, and the sizes in ``emit`` may change only for runs of a
 new *level*, which is the version of the rules that a run keeps from its start.
+
+For example, a task awaits an update of another run. ``key`` names the message, and ``send`` issues
+a ``Send`` command and keeps a ``SentMessage``. The task waits in its ``waiting``, until the
+interpreter passes the answer and the reply to ``receive``.
 
 A *fork* is a new run that reuses the finished work of another run, its *origin*. Call ``claim``
 before ``send``, so that a fork does not deliver a finished message again.
@@ -103,7 +103,7 @@ class RunOutbox:
         self._scheduler: Final = scheduler
         # The messages whose answer or reply is still expected.
         self._sent: Final[dict[StepKey, SentMessage]] = {}
-        self._unanswered = 0
+        self._unanswered = 0  # how many of the ``MESSAGES_UNANSWERED_MAX`` places are taken
         self._blocked_senders: Final[dict[Task, None]] = {}
 
     def key(self, task: Task, name: str) -> StepKey:

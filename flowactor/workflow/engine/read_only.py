@@ -13,6 +13,9 @@ For example, when a query evaluates ``self.by_id[key].lines``:
 2. ``_Copies.for_reader`` sees that a subscript comes next, and returns a ``_Lookup`` for the dict.
 3. The ``_Lookup`` finds the real item, and returns a placeholder with a copy of only its ``lines``.
 4. After the query, that copy is compared with its original to detect a change.
+
+A replay does not repeat queries or validators, so any change that reached the run would make it
+diverge. ``tests/workflow/engine/test_read_only.py`` tests this protection.
 """
 
 import copy
@@ -136,6 +139,7 @@ class _Copies:
 
         The value is wrapped in a tuple. An empty tuple means that the attribute must be copied.
         """
+        # None is an atom, so this also skips a name that is unknown or has already been copied.
         if type(value := self._unread.get(name)) not in _ATOMS:
             uses = next_uses(reader, name)
             if uses and _has_plain_attribute(self._instance, name):
@@ -185,7 +189,10 @@ class _Copies:
         return copied
 
     def _guard(self, name: str, waiting: list[Any], constants: dict[int, Any]) -> None:
-        """Remember the content of these constants, and of their public parts."""
+        """Remember the content of the constants in ``waiting``, and of their public parts.
+
+        This empties ``waiting``. ``constants`` has all constants of the attribute, by ``id``.
+        """
         while waiting:
             value = waiting.pop()
             if id(value) in constants and id(value) not in self.shared:
@@ -291,6 +298,7 @@ def _view_class(cls: type, kind: str) -> type:
 
     def read(view: Any, name: str) -> Any:
         if copies := _COPIES.get(id(view)):
+            # Frame 1 must be the code that reads the attribute, so do not move this into a helper.
             if found := copies.for_reader(name, sys._getframe(1)):  # noqa: SLF001
                 return found[0]
             copies.provide(view, name)

@@ -5,7 +5,8 @@ default to 5. The history does not contain the argument, so a replay would silen
 *reading* is how the code interpreted an event, and a *mark* is a command that records a reading.
 
 In the code below, ``scheduler.recorded`` holds the recorded commands during a replay, and is None
-otherwise. To *park* a run is to suspend it until its code is fixed.
+otherwise. To *park* a run is to suspend it until its code is fixed. An *activation* is one
+recorded batch of events, with the commands and marks that they caused.
 
 Comparing commands finds a change only once it affects a call. A signal that is no longer handled,
 or an argument with another default, can change the state of a run without that. So the run records
@@ -21,6 +22,8 @@ doubt is logged and reported by ``flowactor check``.
 
 **Rejected alternative.** Adding the defaults to the stored arguments would change their digest, so
 a start that is repeated after a deploy would count as a different one.
+
+``tests/workflow/engine/test_readings.py`` checks these rules.
 """
 
 import sys
@@ -52,7 +55,8 @@ def marked(scheduler: Scheduler, kind: ReadingKind, subject: str) -> dict[str, b
     """The values of this activation's marks about a subject, by parameter.
 
     The subject is a handler's name for a default, a class's name for an unknown error, and the
-    signal's number in the run for a dropped signal.
+    signal's number in the run for a dropped signal. The result is empty only if there is no such
+    mark, so callers also use it as a test.
     """
     if scheduler.readings is None:
         scheduler.readings = {}
@@ -200,6 +204,7 @@ def _changed_defaults(
 ) -> dict[str, Any]:
     """The ``stored`` defaults of these parameters, where they differ from the current ones."""
     assert signature.parameters is not None, "only such a signature keeps its defaults"
+    # This applies ``@fa.changed``: ``match.renamed`` maps stored names to current ones.
     match = match_names(Names(stored), signature.parameters.names)
     earlier = {match.renamed.get(name, name): data for name, data in stored.items()}
     current = {name: _encoded(signature, name, signature.defaults[name]) for name in names}

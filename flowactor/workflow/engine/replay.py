@@ -34,8 +34,12 @@ _BATCH: Final = 32
 @fast_frozen
 class Activated:
     """A committed activation: its timestamp, the events delivered to the code and the commands
-    issued. For ``last_turn`` and ``loop_turns`` see ``Interpreter.activate``, and for ``python``
-    see ``Advance``.
+    issued.
+
+    Attributes:
+        last_turn: events are delivered one per turn, but this turn got all the remaining ones.
+        loop_turns: after how many task resumptions an endless loop was stopped, or 0.
+        python: the minor version of the Python that recorded it, or 0 if that is unknown.
     """
 
     now_ns: int
@@ -132,6 +136,7 @@ def find_divergence(interpreter: Interpreter, history: Iterable[Activated]) -> D
     numbered = enumerate(history)
     divergence = _follow(interpreter, islice(numbered, _ALONE))
     while divergence is None and (batch := list(islice(numbered, _BATCH))):
+        # This hides the event loop once for the batch, instead of once for each activation.
         divergence = interpreter.in_one_call(partial(_follow, interpreter, batch))
     return divergence
 
@@ -174,8 +179,8 @@ def replay(
         definition: the workflow definition.
         info: the ids, type and version of the run.
         history: the committed activations.
-        call_user_code: see ``Interpreter``.
-        strict: see ``Interpreter``.
+        call_user_code: calls user code, and hides the caller's event loop from it.
+        strict: raise an error if the code uses the clock, randomness or files of this process.
 
     Raises:
         DeterminismViolation: the code issued other commands; shows both sides with their lines.

@@ -14,13 +14,13 @@ from flowactor.workflow.guards.endless_loops import describe_loop
 
 
 class RunTasks:
-    """The parent of the run's top-level tasks: the main task and async signal handlers."""
+    """The parent of the run's top-level tasks: the main task and async handlers."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.result: Any = None
         self.error: BaseException | None = None
         self.site = ""  # of the endless loop that ended the run
-        self.loop_turns = 0
+        self.loop_turns = 0  # how often tasks were resumed in that loop, or 0 without one
         self._scheduler: Final = scheduler
         self._main: Task | None = None
         self._main_ended = False
@@ -83,7 +83,7 @@ class RunTasks:
         """
         if self.error is None:
             self.error = error
-        if self._main is None:
+        if self._main is None:  # the run failed before its main task began, as in ``__init__``
             self._main_ended = True
             return
         root = self._scheduler.root

@@ -8,12 +8,18 @@ leave no trace. It runs it again right before the handler, because the run can c
 Only a refusal by the second check is recorded (``AnswerUpdate.refused``), and replays read it
 instead of calling the validator.
 
-An early refusal is confirmed after a read barrier. If a previous attempt might still reach the log,
-the client records the refusal under the update's id, and whichever arrives first wins. A caller
-therefore never sees a refusal for an update that takes effect.
+A refusal by the first check is confirmed after a read barrier, which proves that the owner's state
+is not stale.
+
+If a previous attempt to send the update might still reach the log, the client records the refusal
+under the update's id, and whichever arrives first wins. A caller therefore never sees a refusal for
+an update that takes effect.
 
 Handlers that are still waiting when ``run`` returns are cancelled, because they could keep the run
 open forever.
+
+``UPDATES`` is the feature level that introduced updates. Results are encoded at that level, and
+``Interpreter.reread`` must use the same one when a replay compares them.
 """
 
 from collections.abc import Mapping, Sequence

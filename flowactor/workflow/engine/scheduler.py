@@ -14,7 +14,7 @@ to detect endless loops. A task's *path* is its place in the tree of tasks, such
 A run keeps the *level* (the version of the rules) at which it started, and its history must replay
 unchanged. So the branches for older levels must stay, and a change that workflow code can observe
 needs a new level. That includes the order of tasks, the random seeds, and the point at which an
-activation is full.
+activation is full. ``tests/workflow/engine/test_determinism.py`` checks replays.
 """
 
 import contextvars
@@ -167,6 +167,8 @@ class Scheduler:
         kept: stored fields that their classes now lack, and that must not be lost.
         root: the outermost cancel scope.
         task: the task that is running, if any.
+        attributes: the names of the search attributes that the code has set.
+        unreadable: if not empty, why this activation must be discarded and the run suspended.
         promises: the state of the run's promises (owned by the module ``promises``).
     """
 
@@ -237,7 +239,7 @@ class Scheduler:
         self.values = NO_CONTEXT
         self.scheduled = ""
         self.level = 1
-        self.unreadable = ""  # why a recorded value does not fit its class; set by the codec
+        self.unreadable = ""
         self.kept: KeptFields | None = None
         self.era = self.generation = 0
         self.identity = b""
@@ -271,7 +273,7 @@ class Scheduler:
         self.repeated_handlers: int | None = None
         self.disposed = False
         self.forgotten = ForgottenAwaits()
-        self._read_only = ""  # see ``reader``
+        self._read_only = ""  # the running query, validator or condition, or "" if there is none
         self._command_bytes = 0  # estimated size of ``commands``
         # An iterator in this queue is a pass over the conditions. It stays first until it is
         # exhausted, so each task whose condition is true runs before the next one is evaluated.
@@ -295,9 +297,11 @@ class Scheduler:
         """
         cause = (task or self).cause
         if task is not None and self.level >= STABLE_KEYS:
-            serves, place = self._place_of(task)
+            message_or_generation, place = self._place_of(task)
             if place:  # it was spawned in a nursery
-                task.random = task.random or Random(digest_of(self.seed, serves, place))
+                task.random = task.random or Random(
+                    digest_of(self.seed, message_or_generation, place)
+                )
                 return task.random
         if cause is not None:
             if cause.random is None:
@@ -790,6 +794,7 @@ class Scheduler:
         flowactor's functions no longer work in them: the run continues elsewhere.
         """
         self.disposed = True
+        # Commands that ``finally`` blocks issue go to a temporary list, and are never recorded.
         commands = self.commands
         self.commands = []
         closed = list(self._tasks)

@@ -88,6 +88,7 @@ class Signature:
         self._errors: dict[int, ErrorArgument] = {}
         self.parameters: Parameters | None = None
         self.keeps_defaults = False
+        # Register the classes in the hints for the whole process, so that callers may send them.
         declare_hints_of(function)
 
     def keeping_names(self, *, is_input: bool = True) -> "Signature":
@@ -231,6 +232,8 @@ class Signature:
         ``found`` says which missing fields the decoder has filled in. They must be stored if they
         come from a default factory such as ``uuid4``, which would give each replay another value.
         """
+        # ``filled`` has (class, field) pairs. ``may_have_filled`` means that Pydantic has validated
+        # a dict, and may have called factories that are not listed.
         if found.may_have_filled or any(may_vary(default_factory_of(*x)) for x in found.filled):
             with suppress(InvalidInput):  # it no longer fits, or the default cannot be stored
                 return with_context(self.encode(*self.decode(data)), context_of(data))

@@ -99,6 +99,8 @@ class CancelStatus:
     def recalculate(self) -> "Iterator[Task]":
         """Update ``cancelled`` in the subtree. Yields the tasks that are newly cancelled: outer
         ones first, then in the order in which they entered their scopes.
+
+        The update happens during iteration, so the caller must exhaust the iterator.
         """
         cancelled = self.called or self.parent_is_visible()
         if cancelled == self.cancelled:
@@ -151,8 +153,8 @@ class Task:
         self.path = path
         self.parent = parent
         self.status = status
-        self.context = context
-        self.site = site
+        self.context = context  # Python's context variables, as opposed to ``values``
+        self.site = site  # the source line to record for a command whose own line is unknown
         self.values = values
         self.spawned = 0  # how many branches it has started
         self.random: Random | None = None  # see ``Scheduler.random_of``

@@ -22,7 +22,9 @@ _RECORDED: Final = "flowactor recorded frame"
 """The global name by which a rebuilt frame keeps its record."""
 _DRIVERS: Final = frozenset({"trio", "outcome"})
 """Libraries that call user code on behalf of flowactor, besides the standard library."""
+# The packages of event loops, whose innermost frames ``stopped_at`` removes.
 _LOOPS: Final = frozenset({"trio", "outcome", "asyncio", "concurrent"})
+# The demo is inside the package, but its frames count as user code.
 _DEMO: Final = "flowactor.cli.demo."
 
 

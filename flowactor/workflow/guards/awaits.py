@@ -8,14 +8,6 @@ For the program's own async functions, Python reports coroutines that are destro
 start. Replays must find the same mistakes at the same moments, whereas the garbage collector can
 run at any time. A destroyed coroutine therefore counts only if the running instruction discards it.
 
-*A needless await* before an API function that does not wait (``refuse_await``).
-
-*A foreign await.* Awaiting Trio, asyncio or a network library would bind the run to this process,
-so it could not be replayed or continued on another node. A foreign cancel scope or nursery would
-also stay open in whichever task of the node happens to run the code. The scheduler rejects foreign
-awaitables that reach it. The libraries reject everything else themselves, because the driver hides
-its event loop (``CallUserCode``), and this module translates their errors.
-
 After a missing await, the next call that acts on the run raises ``WorkflowMisuse``, so
 compensations and cleanup code still run. Catching that error does not prevent the failure. The hook
 in ``warnings`` ignores libraries, finalizers and log handlers, which a replay does not run at the
@@ -26,9 +18,20 @@ caller's bytecode, and returns None if it cannot tell how the value is used. The
 ``NotAwaited``, whose ``__del__`` reports to the run's ``ForgottenAwaits``. The scheduler asks its
 ``error`` before the next action, and its ``at_end`` when the task ends.
 
+*A needless await* before an API function that does not wait (``refuse_await``).
+
+*A foreign await.* Awaiting Trio, asyncio or a network library would bind the run to this process,
+so it could not be replayed or continued on another node. A foreign cancel scope or nursery would
+also stay open in whichever task of the node happens to run the code. The scheduler rejects foreign
+awaitables that reach it. The libraries reject everything else themselves, because the driver hides
+its event loop (``CallUserCode``), and this module translates their errors.
+
 A run keeps the *level* (the version of the rules) at which it started, and its history must replay
 unchanged. So the branches for older levels must stay, and a change that workflow code can observe
 needs a new level. That includes the wording of these errors.
+
+The tests are ``test_forgotten_awaits.py``, ``test_every_await.py`` and ``test_foreign.py`` in
+``tests/workflow/guards``.
 """
 
 import contextvars
@@ -208,6 +211,7 @@ class NotAwaited:
 
     @property  # type: ignore[misc]  # read-only
     def __class__(self) -> type:
+        # So ``isinstance`` takes it for a coroutine. Use ``type(x)`` to tell the two apart.
         return CoroutineType
 
     def __await__(self) -> Generator[Any, None, Any]:
@@ -388,6 +392,7 @@ def watched(body: Body, name: str, caller: FrameType, kind: str = "step ") -> Bo
 def must_await(function: F) -> F:
     """Decorates an async function of the workflow API, so that a call without ``await`` fails."""
     name = function.__name__
+    # The lowest level of a run whose calls go through ``watched``. 0 means all runs.
     level = 0 if function.__code__.co_qualname in _CHECKED_EARLIER else EVERY_AWAIT_IS_CHECKED
     awaits_arguments = "awaitables" in function.__code__.co_varnames  # ``gather`` and ``race``
 
@@ -566,6 +571,7 @@ def refuse_await(name: str) -> None:
     if frame is None or not frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):
         return
     code = frame.f_code.co_code
+    # Find the next instruction. Each instruction and each inline cache entry has two bytes.
     offset = frame.f_lasti + 2
     if code[frame.f_lasti] == _UNPACKING_CALL:
         return  # in ``await f(*map(fa.get_handle, ids))``, what is awaited is the result of ``f``
@@ -794,6 +800,9 @@ def _is_user_code(link: Any, level: int) -> bool:
 
 
 def _is_user_frame(frame: FrameType, level: int) -> bool:
+    """True for the program's own code. Older runs exclude everything in ``site-packages``, even
+    if the program itself is installed there.
+    """
     top = _top(frame)
     return (
         top not in _LIBRARIES

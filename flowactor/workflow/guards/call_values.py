@@ -14,6 +14,8 @@ These results decide whether a run fails, so a replay must get the same ones. Th
 two similar analyses: ``_loss`` is the rule for runs that started below level 6 (the version of the
 rules that a run keeps), and ``_use`` and ``_drops`` are the rule for later runs. Steps that are not
 async also use ``_loss``.
+
+``tests/workflow/guards/test_every_await.py`` tests the checks that use these results.
 """
 
 import dis
@@ -33,6 +35,7 @@ _COMPARISONS: Final = (["LOAD_CONST", "IS_OP"], ["LOAD_COMMON_CONSTANT", "IS_OP"
 _COLLECTORS: Final = frozenset({"LIST_APPEND", "SET_ADD", "MAP_ADD"})
 _COMPREHENSIONS: Final = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>"})
 """In Python 3.11 each comprehension is a function. Later versions inline them."""
+# The instructions that may follow an inlined comprehension, to clean up and to store its result.
 _AFTER_A_LOOP: Final = ("SWAP", "STORE_FAST", "POP_TOP", "POP_ITER")
 
 
@@ -149,13 +152,14 @@ def _use(
         if is_awaited is None:  # ``variables`` omits a variable whose value is never used
             return Use.UNREAD
         return Use.AWAITED_LATER if is_awaited else None
+    # A collector adds the value to the list, set or dict that a comprehension is building.
     if first.opname not in _COLLECTORS:
         return None
     if code.co_name in _COMPREHENSIONS:
         return Use.COLLECTED
     # The call is in an inlined comprehension. Check whether the collection is ever read.
-    names = [step.opname for step in following]
-    if names[1:3] == ["JUMP_BACKWARD", "END_FOR"]:
+    opnames = [step.opname for step in following]
+    if opnames[1:3] == ["JUMP_BACKWARD", "END_FOR"]:
         for step in following[3:]:
             if not step.opname.startswith(_AFTER_A_LOOP):
                 break

@@ -42,6 +42,7 @@ def _key(value: Any) -> tuple[Any, ...]:
 
     A harmless edit must not change the order. So the key ignores the module and the kind of a
     class, and the order and the hints of its fields. Enum members sort by name first.
+    ``first_names`` maps a field or member that is declared as renamed to its original name.
     """
     kind: Any = type(value)
     if kind is str or kind is bytes:
@@ -70,6 +71,7 @@ def _key(value: Any) -> tuple[Any, ...]:
 
 
 def _fields(value: Any) -> list[tuple[str, Any]] | None:
+    """The fields of a named tuple, dataclass, attrs class or Pydantic model; otherwise None."""
     kind: Any = type(value)
     if is_named_tuple(kind):
         return list(zip(kind._fields, value, strict=False))

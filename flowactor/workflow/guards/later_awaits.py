@@ -6,6 +6,9 @@ calls of steps and of flowactor's functions, apart from ``gather`` and ``race``.
 
 For example, after ``undo = refund(order)``, a later ``await helper()`` might run ``undo``, but
 ``await fa.sleep(1)`` cannot. In the code below, ``step`` and ``steps`` are bytecode instructions.
+
+If no such ``await`` is reachable, ``awaits`` notes the call, and fails the run at its end unless a
+call from that line was awaited. So an uncertain case must count as "may await".
 """
 
 import dis
@@ -85,6 +88,7 @@ def _callee(steps: Sequence[dis.Instruction], names: Mapping[str, Any]) -> objec
 def _ignores_calls(function: Any) -> bool:
     """True for a step or a function of flowactor that does not await its arguments."""
     if type(function) is not FunctionType:
+        # This recognizes a ``Step`` by its module, which cannot be imported here without a cycle.
         return type(function).__module__ == "flowactor.workflow.steps.definition"
     is_ours = str(function.__module__).startswith("flowactor.")
     return is_ours and function.__name__ not in ("gather", "race")

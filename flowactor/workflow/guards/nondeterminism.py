@@ -8,6 +8,9 @@ In tests and simulations (a ``strict`` interpreter) such a call raises an error:
 production the call may be harmless, for example in a log line, so each line is only reported once:
 see ``warn_of_calls``. The hook is slow, so production installs it only for the first activations of
 each workflow class.
+
+An *activation* is one batch of events that the workflow code handles. A *converter* is a user's
+function that the codec calls to store or restore a custom type.
 """
 
 import logging
@@ -87,6 +90,7 @@ def _affects_result(name: str) -> bool:
     """True for the clock and randomness. A converter cannot await a step, and its threads and
     temporary files are its own business.
     """
+    # Only the clock and randomness have a replacement whose text begins with "fa.".
     return _REPLACEMENTS.get(name, "").startswith("fa.") and not is_for_timeouts(name)
 
 

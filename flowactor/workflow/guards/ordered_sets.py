@@ -1,11 +1,5 @@
 """The functions that rewritten code calls (see ``set_order``).
 
-Each returns its argument unchanged, unless that is a built-in set in workflow code. The stand-in
-for a set only ever goes to Python's own functions. ``level`` is the level from which the calling
-function orders its sets.
-
-Runs below ``ONLY_SET_ORDER`` get a sorted copy in more places, as their histories expect.
-
 Python's order of a set differs between processes, which would break replays. So workflow code is
 recompiled: ``for x in team`` becomes ``for x in ordered(team)``, ``f"{team}"`` uses
 ``shown(team)``, and ``team.pop()`` becomes ``pop_of(team)()``.
@@ -13,6 +7,14 @@ recompiled: ``for x in team`` becomes ``for x in ordered(team)``, ``f"{team}"`` 
 A run keeps the *level* (the version of the rules) at which it started, and its history must replay
 unchanged. So the branches for older levels must stay, and a change that workflow code can observe
 needs a new level.
+
+These helpers affect only built-in sets in workflow code. They replace a set with a stand-in, such
+as a sorted iterator, which only ever goes to Python's own functions. Their parameter ``level`` is
+the level from which the calling function orders its sets.
+
+Runs below ``ONLY_SET_ORDER`` get a sorted copy in more places, as their histories expect.
+
+The tests are in ``tests/workflow/guards/test_set_order.py``.
 """
 
 import array

@@ -6,6 +6,9 @@ included, whether or not it is ever called. The search does not enter the functi
 
 The result says in which functions sets need a deterministic order, and which objects are constants
 that a query must not copy.
+
+Finding more or fewer functions changes which sets are ordered, and so can break the replay of open
+runs. ``tests/workflow/guards/test_installed_sets.py`` tests installed programs.
 """
 
 import functools
@@ -28,7 +31,7 @@ _TABLE_ITEMS_MAX: Final = 1000
 
 class Program:
     """The code that a class uses. The program consists of all code that is not installed, and of
-    the installed distributions that define ``owners``.
+    the installed distributions that define the classes in ``owners``, such as a workflow's bases.
 
     Attributes:
         packages: the installed top-level packages of the program.

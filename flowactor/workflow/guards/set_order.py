@@ -63,6 +63,8 @@ def order_sets(cls: type) -> None:
             for function in functions_before_level_6(cls):
                 _compile_again(function, SETS_IN_ORDER)
             program = Program(cls, cls.__mro__)
+            # From now on, the guards treat these packages as user code. Their source is saved now,
+            # because a deploy may replace the files before a value's class is compiled.
             add_to_program(program.packages)
             sources.read_program(frozenset(program.packages), program.owns)
             _UNORDERED[cls] = (
@@ -87,6 +89,7 @@ _LOCK: Final = threading.RLock()
 """The codec meets classes in any thread, and compiling changes cached syntax trees."""
 _UNORDERED: Final[WeakKeyDictionary[type, tuple[str, ...]]] = WeakKeyDictionary()
 """The ``unordered_code`` of each class."""
+# The workflow classes that have been processed since a module was last reloaded.
 _DONE: Final[WeakSet[type]] = WeakSet()
 _ORDERED_FROM: Final[WeakKeyDictionary[types.FunctionType, int]] = WeakKeyDictionary()
 """The level from which each function orders its sets; 0 if it could not be compiled."""

@@ -48,6 +48,7 @@ def _name_of(helper: _Helper, suffix: str = "") -> str:
 
 
 _WITH_LEVEL: Final[tuple[_Helper, ...]] = (ordered, method, added, shown, pop_of)
+# These act only from ``ONLY_SET_ORDER`` on, which is above level 6, so they need no second name.
 _WITHOUT_LEVEL: Final[tuple[_Helper, ...]] = (unpacked, each_unpacked, interpolated)
 HELPERS: Final = {
     **{_name_of(each): each for each in (*_WITH_LEVEL, *_WITHOUT_LEVEL)},
@@ -219,6 +220,7 @@ def _order_arguments(node: ast.Call, name: str) -> None:
     if isinstance(function, ast.Name) and name in ordered_sets.FORMATTING:
         for at in iterated:
             args[at] = _call(shown, args[at], function)
+    # A plain name, or a method of a literal such as ``", ".join``, is safe to evaluate twice.
     elif not isinstance(function, ast.Attribute) or isinstance(function.value, ast.Constant):
         for at in iterated:
             args[at] = _ordered(args[at], function)
