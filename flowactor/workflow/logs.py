@@ -59,9 +59,9 @@ def is_replaying() -> bool:
     scheduler = ACTIVE.scheduler
     if scheduler is None:
         return False
-    if scheduler.is_inherited:
+    if scheduler.is_inherited:  # the run from which this one was forked has handled the event
         return True
-    if scheduler.live:
+    if scheduler.live:  # the owner is executing this code for the first time
         return False
     repeated = scheduler.repeated_handlers
     if repeated is None:

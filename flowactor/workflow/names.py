@@ -1,4 +1,8 @@
-"""Validates names that are recorded: of types, handlers, steps and variables."""
+"""Validates names that are recorded: of types, handlers, steps and variables.
+
+A *label*, as in ``@step(on="gpu")``, selects the workers that execute a step. Replays compare error
+messages, so ``worded`` gives older runs the earlier form of a phrase.
+"""
 
 import re
 from collections.abc import Iterable

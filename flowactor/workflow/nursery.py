@@ -1,4 +1,8 @@
-"""Nurseries: the only way to run branches concurrently. No branch outlives its nursery."""
+"""Nurseries: the only way to run branches concurrently. No branch outlives its nursery.
+
+``current(...)`` returns the run's scheduler. Replays compare error messages, so ``worded`` gives
+older runs the earlier form of a phrase.
+"""
 
 from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
@@ -59,6 +63,8 @@ class Nursery:
             raise WorkflowMisuse(
                 f"start_soon needs an async function; {name} returned {body!r:.80}"
             )
+        # The path is part of the recorded key of each call in the branch. So starting more or fewer
+        # branches, for example in ``gather``, would break the replay of open runs.
         path = (*spawner.path, spawner.spawned)
         spawner.spawned += 1
         self._children += 1
@@ -89,6 +95,7 @@ class Nursery:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool:
+        # Continue-as-new cancels the branches and waits for them. It must not end up in a group.
         if isinstance(error, ContinuedAsNew):
             self.cancel_scope.cancel()
             await self.__aexit__(None, None, None)
@@ -99,12 +106,12 @@ class Nursery:
             return False
         if error is not None:
             self.fail(error)
-        if forgotten := current("a nursery").forgotten.error():
+        if forgotten := current("a nursery").forgotten.error():  # a call lacks its ``await``
             self.fail(forgotten)
         if self._children:
             await suspend(_NurseryWait(self))
         else:
-            await current("a nursery").count_turn()
+            await current("a nursery").count_turn()  # so that an endless loop is detected
         self._closed = True
         combined = self._combined()
         if combined is None:

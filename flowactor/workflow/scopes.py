@@ -92,6 +92,7 @@ def _is_infinite(span: Span) -> bool:
 
 
 def _has_endless_spans() -> bool:
+    """False in older runs, for which ``span_ns`` must keep raising ``OverflowError``."""
     scheduler = ACTIVE.scheduler
     return scheduler is None or scheduler.level >= EDGE_DURATIONS
 
@@ -240,6 +241,7 @@ class CancelScope:
     def leave(self, error: BaseException | None) -> BaseException | None:
         """Close the scope. Returns ``error`` without this scope's own cancellation."""
         scheduler = ACTIVE.scheduler
+        # If the run is being removed from memory, its timers and scopes must be left alone.
         if scheduler is None or scheduler.disposed:
             return error
         status = self._status

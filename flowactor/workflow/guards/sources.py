@@ -1,4 +1,8 @@
-"""Keeps the source code of the program, because a deploy may replace files under a running node."""
+"""Keeps the source code of the program, because a deploy may replace files under a running node.
+
+``set_order`` recompiles functions from these saved versions. It uses ``does_the_same`` to find the
+version from which a function was imported.
+"""
 
 import inspect
 import linecache
@@ -42,13 +46,13 @@ def read_program(packages: frozenset[str], owns: Callable[[str], bool]) -> None:
 
 def read_reloaded() -> bool:
     """Read the modules that have been reloaded. Returns False if there are none."""
-    found = False
+    has_reloaded = False
     for name, spec in list(_SPECS.items()):
         module = sys.modules.get(name)
         if type(module) is ModuleType and vars(module).get("__spec__") is not spec:
             _read(name, module)
-            found = True
-    return found
+            has_reloaded = True
+    return has_reloaded
 
 
 def _read(name: str, module: ModuleType) -> None:

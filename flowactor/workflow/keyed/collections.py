@@ -51,6 +51,7 @@ V = TypeVar("V")
 
 _DELETED: Final = object()
 _SHOWN_MAX: Final = 10
+# A field of the head. The space keeps it apart from the class names beside it.
 _SHAPES: Final = "key shapes"
 
 
@@ -328,6 +329,7 @@ class CollectionRows:
         entries._key_type = self.key_type
         describes_keys = len(head) > 1  # it has more than the number of entries
         if describes_keys and entries._length:
+            # Only the descriptions of classes are bytes, so no other field of a head may be.
             entries._classes = {name: x for name, x in head.items() if type(x) is bytes}
             entries._shapes = shapes = head.get(_SHAPES, "")
             if shapes and self.needs_source and self.key_type is None:

@@ -1,4 +1,7 @@
-"""The decorator for actor classes."""
+"""The decorator for actor classes.
+
+Replays compare error messages, so ``worded`` gives older runs the earlier form of a phrase.
+"""
 
 import typing
 from collections.abc import Callable
@@ -55,8 +58,9 @@ class ActorDefinition(WorkflowDefinition):
     init_hints: dict[str, Any] = field(factory=dict, repr=False)
 
     def resolve(self) -> None:
-        """See ``WorkflowDefinition``. Also resolves the types of the attributes."""
+        """Resolve the handlers' type hints, and fill in ``hints`` and ``init_hints``."""
         super().resolve()
+        # A decorator that was applied later, such as ``@dataclass``, has replaced the constructor.
         if self.takes_key != _takes_key(self.cls):
             raise ConfigurationError(f"{self.name}: write @fa.actor above its other decorators")
         try:

@@ -1,21 +1,23 @@
 """The interpreter of a keyed actor: it handles the messages of the inbox one after another.
 
+An *activation* consumes some events and returns commands, which are recorded together. It may
+handle many messages. A message that ends at once records its ``EndMessage`` without a
+``BeginMessage``. One that waits, for example for a step, records a ``BeginMessage`` and blocks the
+later messages. Only this unfinished message is ever replayed.
+
 Each message is interpreted like a short run, on a new object that is built from the stored rows. A
 failed handler therefore changes no state, and actors need no supervision strategies. Updates are
-validated in their turn, because the state is not known earlier. Actors have no standbys, so only
-the simulator checks them for determinism.
+validated in their turn, because the state is not known earlier. No second node runs an actor's
+code at the same time, so only the simulator checks it for determinism in that way.
 
+A *level* is a version of the rules, which rises when the cluster is upgraded.
 Since level 6, ``BeginMessage`` and ``EndMessage`` record the level at which the message began. Its
 code runs under the rules of that level, also in a replay. Messages that began earlier run under the
 rules of level 4.
 
 If the object cannot be constructed or a row cannot be decoded, the message is not consumed. The
-owner records the earlier messages of the activation and then parks the actor.
-
-An *activation* consumes some events and returns commands, which are recorded together. It may
-handle many messages. A message that ends at once records its ``EndMessage`` without a
-``BeginMessage``. One that waits, for example for a step, records a ``BeginMessage`` and blocks the
-later messages. Only this unfinished message is ever replayed.
+owner records the earlier messages of the activation and then parks the actor, which suspends it
+until its code is fixed.
 
 ``rows.lost`` holds the error of a row that could not be read. A handler may catch that error, so it
 must be checked after the code has run, before any commands are returned.
@@ -51,7 +53,9 @@ from flowactor.workflow.steps.calls import StepCall
 
 
 class ActorInterpreter:
-    """Runs the code of one actor. The duties of the driver are those for an ``Interpreter``.
+    """Runs the code of one actor.
+
+    The caller must record each activation, and activate again while ``unfinished`` is true.
 
     Args:
         rows: the state after the last message that has ended.
@@ -93,7 +97,7 @@ class ActorInterpreter:
     def activate_in_slices(
         self, now_ns: int, offered: Sequence[Consumed], events: Sequence[RunEvent], level: int
     ) -> Generator[None, None, tuple[tuple[Consumed, ...], tuple[Command, ...]]]:
-        """Go on with the current message. Then handle the messages among ``events``, until one
+        """Continue the current message. Then handle the messages among ``events``, until one
         waits or the activation is full. Returns the consumed part of ``offered``, and the commands.
         ``level`` is the group's level.
 

@@ -30,6 +30,7 @@ from flowactor.codec.payloads.types import find_imported, type_name
 
 _PLAIN: Final = (str, int, bytes, UUID, tuple)
 _UNIONS: Final = (typing.Union, types.UnionType)
+# Shapes beyond this number are not recorded, which bounds the size of a map's head row.
 _SHAPES_MAX: Final = 16
 _LOGGER: Final = logging.getLogger("flowactor")
 
@@ -184,6 +185,7 @@ def key_type_from(shapes: str, where: str) -> KeyType:
 
 
 def _hint_of(shape: Any, where: str) -> Any:
+    """The type for a shape. A plain shape or a missing class gives ``Any``: no conversion."""
     if isinstance(shape, list):
         return tuple[tuple(_hint_of(each, where) for each in shape)]  # type: ignore[misc]
     cls = find_imported(shape) if shape else Any

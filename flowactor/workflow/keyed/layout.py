@@ -9,6 +9,11 @@ A renamed ``Map`` or ``Log`` keeps its rows, because it may be too large to move
 For example, if the map ``items`` is renamed to ``lines``, its rows stay under ``items``, which is
 called its *place*: ``places == {"lines": "items"}``. If the plain attribute ``count`` is renamed to
 ``total``, its single row can move: ``moved == {"total": "count"}``.
+
+A row's key begins with one byte for its kind: ``ATTRIBUTE`` for a plain value, ``HEAD`` for the
+bookkeeping of a collection, and ``ENTRY`` for an item in it. The place follows, as in
+``state._keys_of``, with which this module must agree. ``LAYOUT`` is the key of the list of
+attributes.
 """
 
 from collections.abc import Mapping
@@ -84,6 +89,7 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
     stored_names = {name: name for name, _ in keys} | {
         new: old for old, new in match.renamed.items()
     }
+    # At first every attribute goes into one of these two, whether or not it was renamed.
     places = {}
     moved = {}
     for name, hint in keys:
@@ -115,8 +121,9 @@ def _usual_layout(cls: type, keys: KeyHints, level: int) -> ActorLayout:
 def _encoded(cls: type, keys: KeyHints, places: Mapping[str, str], level: int) -> bytes:
     """Encode the layout row.
 
-    ``keys`` describes the key classes of each ``Map``. ``names``, ``other`` and ``removed`` are the
-    fields of ``Names``, from which later code detects renames. For ``places`` see ``ActorLayout``.
+    ``keys`` describes the key classes of each ``Map``. Later code detects renames from ``names``
+    (the attributes), ``other`` (their earlier names and aliases) and ``removed`` (the names
+    declared as removed). ``places`` has the attributes that are stored under another name.
     """
     if not keys:
         return b""  # any row would make the actor exist

@@ -74,7 +74,7 @@ class MessageInterpreter(Interpreter):
 
     Attributes:
         name: the handler's name.
-        searchable: see ``ActorInterpreter``.
+        searchable: the keys of ``fa.context`` that become search attributes of the actor.
     """
 
     def __init__(
@@ -192,11 +192,14 @@ class MessageInterpreter(Interpreter):
     ) -> None:
         """Call the handler on a new object, and collect its result and the changed rows."""
         actor = _object_of(self._actor, self.info, self._rows)
+        # It collects the reminder rows that the handler changes, and whether the handler asks to
+        # delete the actor. The variable needs no reset, because the task has its own context.
         handling = Handling(self._actor, self._number, self._rows.has_any)
         HANDLING.set(handling)
         result = handler.call(self._actor.around, actor.instance, args, kwargs)
         if handler.is_async:
             result = await result
+        # A call that the handler has forgotten to await fails the message.
         if forgotten := self._scheduler.forgotten.error(result):
             raise forgotten
         if isinstance(self._event, UpdateReceived):

@@ -6,8 +6,8 @@ which ranges it has loaded, so it also knows which keys are absent without readi
 
 The workflow thread receives the first 64 rows with the request, and waits for the engine to read
 any other page (``UserCode.in_engine``). Restarting the handler instead would take quadratic time.
-If another owner has changed the rows in the meantime, the activation is refused because its
-position is stale.
+If another owner has changed the rows in the meantime, the handler's changes are refused, because
+they no longer follow the last entry of the actor's history.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -68,6 +68,7 @@ class StateRows:
 
     def keys(self, prefix: bytes, first: bytes = b"") -> Iterator[bytes]:
         """The keys that begin with ``prefix``, in order, from ``prefix + first`` on."""
+        # ``PAST_ALL`` sorts after anything that can follow the prefix.
         start, stop = prefix + first, prefix + PAST_ALL
         while start < stop:
             end = min(self._known_from(start), stop)

@@ -57,6 +57,10 @@ class _Attribute:
 
     Attributes:
         where, loading: for error messages.
+        hint: the type of the whole attribute.
+        key_hint, entry_hint: the types of a collection's keys and values, or ``Any``.
+        key_type: converts stored keys to their declared class. Unlike ``key_hint``, it may come
+            from an annotation inside ``__init__``.
         declared: the class of its hint, or else of its initial value.
         needs_source: only the source code of ``__init__`` declares the type of its keys, or may
             declare it but is missing.
@@ -125,6 +129,7 @@ def _attribute(definition: ActorDefinition, name: str, initial: object = None) -
     )
 
 
+# Only an annotated attribute is cached, because its form does not depend on its initial value.
 _annotated: Final = lru_cache(1024)(_attribute)
 
 
@@ -268,6 +273,8 @@ class ActorObject:
             if replaces_entries and self._rows.get(attribute.head):
                 cleared.append(attribute.prefix)
         if kept:
+            # This raises ``FieldWouldBeLost`` if an object with such fields may have been replaced
+            # by a copy, which lacks them.
             kept.check(self._definition.name)
         # Delete the old rows of renamed attributes. An empty value deletes a row.
         for place in self._layout.moved.values():

@@ -1,12 +1,12 @@
 """Children: runs that another run starts, and that end with it unless it says otherwise.
 
-Cancelling ``execute_child`` spares a child that is to be abandoned. Otherwise cancelling the parent
-would defeat that policy.
-
 A start is a message in the parent's outbox. Its *answer* says whether the child was created, and
 its *reply* brings the child's outcome. ``start_child`` waits for the answer, and ``execute_child``
 for the reply. The child's ids are derived from the message's key, so every replay gets the same
 ids.
+
+Cancelling ``execute_child`` spares a child that is to be abandoned. Otherwise cancelling the parent
+would defeat that policy.
 
 A run keeps the *level* (the version of the rules) at which it started, and its history must replay
 unchanged. So the branches for older levels must stay, and a change that workflow code can observe
@@ -140,7 +140,7 @@ async def _child(
     is_run = scheduler.info.version != ACTOR_VERSION
     is_typed = isinstance(workflow, Call) and is_run and scheduler.level >= LONG_LIVES
     returns = workflow.result_type if is_typed else call.returns
-    keeps_type = call.signature is not None
+    keeps_type = call.signature is not None  # ``returns`` is from the child's own declaration
     outbox = scheduler.outbox
     explicit_id = options.get("id")
     key = outbox.key(task, f"start {call.name}")
@@ -229,6 +229,7 @@ def _start_of(
 
 
 def _if_closed(given: object) -> IfTaken:
+    # The member with the empty value is ``BY_INPUT``, which stands for an omitted option.
     choices = [choice.value for choice in IfTaken if choice.value]
     if given is not None and given not in choices:
         known = ", ".join(map(repr, choices))

@@ -198,6 +198,7 @@ class RunHandle(Generic[R]):
         ends = scheduler.outbox.ends
         sent = self._start or ends.get(self._to)
         if sent is None or isinstance(sent.answer, Rejected):
+            # This replaces requests with a lower ``era``, such as those before continue-as-new.
             sent = ends[self._to] = await send(self._to, AwaitEnd(scheduler.era), has_reply=True)
         try:
             result: R = result_of(await reply_to(sent), self._result_type, self._keeps_type)
@@ -236,7 +237,8 @@ def _checked(reason: object) -> str:
 
 def result_of(end: ReplyReceived, result_type: Any, keeps_type: bool) -> Any:
     """Return the result of another run, or raise how it ended. ``keeps_type`` is true if
-    ``result_type`` comes from that run's own workflow; see ``decode_payload``.
+    ``result_type`` comes from that run's own workflow. The value then keeps its stored class even
+    if the hint no longer names it.
     """
     outcome = end.outcome
     name = f"run {end.workflow_id!r}"

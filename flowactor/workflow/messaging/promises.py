@@ -1,4 +1,8 @@
-"""Promises: values that the outside world gives to a run."""
+"""Promises: values that the outside world gives to a run.
+
+A promise's *key* is part of its token and of the history. A replay must derive the same key, so
+neither formula in ``promise`` may change. The level at which the run started selects the formula.
+"""
 
 from collections.abc import Generator
 from hashlib import blake2b
@@ -53,7 +57,7 @@ class Promise(Generic[T]):
             self._waiting[task] = None
             await suspend(_PromiseWait(self._waiting, task))
         else:
-            await scheduler.count_turn()
+            await scheduler.count_turn()  # lets the scheduler detect an endless loop of such waits
         assert self._answer is not None, "only the answer wakes the task"
         if self._answer.failure is not None:
             _failed_call = promise_call(self._answer.key)  # ``error_sources`` reads this local
@@ -63,7 +67,7 @@ class Promise(Generic[T]):
             self.type,
             "value of the promise",
             keeps_type=True,
-            is_returned=False,
+            is_returned=False,  # a caller has sent the value, rather than a function returning it
         )
         return value
 
@@ -114,8 +118,12 @@ def promise(type: Any) -> Promise[Any]:  # noqa: A002 - the name in the public A
     # The run id is the secret. The rest tells the promises of a run apart.
     drawn = scheduler.random.getrandbits(128)
     if scheduler.level >= STABLE_KEYS:  # the token is the same in a restored cluster
-        call = scheduler.identity_of(task, place) if task and isinstance(place, tuple) else b""
-        key = digest_of(scheduler.identity or info.run_id, f"{drawn:x}", call or place).hex()
+        call_identity = (
+            scheduler.identity_of(task, place) if task and isinstance(place, tuple) else b""
+        )
+        key = digest_of(
+            scheduler.identity or info.run_id, f"{drawn:x}", call_identity or place
+        ).hex()
     else:
         seed = (info.run_id, info.started_ns, place, drawn)
         key = blake2b(repr(seed).encode(), digest_size=16).hexdigest()

@@ -79,10 +79,13 @@ class Call:
     name: str
     arguments: bytes
     result_type: Any
+    # A ``version`` of 0 means the newest version, and a ``timeout_ns`` of 0 means no timeout.
     version: int = 0
     filing: Filing | None = None
     timeout_ns: int = 0
     place: QueuePlace | None = None
+    # If it is set, repeating the start with the same id gives the same run id, even after a
+    # restore.
     start_key: str = field(default="", repr=False)
     """See ``extending.repeatable``."""
 
@@ -157,7 +160,7 @@ class Call:
         check_filing(start.filing or Filing())
         place = start.place
         arguments = start.arguments
-        if start.digest:  # see ``to_shared_bytes``
+        if start.digest:  # not a digest here: ``to_shared_bytes`` stores the description in it
             value = HEAD + without_context(arguments) + start.digest
             arguments = with_context(value, context_of(arguments))
         return Call(

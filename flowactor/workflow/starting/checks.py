@@ -1,4 +1,7 @@
-"""Checks of the values that describe queues and schedules."""
+"""Checks of the values that describe queues and schedules.
+
+Replays compare error messages, so ``worded`` gives older runs the earlier form of a phrase.
+"""
 
 import datetime as dt
 import re
@@ -33,6 +36,7 @@ def checked_count(what: str, count: object, least: int = 1, most: int = _COUNT_M
 
 
 def checked_seconds(what: str, span: object, least: float = 0) -> float:
+    """Convert a duration to seconds, or raise ``InvalidInput``. False counts as 0."""
     seconds = span.total_seconds() if isinstance(span, dt.timedelta) else span
     if not isinstance(seconds, int | float) or span is True or not least <= seconds <= _SECONDS_MAX:
         raise InvalidInput(

@@ -25,6 +25,7 @@ from flowactor.workflow.starting.cron_spelling import (
 )
 
 _EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
+# How far ``old_timer_time`` searches. Leap days can be eight years apart.
 _OLD_TIMER_HORIZON: Final = dt.timedelta(days=8 * 366)
 
 
@@ -83,6 +84,7 @@ class Cron:
         minute, hour = self.fields[-5:-3]
         is_fixed = not minute.startswith("*") and not hour.startswith("*")
         times = self._fixed(moment, zone) if is_fixed else self._on_the_clock(moment, zone)
+        # ``groupby`` removes consecutive duplicates.
         return (time for time, _ in groupby(times) if time > moment)
 
     def _fixed(self, moment: dt.datetime, zone: dt.tzinfo) -> Iterator[dt.datetime]:

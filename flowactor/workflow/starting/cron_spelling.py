@@ -47,6 +47,7 @@ _WHOLE_EXPRESSIONS: Final = (
     ),
     (r"(CRON_)?TZ=.*", "pass the time zone separately, as timezone='Europe/Paris'"),
     (
+        # "cron(...)", or six fields with "?" as the third or fifth, where EventBridge has its days.
         r"cron\(.*|(\S+ ){2}\? (\S+ ){2}\S+|(\S+ ){4}\? \S+",
         (
             "this looks like an Amazon EventBridge expression, whose last field is the year: write"
@@ -57,6 +58,7 @@ _WHOLE_EXPRESSIONS: Final = (
 )
 """Patterns of expressions that cannot be translated, each with its advice."""
 _TERMS: Final = (
+    # The hashed or random values of other tools, such as H, H(0-29), R and 0~30.
     (r"H([(/].*)?|R|.*~.*", "write a fixed value, and use a schedule's jitter to spread the load"),
     (r"\d+W", "the nearest weekday is not supported: write a fixed day, or LW for the last one"),
     (r"L-\d+", "counting back from the end of the month is not supported: write L or a fixed day"),
@@ -89,6 +91,7 @@ def oversized_step(expression: str) -> str:
     """A term such as ``*/90`` in the minutes, which matches a single value. Empty if there is none.
     ``expression`` has the standard spelling.
     """
+    # Pair the fields from the end, because the seconds in front are optional.
     for field, values in zip(expression.split()[::-1], reversed(_RANGES.values()), strict=False):
         for term in field.split(","):
             step = term.partition("/")[2]

@@ -71,8 +71,9 @@ def check_keywords(
                 " the parameter does not get this value. Pass the argument by position, or rename"
                 " the parameter. If you mean the option, pass the parameter's default by position"
             )
-            is_alone = may_refuse and not args and not is_named and has_level(AMBIGUOUS_KEYWORDS)
-            if is_alone and _fits(value, signature.hints[name]):
+            # Older runs were not refused, and must replay that way.
+            is_strict = may_refuse and not args and not is_named and has_level(AMBIGUOUS_KEYWORDS)
+            if is_strict and _fits(value, signature.hints[name]):
                 raise TypeError(text)
             if inside():  # a warning filter could raise an error on some nodes only
                 logger.warning("%s", text)

@@ -69,6 +69,7 @@ class Queue:
         where = f"queue {checked_label('queue', self.name)}"
         if checked_count(f"{where}: shards", self.shards, 1, QUEUE_SHARDS_MAX) > 1:
             where += f" with {self.shards} shards"
+        # The concurrency and the rate are divided among the shards, and each needs at least 1.
         if self.concurrency is not None:
             checked_count(f"{where}: concurrency", self.concurrency, self.shards)
         if self.per_key is not None:
@@ -142,9 +143,11 @@ def place_of(queue: object, key: object, priority: object) -> QueuePlace | None:
                 " by position"
             )
         return None
-    name = checked_key("" if key is None else key)
-    rank = checked_count("priority", priority or 0, -QUEUE_PRIORITY_MAX, QUEUE_PRIORITY_MAX)
-    return QueuePlace(queue_name(queue), name, rank)
+    valid_key = checked_key("" if key is None else key)
+    valid_priority = checked_count(
+        "priority", priority or 0, -QUEUE_PRIORITY_MAX, QUEUE_PRIORITY_MAX
+    )
+    return QueuePlace(queue_name(queue), valid_key, valid_priority)
 
 
 def checked_key(key: object) -> str:

@@ -86,6 +86,7 @@ def is_same_input(signature: Signature, recorded: bytes, given: bytes) -> bool:
 
 
 def _decoded(signature: Signature, data: bytes, other: bytes) -> _Part:
+    """Decode ``data`` twice. The second time, model fields that ``other`` lacks count as unset."""
     return _Part(_values(signature, data), _values(signature, with_new_fields_unset(data, other)))
 
 
@@ -98,6 +99,7 @@ def _values(signature: Signature, data: bytes) -> tuple[Any, ...]:
 def _completed(signature: Signature, arguments: list[_Part], count: int) -> Iterator[_Part]:
     """The first ``count`` arguments, with the defaults of those that are missing."""
     for index, name in enumerate(signature.names[:count]):
+        # ``LEFT_OUT`` marks a skipped parameter whose default cannot be stored.
         if index < len(arguments) and arguments[index].value is not payloads.LEFT_OUT:
             yield arguments[index]
             continue
@@ -191,6 +193,7 @@ def _is_equal(a: Any, b: Any) -> bool:
 
 
 def _encoded(value: Any) -> bytes:
+    """Return bytes that do not depend on the form of the encoding or on the order of dicts."""
     return comparable(payloads.encode_unlimited(value, _WHERE))
 
 

@@ -82,6 +82,7 @@ def _bound(time: dt.date | None) -> Any:
 
 def _dates(dates: Iterable[dt.date]) -> tuple[dt.date, ...]:
     given: object = dates
+    # ``[None]`` makes a value that is not iterable fail the check below.
     found: list[Any] = [*given] if isinstance(given, Iterable) else [None]
     if not all(type(each) is dt.date and each.year in YEARS for each in found):
         raise InvalidInput(
@@ -153,6 +154,7 @@ class Schedule(_Unstored):
     """
 
     name: str
+    # The encoded call. Equality ignores the descriptions of its arguments' classes.
     start: bytes = field(
         converter=_start, eq=without_descriptions, repr=lambda data: Call.from_bytes(data).name
     )
@@ -255,6 +257,7 @@ class Schedule(_Unstored):
             step = dt.timedelta(seconds=self.every)
             first = (moment - _EPOCH) // step + 1
             return (_EPOCH + step * number for number in count(first))
+        # Code that began at an older level must replay with the earlier daylight saving rule.
         rule = Cron.times_after if has_level(ONE_CRON) else Cron.old_schedule_times
         times = merge(*(rule(Cron(each, self.timezone), moment) for each in self.cron))
         return (time for time, _ in groupby(times) if time > moment)

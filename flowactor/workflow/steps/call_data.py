@@ -78,6 +78,7 @@ def inputs_of(function: object, args: tuple[Any, ...]) -> tuple[tuple[Any, ...],
 
 def data_digest(function: object, args: tuple[Any, ...]) -> bytes:
     """Eight bytes that differ if two calls have different data."""
+    # The arguments have no size limit, and both caches start empty. Each digest begins at depth 0.
     walk = _Walk(math.inf, {}, {})
     return _joined([walk.digest(args, 0), walk.digest(function, 0)])
 
@@ -280,8 +281,8 @@ def _attributes_of(value: object) -> dict[str, Any]:
         state: Any = object.__getstate__(value)
     except TypeError:  # it is implemented in C
         return {}
-    own, slots = state if isinstance(state, tuple) else (state, None)
-    return {**(own or {}), **(slots or {})}
+    instance_dict, slots = state if isinstance(state, tuple) else (state, None)
+    return {**(instance_dict or {}), **(slots or {})}
 
 
 class _Pickled:

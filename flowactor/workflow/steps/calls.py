@@ -44,6 +44,8 @@ class StepCall:
     """A step that the owner can execute.
 
     Attributes:
+        signature: None if the function has no usable one. Its values are then untyped.
+        where: names the step in error messages.
         is_plain: the function is not async, so it may block the thread that calls it.
         in_process: it must run in a process of its own.
         loop: the kind of event loop that it needs; None means the App's default.
@@ -120,7 +122,7 @@ class StepCall:
         return await self._await_body()
 
     async def _await_body(self) -> bytes:
-        with StepBody(is_plain=False):
+        with StepBody(is_plain=False):  # raises if the body calls a step without awaiting it
             result = self._call()
             if inspect.isawaitable(result):
                 result = await _awaited(result)
@@ -326,6 +328,8 @@ class _InStep:
         self._info = info
 
     def __enter__(self) -> None:
+        # The body gets its own copies of the decimal context and of asgiref's locals. ``_own`` has
+        # the tokens that restore the originals.
         self._own = own_thread_state()
         self._token = _STEP_INFO.set(self._info)
         if self._info.reporter is not None:

@@ -11,8 +11,8 @@ of each name had returned, and each checkpoint notes the heartbeat before it and
 arguments. The counts say where a resumed loop continues. The digests reveal a body that repeats
 calls although it has read its heartbeat, such as the setup before its loop.
 
-These notes are inside the payloads, so they are recorded and encrypted together with them. Nodes
-convert them for older workers.
+This data is the *note* of a heartbeat or checkpoint. Notes are inside the payloads, so they are
+recorded and encrypted together with them. Nodes convert them for older workers.
 
 **What a change must preserve.** A wrong number gives a call another call's result. The tests are in
 ``tests/workflow/steps/test_checkpoint_positions.py``.
@@ -42,6 +42,7 @@ from flowactor.machine.level import CHECKPOINT_DATA, CHECKPOINT_POSITIONS
 POSITION_BYTES_MAX: Final = 16 * 1024
 """The size that a position may add to the details of a heartbeat."""
 
+# CBOR tag 27, and an array of three items: this name, the payload, and [note, size of the note].
 _HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps("fa.position")
 _TAIL_BYTES: Final = 3
 """The bytes after a note: one byte of CBOR header, and two for the size of the note."""

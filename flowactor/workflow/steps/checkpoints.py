@@ -2,22 +2,22 @@
 
 A call's key consists of its name, the number of earlier calls with that name, and the key of the
 enclosing call: ``plan``, ``plan#1``, ``plan#1/search``. Each task of a LangGraph graph counts
-like an enclosing call (``graph_tasks``). An attempt that resumes from a heartbeat continues the
-counts of that heartbeat (``checkpoint_positions``).
-
-Each checkpoint also stores a digest of its call's data (``call_data``). A call with other data gets
-the result all the same, with a warning.
-
-**Why only a warning.** The next time window looks exactly like a fresh timestamp, and the next item
-like a fresh request id. Calling the function again would pay twice for the latter, and failing
-would stop steps that work. Looking for another checkpoint with equal data would silently skip the
-second of two equal items.
+like an enclosing call (``graph_tasks``).
 
 **Resuming.** A step fetches pages 0 to 2, sends a heartbeat after each, and crashes. The next
 attempt reads the heartbeat and begins at page 3, so its first call must get the key ``fetch#3``.
 For that, a heartbeat carries a *position*: its own number (the *beat*) and the counts by name. A
 checkpoint carries its *origin*: the beat before it, and digests of its arguments. Both are *notes*
 attached to the payload. Keys are stored, so their format must not change.
+
+There are two digests. One covers the simple arguments, and helps a resumed attempt to number its
+calls (``checkpoint_positions``). The other covers the call's data more fully (``call_data``). A
+call with other data gets the result all the same, with a warning.
+
+**Why only a warning.** The next time window looks exactly like a fresh timestamp, and the next item
+like a fresh request id. Calling the function again would pay twice for the latter, and failing
+would stop steps that work. Looking for another checkpoint with equal data would silently skip the
+second of two equal items.
 
 **What a change must preserve.** The key alone selects a result, so a wrong count returns another
 call's result. ``test_checkpoints.py`` and ``test_checkpoint_positions.py`` in

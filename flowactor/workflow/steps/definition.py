@@ -9,6 +9,10 @@ A step is identified by the path of its task, its name, and the number of times 
 used that name. Matching results by their order of arrival would break whenever two branches changed
 their relative speed.
 
+An *activation* delivers some events to the workflow code, and its commands are recorded together. A
+run keeps the *level* (the version of the rules) at which it started, so the branches for older
+levels must stay. ``worded`` gives older runs the earlier form of an error message.
+
 The path of a step, 15 of 20. Next: ``machine.advance``.
 """
 
@@ -172,6 +176,7 @@ class _Plan:
     name: str
     function: Callable[..., Any]
     retry: RetryRule
+    # For these two timeouts and for ``heartbeat`` (in seconds), 0 means no limit.
     start_to_close_ns: int = 0
     schedule_to_close_ns: int = 0
     # True for ``fa.compute``.
@@ -182,10 +187,12 @@ class _Plan:
     slots: int = 1
     heartbeat: float = 0.0
     on: str = ""
+    # The queue, key and priority with which each attempt waits, if any.
     place: QueuePlace | None = None
     # How long to wait for a cancelled body; 0 abandons it.
     cleanup_ns: int = 0
     after_repair: AfterRepair | None = None
+    # True while ``function`` is a test's fake.
     is_replaced: bool = False
     declared: "_Plan | None" = None
     where: str = field(init=False)
@@ -896,15 +903,15 @@ class AwaitedStep(Wait):
         prefix = ""
         if self._scheduler.level >= STABLE_KEYS:
             prefix = key_prefix(run_id, self.key, self._identity, self._first_arguments)
-        body = plan.declared or plan
+        body_plan = plan.declared or plan
         return StepCall(
             plan.name,
-            body.function,
+            body_plan.function,
             self.arguments,
             self.signature,
             plan.where,
-            body.is_plain,
-            body.in_process,
+            body_plan.is_plain,
+            body_plan.in_process,
             plan.loop,
             plan.slots,
             plan.heartbeat,
@@ -914,7 +921,7 @@ class AwaitedStep(Wait):
             plan.on,
             self.task.values,
             self._scheduler.around,
-            body.is_replaced,
+            body_plan.is_replaced,
             prefix,
         )
 
