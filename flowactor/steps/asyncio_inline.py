@@ -3,6 +3,8 @@ where all code shares one thread and time is virtual.
 
 The loop has timers, tasks, and callbacks from threads. It has no sockets, subprocesses or signals:
 there is no real world for them either.
+
+The *body* is the coroutine that is passed to ``run_asyncio``. Each body gets a new loop.
 """
 
 import asyncio
@@ -67,6 +69,7 @@ class _InlineLoop(asyncio.BaseEventLoop):
         return dropped
 
     def select(self, timeout: float | None) -> list[Any]:
+        # asyncio passes 0 if it has callbacks to run right now.
         if timeout != 0:
             self.stop()
         return []
@@ -100,6 +103,7 @@ class _InlineLoop(asyncio.BaseEventLoop):
 
     async def _proceed(self) -> None:
         """Run what is due, then wait until something else is."""
+        # Replace the event first, so that a ``_wake`` from the callbacks below is not lost.
         self._woken = trio.Event()
         with _in_asyncio():
             self.run_forever()

@@ -4,6 +4,8 @@ A blocked loop cannot report anything itself. So a separate thread samples it fo
 while steps run, without changing it. Each sample is called a *look*. It reads the loop's current
 *turn*: the number of the loop's iteration, and the running task. If successive looks find the same
 turn, that task has not yielded in between.
+
+A *pass* is one iteration of a loop, and a *body* is one execution of a step's function.
 """
 
 import asyncio
@@ -45,7 +47,7 @@ class _Block:
     Attributes:
         place: the line of user code at the first look.
         is_known: the loop's ``on_block`` has been called.
-        is_reported: the observer has been told about this line.
+        is_reported: ``_tell`` has handled it, which happens only once it has ended or lasted long.
     """
 
     turn: Turn
@@ -61,6 +63,7 @@ class WatchedLoop(Protocol):
 
     thread: int
     block: _Block | None
+    """The turn in which the last look found a step running. Only ``BlockWatch`` changes it."""
     on_block: Callable[[str], None]
     """Called by the watching thread with the name of a step that blocks the loop."""
 
@@ -79,11 +82,13 @@ class WatchedTrio(trio.abc.Instrument):
         self.block: _Block | None = None
         self.on_block: Callable[[str], None] = lambda _: None
         self._passes = 0
+        # The object is thread-local. This is its dictionary for the loop's thread, which the
+        # watching thread can read too.
         self._context: Final[dict[str, Any]] = vars(GLOBAL_RUN_CONTEXT)
         trio.lowlevel.add_instrument(self)
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002
-        """See ``trio.abc.Instrument``."""
+        """Count a pass. Trio calls this once in each iteration of its loop."""
         self._passes += 1
 
     def turn(self) -> Turn | None:
@@ -92,7 +97,7 @@ class WatchedTrio(trio.abc.Instrument):
         return None if task is None else (self._passes, task)
 
     def info(self, turn: Turn) -> StepInfo | None:
-        """See ``WatchedLoop``."""
+        """Find the step in the context variables of the turn's task."""
         return step_info_of(turn[1].context)
 
 
@@ -114,6 +119,7 @@ class WatchedAsyncio:
 
     def info(self, turn: Turn) -> StepInfo | None:
         """See ``WatchedLoop``."""
+        # Python 3.11 hides a task's context, so flowactor attaches it as ``step_context``.
         context = getattr(turn[1], "step_context", None)
         return None if context is None else step_info_of(context)
 

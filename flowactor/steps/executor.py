@@ -104,9 +104,14 @@ class IsolatedSteps:
 
     def is_on_executor(self, call: StepCall) -> bool:
         """True if the body runs on one of the app's executors."""
+        # ``on`` is the step's label. A replaced function is a test's fake, which other processes
+        # cannot import.
         return call.on in self._executors and not call.is_replaced
 
     def _place_for(self, job: Job) -> BodyRunner:
+        """Choose the job's place. Also wake the watchdogs, and register the job for the limit on
+        Django's connections.
+        """
         # ``stir`` wakes a watchdog thread, which rests while there is no work.
         GIL_WATCH.stir()
         limit_connections(job)
@@ -153,11 +158,13 @@ def open_steps(
     back = current_loop().inbox
     watch = BlockWatch(clock, own_slots, back, observer)
     with ExitStack() as closing:
+        # The callbacks run in reverse order, so these two follow the closing of all places.
         closing.callback(close_spare_connections)
         closing.callback(watch.close)
 
         def own_loops(place: type[OwnLoops], kind: type[LoopThread]) -> OwnLoops:
-            pass_end = PassEnd()
+            """Create a pool of the class ``place``, whose threads have the class ``kind``."""
+            pass_end = PassEnd()  # flushes the queues to those threads
             loops = place(kind, pass_end, back, watch)
             trio.lowlevel.add_instrument(pass_end)
             closing.callback(loops.close)

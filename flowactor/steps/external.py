@@ -7,6 +7,8 @@ failures come back.
 A ``Job`` is one attempt of a step, and its *body* is the step's function. Only the caller for which
 ``job.take`` returns True may run the body, since the node may give the job up at any time.
 ``job.settle`` delivers the outcome, and must be called in the node's event loop.
+
+A step chooses its executor by a *label*, which is its option ``on=``.
 """
 
 import pickle
@@ -68,6 +70,7 @@ class ExternalExecutor:
         """Queue the job for the executor's thread, and start that thread on first use."""
         if self._thread is None:
             name = f"flowactor executor {self._label}"
+            # The empty context keeps the first job's context variables out of the thread.
             thread = threading.Thread(
                 target=Context().run, args=(keep_running, self._serve), name=name
             )
@@ -119,9 +122,11 @@ class ExternalExecutor:
         The job is taken only after the executor has been created, because taking it starts its
         timeout.
         """
+        # A job is already taken if the node has given it up, or ``_abandon_all`` has failed it.
         if job.is_taken or self._is_closed:
             self._jobs.discard(job)
             return
+        # ``ready`` becomes the executor, or else the failure with which the job ends.
         if job.call.heartbeat:
             ready: Executor | Outcome = encode_failure(
                 _no_reports(job.call.name, self._label, "have a heartbeat timeout")

@@ -40,7 +40,7 @@ from flowactor.workflow.steps.calls import current_step
 class HostLoop(ABC):
     """Bodies share events, channels and connection pools with the program.
 
-    The first methods are called in the event loop of the node, the others in the program's loop.
+    The public methods and ``_settle`` run in the node's event loop, the others in the program's.
     """
 
     cancels = True  # tells the node that a body can be asked to end
@@ -97,7 +97,7 @@ class HostLoop(ABC):
 
     @abstractmethod
     def _look(self) -> WatchedLoop:
-        """The loop as ``BlockWatch`` sees it."""
+        """Start counting the loop's iterations, and return the view that ``BlockWatch`` samples."""
 
     def _begin(self, job: Job, context: Context) -> None:
         if self._watched is None:
@@ -251,6 +251,7 @@ class _AsyncioHost(HostLoop):
 
 
 def _lost_its_task(job: Job) -> Failure:
+    """Return a failure that counts towards the retry limit, unlike that of ``_cut_off``."""
     text = f"the event loop of step {job.info.name} was closed, or other code cancelled its task"
     return encode_failure(Unavailable(text))
 
@@ -259,7 +260,8 @@ def _cut_off(job: Job, error: Failure | None = None) -> Failure:
     """The program cancelled the body or closed its event loop, as it does when it shuts down. The
     attempt does not count. ``error`` is what the body raised in response.
     """
-    # Groups and runs under older replicated rules count every attempt.
+    # A level is a version of the replicated rules. Every attempt counts if the group is at an
+    # older level, or if the run started at one.
     if min(job.info.level, job.call.run_level) < ONLY_FAILURES_COUNT:
         return error or _lost_its_task(job)
     return evolve(_lost_its_task(job), cause=error, was_cut_off=True)

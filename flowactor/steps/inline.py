@@ -2,6 +2,9 @@
 
 A simulation needs all code in one thread, and a mock clock would jump ahead of other threads. Only
 the place of a body differs from production: it is started, timed out and cancelled as a ``Job``.
+
+A *body* is one execution of a step's function, and a *plain* function is not async. The app's
+*lifespan* is a context manager that yields the resources that its steps share.
 """
 
 import asyncio
@@ -60,7 +63,7 @@ class InlineSteps:
     async def open_resources(
         self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
     ) -> None:
-        """See ``StepExecutor``."""
+        """Enter the lifespan in a task of ``tasks``, and store its value in ``resources``."""
         if REAL_STEPS.get() is not None:
             await trio.lowlevel.checkpoint()
             return
@@ -92,7 +95,7 @@ class InlineSteps:
 class _ThisLoop:
     """The ``BodyRunner`` that gives each job a task in the current event loop."""
 
-    cancels = True
+    cancels = True  # tells the node that a body can be asked to end
 
     def __init__(self, start_soon: Callable[..., None], default_loop: LoopKind) -> None:
         self._start_soon: Final = start_soon
@@ -119,4 +122,5 @@ class _ThisLoop:
             else:
                 outcome = await perform(call, job.info, scope, _STOPS, in_asyncio=in_asyncio)
         finally:
+            # This also returns the job's slots. The outcome is None if the body was stopped.
             job.settle(outcome)

@@ -35,7 +35,7 @@ class Job:
         begun: when the body began, by the clock of the node's event loop; infinite until then.
         waited: the seconds for which the body has been held back since it began. They do not
             count toward its time limit.
-        outcome: settled in the node's event loop.
+        outcome: settled in the node's event loop, with None if the body was cancelled.
         running: what the place needs to cancel the body. Only the place uses it.
     """
 
@@ -66,6 +66,7 @@ class Job:
         """Return True if ``taker`` must run the body. For any thread."""
         if self._takers:
             return False
+        # Set this first, so that no thread sees a running body without its start time.
         self.begun = self._now()
         self._takers.append(taker)
         return self._takers[0] is taker
@@ -115,6 +116,7 @@ class Job:
         """
         if not self.is_taken:
             ended = self.ended
+            # ``_end`` will call it again, but the slots must be returned only once.
             self.ended = lambda: None
             ended()
 
@@ -167,7 +169,7 @@ class BegunJob:
 
 
 async def attend(job: Job, place: BodyRunner) -> Outcome | None:
-    """Run the job at ``place`` and wait for its outcome; see ``StepExecutor.run``.
+    """Run the job at ``place`` and wait for its outcome. Return None after a timeout.
 
     The time limit counts from the beginning of the body, which may be late on a busy node, and
     stops while the body is held back. A cancelled body has ``STEP_GRACE_SECONDS`` to clean up. Then
@@ -199,7 +201,7 @@ async def _end(job: Job, place: BodyRunner) -> Outcome | None:
     if job.outcome.done:
         return job.outcome.result()
     taker = job.give_up()
-    if taker is None:
+    if taker is None:  # the body never began, so no place will call ``settle``
         job.ended()
         return None
     if place.cancels:

@@ -134,7 +134,7 @@ class LoopThread(ABC):
             self._serve()
         except BaseException as error:  # noqa: BLE001  # a body broke the loop; the node keeps running
             reason = repr(error)
-            self._back.put(self.opened.fail, error)
+            self._back.put(self.opened.fail, error)  # has no effect if the loop had opened
         for job in list(self._jobs):
             text = f"the event loop of step {job.info.name} ended: {reason}"
             self._end(job, encode_failure(Unavailable(text)))
@@ -144,6 +144,9 @@ class LoopThread(ABC):
         self._back.flush()
 
     def _end(self, job: Job, outcome: Outcome | None) -> None:
+        """Send a job's outcome to the node, at most once. Unlike ``end``, this leaves the loop
+        running.
+        """
         if job in self._jobs:
             self._jobs.remove(job)
             self._back.put(job.settle, outcome)
@@ -182,6 +185,7 @@ class TrioThread(LoopThread):
         self._watch(WatchedTrio())
         self._ending = trio.Event()
         resources = self._open_resources()
+        # The nursery is inside, so all bodies end before their resources are closed.
         async with resources as self._resources.value, trio.open_nursery() as self._bodies:
             self._take_jobs(waker())
             await self._ending.wait()

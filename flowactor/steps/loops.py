@@ -33,10 +33,8 @@ from flowactor.workflow import Lifespan, Resources
 class OwnLoops:
     """Event loops in threads of the node, for the bodies that are written for Trio.
 
-    One loop gets all bodies. If one of them blocks it, so that it does not begin the next ones in
-    time, four other loops are offered one body each, then sixteen, as these may block, too. The
-    first loop that turns out to be free gets all others. Bodies that have begun stay where they
-    are. Steps that were found blocking get a loop for each body from then on.
+    One loop gets all bodies until it is blocked. Each loop enters the app's *lifespan*, a context
+    manager that yields the *resources* that its bodies share, such as clients.
 
     To learn when a loop is free, this class queues ``loop.answer`` behind the loop's jobs. When
     those have ended, ``answered`` is called here. Offering a job to several loops is safe,
@@ -57,7 +55,9 @@ class OwnLoops:
         self._pass_end: Final = pass_end
         self._back: Final = back
         self.lifespan: Lifespan | None = None
-        self._first: LoopThread | None = None  # plain functions use its resources
+        # The loop of ``open_resources``, whose resources also serve the steps that are not async.
+        # None if this pool has no lifespan.
+        self._first: LoopThread | None = None
         self._loops: Final[set[LoopThread]] = set()
         # The loop that gets new jobs. None before the first job, and after that loop was blocked or
         # has ended. While ``_tried`` is not 0, new jobs then wait for a loop that is free.
@@ -77,7 +77,7 @@ class OwnLoops:
         await self._first.opened.wait()
 
     def begin(self, job: Job) -> None:
-        """See ``BodyRunner``."""
+        """Offer the job to a loop, or keep it until one is free."""
         step_name = job.info.step[1]
         if step_name in self._blocking and len(self._loops) < STEP_LOOPS_MAX:
             self._begin_alone(job)
@@ -123,7 +123,7 @@ class OwnLoops:
         return waiting
 
     def _free(self) -> LoopThread:
-        """Return a loop without bodies."""
+        """Take a spare loop, or start one. Raises ``RuntimeError`` if no thread can start."""
         if self._spares:
             return self._spares.pop()
         return self._start(Resources())
@@ -176,7 +176,7 @@ class OwnLoops:
             self._spares.remove(loop)
 
     def found_blocking(self, step: str) -> None:
-        """See ``LoopOwner``."""
+        """From now on, give each body of this step a separate loop."""
         self._blocking.add(step)
 
 

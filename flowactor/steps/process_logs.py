@@ -2,6 +2,9 @@
 
 The node's process has the configuration: it sends its levels with each job, and its filters and
 handlers get the records. So each record is handled once, wherever the program sets up logging.
+
+``logger.logger`` is the standard logger behind ``fa.logger``. The node collects the log of each run
+with a filter on it, which also gets lines that are below the level for handlers.
 """
 
 import logging
@@ -95,6 +98,7 @@ class LogForwarder(logging.Handler):
             yield
         finally:
             for each in _loggers():
+                # A logger that the block has created gets the defaults.
                 each.handlers, each.filters, each.propagate = before.get(each, ([], [], True))
                 each.disabled = False
             logging.root.addHandler(self)
@@ -136,6 +140,7 @@ class LogForwarder(logging.Handler):
         """Send a record to the node. Without ``is_for_handlers``, it only goes to its run's log."""
         try:
             info = current_step()
+            # A reporter works only in its own process. ``handle_records`` inserts the node's.
             info = info and evolve(info, reporter=None)
             self._send(pickle.dumps((info, _fields_of(record), is_for_handlers)))
         except Exception:  # noqa: BLE001  # as in every handler
@@ -163,5 +168,5 @@ def _packed(value: Any) -> Any:
     try:
         data = pickle.dumps(value)
     except Exception:  # noqa: BLE001  # users' classes may raise anything
-        data = b""
+        data = b""  # cannot be unpickled, so ``_unpacked`` uses the string
     return data, repr(value)

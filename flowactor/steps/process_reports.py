@@ -47,11 +47,12 @@ class ReportWriter:
 
     def write(self, kind: ReportKind, data: bytes = b"") -> None:
         """Send one message."""
-        sender = os.getpid(), next(self._numbers)
+        message_id = os.getpid(), next(self._numbers)
+        # An empty message still needs one chunk.
         for start in range(0, len(data) or 1, _CHUNK_BYTES):
             chunk = data[start : start + _CHUNK_BYTES]
             is_last = start + _CHUNK_BYTES >= len(data)
-            head = _HEAD.pack(*sender, kind if is_last else ReportKind.PART, len(chunk))
+            head = _HEAD.pack(*message_id, kind if is_last else ReportKind.PART, len(chunk))
             os.write(self._descriptor, head + chunk)
 
 
@@ -89,11 +90,11 @@ class PipeReporter:
         self._writer: Final = writer
 
     def begin(self) -> None:
-        """See ``Reporter``."""
+        """Start the node's heartbeat timeout, by sending a heartbeat without details."""
         self.heartbeat(b"")
 
     def add_wait(self, seconds: float) -> None:
-        """See ``Reporter``."""
+        """Do nothing, because a body in a process does not share the GIL with other bodies."""
 
     def set_waiting(self, is_waiting: bool) -> None:
         """See ``Reporter``. Nothing holds back a body in a process."""

@@ -1,14 +1,14 @@
 """Worker processes for plain functions that compute for a long time. They run in parallel, and are
 killed with everything that they have started when they are cancelled.
 
-The node starts a small *guard* process, which forks the worker. There are three channels. ``_jobs``
-carries pickled attempts to the worker, and ``_reports`` brings back logs, heartbeats and outcomes.
+The node starts a small *guard* process (``worker_guard``), which forks the worker and cleans up
+after it. There are three channels. ``_jobs`` carries pickled attempts to the worker, and
+``_reports`` brings back logs, heartbeats and outcomes.
 ``_lifeline`` leads to the guard: when the node shuts it or dies, the guard kills the worker, and
 answers with its exit code. Programs that finished attempts have left running are *spared*.
 
 A worker imports the function by name, and exchanges only bytes and log records with the node. The
-timeout starts after the import. A worker exits after 10 idle minutes. Each worker has a parent that
-cleans up after it (``worker_guard``).
+timeout starts after the import. A worker exits after 10 idle minutes.
 
 **Why our own pool.** ``trio-parallel`` kills only the worker, and its workers cannot use
 ``multiprocessing``. ``ProcessPoolExecutor`` cannot cancel a running job, and one dead worker breaks
@@ -115,6 +115,7 @@ class WorkerProcesses:
             ended()
 
     def _take(self) -> "_Worker":
+        """Return the idle worker that was used last, or start a new one."""
         self._idle = [worker for worker in self._idle if worker.is_usable]
         if self._idle:
             return self._idle.pop()
@@ -134,6 +135,15 @@ class _Worker:
     Two tasks use it. ``live`` runs for as long as the process does, and turns its reports into
     ``_ready`` and ``_answer``. The task of each attempt calls ``perform``, which sends the job and
     waits for those two.
+
+    The cancel scope ``_reading`` decides when ``live`` stops reading and ends the process:
+
+    - Busy: ``perform`` has removed the deadline. The attempt's timeout is a separate scope.
+    - Idle: ``perform`` has set the deadline to the idle timeout.
+    - Killed: ``_kill`` has set it to a grace period for the last log records.
+    - Ending: the scope was cancelled by its deadline, by ``retire``, or by ``live`` as it exits.
+
+    A worker that is killed or ending never takes another job.
     """
 
     def __init__(self) -> None:
@@ -151,8 +161,6 @@ class _Worker:
             self._theirs = theirs.pop_all()
         # The guard reads these from its command line by position.
         self._descriptors: Final = lifeline.fileno(), jobs.fileno(), reports.fileno()
-        # Cancelling this scope ends ``live``, and so the worker. Its deadline is the idle timeout,
-        # or the grace period after a kill.
         self._reading: Final = trio.CancelScope()
         self._unsent = b""  # the pickled ``preparation()``, until it is sent with the first job
         self._started: Final = trio.Event()
@@ -166,6 +174,7 @@ class _Worker:
         # The remaining fields belong to the current attempt.
         self._reporter: Reporter | None = None  # if None, heartbeats and stream values are dropped
         self._ready = trio.Event()  # the worker has imported the step, or never will
+        # None here means that the worker has died, which ``perform`` turns into a failure.
         self._answer: Promise[Outcome | None] = Promise()  # only the first ``set`` counts
 
     @staticmethod
@@ -188,7 +197,7 @@ class _Worker:
         self, call: StepCall, info: StepInfo, seconds: float | None
     ) -> Outcome | None:
         """Run one attempt. If it times out, crashes or is cancelled, its processes have ended by
-        the time this returns.
+        the time this returns. The result is None only after a timeout.
         """
         self._reading.deadline = math.inf
         self._reporter, self._ready, self._answer = info.reporter, trio.Event(), Promise()
@@ -320,6 +329,7 @@ class _Worker:
                 self.size_bytes = int(payload)
             elif kind is ReportKind.OUTCOME:
                 self._answer.set(pickle.loads(payload))  # noqa: S301  # from our own worker
+                # If the import has failed, the outcome comes without ``READY``.
                 self._ready.set()
             elif self._reporter is not None and kind is ReportKind.HEARTBEAT:
                 self._reporter.heartbeat(payload)
@@ -328,14 +338,16 @@ class _Worker:
         except Cancelled:  # the run no longer wants the attempt, and is about to cancel it
             self._reporter = None
         except (Overloaded, Refused) as error:
+            # A stream value was rejected. The error cannot be raised in the worker, so end the
+            # attempt with it here.
             self._reporter = None
             self._answer.set(encode_failure(error))
             self._kill()
 
     async def _end(self, guard: trio.Process) -> None:
         """Let an idle worker exit by itself, and then have the guard kill whatever is left."""
-        for line, seconds in ((self._jobs, STEP_GRACE_SECONDS), (self._lifeline, EXIT_SECONDS)):
-            _shut(line)
+        for channel, seconds in ((self._jobs, STEP_GRACE_SECONDS), (self._lifeline, EXIT_SECONDS)):
+            _shut(channel)
             with trio.move_on_after(seconds):
                 await guard.wait()
         try:

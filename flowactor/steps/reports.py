@@ -84,8 +84,8 @@ class AttemptReports:
         is_plain: nothing but an error from here can stop the body.
 
     Attributes:
-        is_recorded: False if the group's level is too low for reports.
-        reports_begin: a queue wants to know when the body begins.
+        is_recorded: False if the group's level (its version of the rules) has no reports yet.
+        reports_begin: a queue wants to know when the body begins. ``begin`` clears it.
         body_end: set when the body has really ended. None unless it has begun, and its run waits
             for its cleanup.
         is_claimed: no other owner can take this attempt over any more, even if it has no body.
@@ -94,7 +94,8 @@ class AttemptReports:
         alive_at: when the body began or sent its last heartbeat; infinite until it begins,
             and while it is held back.
         heartbeats, values_sent, bytes_sent: totals, for the span of the attempt.
-        unreadable: why a checkpoint cannot be opened. The node then parks the run.
+        unreadable: why a checkpoint cannot be opened. The node then parks (suspends) the run.
+        last_details: the details of the last heartbeat of earlier attempts, or empty.
         recorded: the step's checkpoints. It is set before the body begins.
     """
 
@@ -210,7 +211,7 @@ class AttemptReports:
         self._signal()
 
     async def load_checkpoints(self) -> dict[str, bytes]:
-        """See ``CheckpointStore``. The node does other work between two pages, and concurrent
+        """Return all checkpoints by key. The node does other work between two pages, and concurrent
         calls share the pages.
         """
         # ``_loading`` is (checkpoints, next cursor), and the cursor is 0 after the last page.
@@ -224,7 +225,7 @@ class AttemptReports:
         return page
 
     async def save_checkpoint(self, key: str, value: bytes) -> None:
-        """See ``CheckpointStore``. The result is recorded even if the caller is cancelled."""
+        """Record a checkpoint, and wait for that. It is recorded even if the caller is cancelled."""
         await self._ask(self._queue, self.values_sent, key, value)
 
     async def _ask(self, request: Callable[..., None], *args: object) -> Any:
@@ -281,13 +282,13 @@ class AttemptReports:
         self._signal()
 
     def take_holder(self) -> str:
-        """The holder for the next report, if any."""
+        """Return and clear the name of the worker for the next report. Empty if there is none."""
         holder = self._holder
         self._holder = ""
         return holder
 
     def take_begin(self) -> bool:
-        """True if the next report has to say that the body has begun."""
+        """Return True, only once, if the next report has to say that the body has begun."""
         if not self._has_begun:  # another thread may set it at any time
             return False
         self._has_begun = False
@@ -327,6 +328,7 @@ class AttemptReports:
         self._read(add, cursor)
 
     def _queue(self, answer: _Answer, values_sent: int, key: str, value: bytes) -> None:
+        """Add a checkpoint to the list. ``confirm`` or ``close`` will call ``answer``."""
         if self.is_over:
             answer(_attempt_is_over())
         else:
@@ -405,6 +407,7 @@ class AttemptReports:
         due = self._now() + seconds
         while due > self._now():
             await trio.sleep_until(due)
+            # While ``alive_at`` is infinite, this waits for another whole period.
             due = min(self.alive_at, self._now()) + seconds
 
 

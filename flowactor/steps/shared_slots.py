@@ -10,6 +10,11 @@ process that returns slots can reuse them at once, unless another one is starvin
 
 A process is *starving* once it has polled ``_STARVING_POLLS`` times without getting a slot. The
 others then take no slots until the process that has starved longest has had its turn.
+
+A *body* is one execution of a step's function. The base class counts only this process: ``taken``
+is its number of slots, whereas ``_taken`` is the shared column. ``_waiting`` is its queue of
+bodies, and ``_changed`` admits them through ``_claim``. At shutdown it is *draining*: it admits no
+more bodies, and waits for all that were not *abandoned*, for example after a timeout.
 """
 
 import mmap
@@ -90,5 +95,6 @@ class SharedSlots(Slots):
         await super()._wait(count)
 
     def _returned(self, taken: TakenSlots) -> None:
+        # Publish first, because the base class may claim the slots again and update the row.
         self._taken[self._index] = self.taken - taken.count
         super()._returned(taken)

@@ -3,6 +3,9 @@
 A step's *body* is the user's function. ``Slots`` is a fair semaphore for bodies, with support for
 shutdown: *draining* admits no more bodies and waits for those that are running. It does not wait
 for an *abandoned* body, such as a thread that has timed out but cannot be stopped.
+
+``SharedSlots`` overrides ``_claim``, ``_returned``, ``_changed`` and ``_wait`` to share the limit
+between processes. So ``_free`` must change only in the first two.
 """
 
 from collections import deque
@@ -132,7 +135,7 @@ class TakenSlots:
     is_returned: bool = False
 
     def release(self) -> None:
-        """The body has ended."""
+        """Return the slots when the body has ended. A second call would return them twice."""
         self.is_returned = True
         self._slots._returned(self)  # noqa: SLF001  # its other half
 
@@ -143,6 +146,8 @@ class TakenSlots:
         TakenSlots(self._slots, spare).release()
 
     def abandon(self) -> None:
-        """Nobody waits for the body any more. It keeps its slots until it ends."""
+        """Note that nobody waits for the body any more. It keeps its slots until it ends. Call this
+        at most once, and only before ``release``.
+        """
         self.is_abandoned = True
         self._slots._left(self)  # noqa: SLF001

@@ -56,8 +56,10 @@ class WorkerJob:
 
     Attributes:
         module, name: where the worker finds the function.
-        last_details: see ``Reporter``. None if the attempt has no reporter.
-        run_level, context: see ``StepCall``.
+        last_details: the last heartbeat of earlier attempts. None if the attempt has no reporter.
+        levels: the node's log levels.
+        run_level: the version of the replicated rules at which the run started.
+        context: the ``fa.context`` of the code that called the step.
         hooks: the result of ``pickled_hooks``.
     """
 
@@ -151,6 +153,7 @@ def serve(
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):  # closed by the body
                     stream.flush()
+            # The size goes first, because the node decides on recycling when it has the outcome.
             reports.write(ReportKind.SIZE, b"%d" % _resident_bytes())
             reports.write(ReportKind.OUTCOME, pickle.dumps(outcome))
 
@@ -306,6 +309,7 @@ def call_body(
             else:
                 result = run_trio(call.invoke) if loop == "trio" else asyncio.run(call.invoke())
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
+        # The empty tuple means that no error ends the worker, not even ``SystemExit``.
         return failure_of(error, info, ())
-    exit_if_forked(info)
+    exit_if_forked(info)  # a process that the body has forked must not report an outcome too
     return result

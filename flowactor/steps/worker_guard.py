@@ -38,7 +38,7 @@ class _Notice:
 
     def __init__(self) -> None:
         self._memory: Final = mmap.mmap(-1, _NOTICE_BYTES)
-        self.write(True, set())
+        self.write(True, set())  # spare nothing until the worker says otherwise
 
     def write(self, is_busy: bool, ids: set[int]) -> None:
         """A busy worker lists the processes to spare, and an idle worker those to kill."""
@@ -46,6 +46,9 @@ class _Notice:
         self._memory[: len(line)] = line
 
     def read(self) -> tuple[bool, set[int]]:
+        """Return the arguments of the last ``write``. This moves the position, so call it only
+        once, after the worker has ended.
+        """
         state, *ids = self._memory.readline().split()
         return state == b"busy", {int(each) for each in ids if each.isdigit()}
 
@@ -74,7 +77,7 @@ def _guard(worker: int, lifeline: int, notice: _Notice) -> NoReturn:
     finally:
         if kills_group:
             os.killpg(0, signal.SIGKILL)  # without /proc, this is what ends the descendants
-        os._exit(1)
+        os._exit(1)  # the node ignores the guard's own exit code
 
 
 def _wait(worker: int, lifeline: int) -> int | None:
@@ -108,6 +111,7 @@ def _children() -> set[int]:
     for entry in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it is not our child, or it belongs to another user
             child = int(entry.name)
+            # This also reaps the child, and raises for a process that is not our child.
             has_exited = os.waitpid(child, os.WNOHANG)[0] != 0
             if not has_exited:
                 os.kill(child, 0)  # signal 0 only checks the permission

@@ -28,6 +28,8 @@ def ask(worker: Worker, job: Callable[[], T], done: Callable[[T | Any], None]) -
 
 @frozen
 class _Result(Generic[T]):
+    """Wraps the result of a job, so that a result of None differs from an unfinished job."""
+
     value: T
 
 
@@ -66,7 +68,7 @@ class Slices(Generic[T]):
     def _slice(self) -> _Result[T] | None:
         """In the worker, run the job until its next ``yield``. Return None if it has more to do."""
         if self._cancelled:
-            self._work.close()
+            self._work.close()  # ``next`` then raises ``StopIteration``
         try:
             next(self._work)
         except StopIteration as end:

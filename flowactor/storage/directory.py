@@ -67,6 +67,7 @@ class DirectoryDisk:
                 f"the data directory {self._path} is in use by another node process:"
                 " stop that one first, or choose another directory"
             ) from error
+        # The locks of each database, by its name. ``_lock`` is for the directory as a whole.
         self._locks: Final[dict[str, list[FileLock]]] = {}
 
     def connect(self, name: str, *, readonly: bool = False) -> apsw.Connection:
@@ -124,12 +125,12 @@ class DirectoryDisk:
             lock.close()
 
     def open(self, name: str) -> File:
-        """See ``ports.Disk``."""
+        """Open or create a file that is not accessed as a database."""
         path = self._path / name
         return SystemFile(path) if self._vfs is None else VfsFile(self._vfs, str(path), str(path))
 
     def map(self, name: str, size_bytes: int) -> memoryview:
-        """See ``ports.Disk``."""
+        """Map the start of a file into memory. The file is created or extended if necessary."""
         path = self._path / name
         try:
             with path.open("a+b") as file:
@@ -145,11 +146,11 @@ class DirectoryDisk:
         return (self._path / name).exists()
 
     def names(self) -> list[str]:
-        """See ``ports.Disk``."""
+        """Return the sorted names of the files, without subdirectories."""
         return sorted(path.name for path in self._path.iterdir() if path.is_file())
 
     def remove(self, name: str) -> None:
-        """See ``ports.Disk``."""
+        """Unlock and delete a file, if it exists."""
         self._unlock(name)
         try:
             (self._path / name).unlink(missing_ok=True)
@@ -157,7 +158,7 @@ class DirectoryDisk:
             raise StorageError(f"cannot delete {self._path / name} ({error.strerror})") from error
 
     def space(self) -> tuple[int, int]:
-        """See ``ports.Disk``."""
+        """Return the free and the total bytes of the disk, or zeros if they are unknown."""
         try:
             usage = shutil.disk_usage(self._path)
         except OSError:
@@ -165,7 +166,7 @@ class DirectoryDisk:
         return usage.free, usage.total
 
     def exclusive(self) -> bool:
-        """See ``ports.Disk``."""
+        """Return True if each file can have only one connection."""
         return self._vfs is not None
 
     def worker(self, name: str) -> Worker:
@@ -180,8 +181,9 @@ class DirectoryDisk:
         """Unlock the directory. Call it after everything else is closed."""
         for name in list(self._locks):
             self._unlock(name)
-        # If the lock file is the only new file, remove it and the new directories.
-        with suppress(OSError):  # `mv` would put the real directory inside one that was left behind
+        # If the lock file is the only new file, remove it and the new directories. An operator who
+        # then moves the real directory here with ``mv`` would otherwise put it inside this one.
+        with suppress(OSError):
             if set(self.names()) - self._found == {LOCK_FILE}:
                 (self._path / LOCK_FILE).unlink()
                 for path in self._created:

@@ -18,6 +18,7 @@ from flowactor.ports import Disk
 
 LOG_FILE: Final = "log.db"
 _BESIDE: Final = ("-journal", "-wal", "-shm")
+# The next two patterns capture the group and the generation. A state's name omits generation 0.
 _STATE: Final = re.compile(r"state-(\d+)(?:-(\d+))?\.db(?:-journal|-wal|-shm)?")
 _INCOMING: Final = re.compile(r"incoming-(\d+)-(\d+)")
 _COPY: Final = re.compile(r"copy-\d+-\d+-\d+\.db(?:-journal|-wal|-shm)?")

@@ -3,6 +3,8 @@
 It tells a restarted node its cluster, its node id and the addresses of its peers. The directory of
 another node, another cluster or a newer flowactor is refused: a node that uses the log of another
 one could help to elect two leaders.
+
+An *entry* is a row of the table ``fact``, and appears in ``Identity.facts``.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -24,12 +26,15 @@ from flowactor.storage.open_database import open_database, transaction
 
 IDENTITY_FILE: Final = "identity.db"
 OUTDATED: Final = "outdated"
-"""The entry that marks a directory as an old copy. Its value is the latest mark known to others."""
+"""The entry that marks a directory as an old copy. Its value is the latest *mark* (a version
+stamp of this directory) that other nodes know.
+"""
 RESTORING: Final = "restoring"
 """The entry that says that a restore of the cluster is in progress. Its value is the plan."""
 _FIRST_VERSION: Final = 1
 """The storage version of a new directory, which released versions can open."""
 JOINING_FILE: Final = "joining"
+# ``read_identity`` compares this SQL as text, so any edit would make existing files look damaged.
 _COLUMNS: Final = "(key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID"
 _SCHEMA: Final = {name: f"TABLE {name} {_COLUMNS}" for name in ("identity", "fact")}
 
@@ -107,18 +112,18 @@ def open_identity(
         StorageRefused: it belongs to another cluster or node, or to a newer flowactor.
         StorageCorrupt: the file is damaged.
     """
-    found = read_identity(disk)
-    if found is None:
+    owner = read_identity(disk)
+    if owner is None:
         fresh = Identity(cluster, node, now_ns, facts)
         _create(disk, fresh)
         return fresh
-    if (found.cluster, found.node) != (cluster, node):
+    if (owner.cluster, owner.node) != (cluster, node):
         raise StorageRefused(
-            f"{disk.describe()} belongs to node {found.node} of cluster {found.cluster!r}, but this"
+            f"{disk.describe()} belongs to node {owner.node} of cluster {owner.cluster!r}, but this"
             f" is node {node} of cluster {cluster!r}: start that node here, or use another"
             " directory for this one"
         )
-    return found
+    return owner
 
 
 def remember(disk: Disk, facts: Mapping[str, str]) -> None:
@@ -179,6 +184,7 @@ def _opened(disk: Disk) -> Iterator[apsw.Connection]:
         translated(where, connection),
     ):
         connection.execute("PRAGMA locking_mode = EXCLUSIVE").fetchall()
+        # Deleting the journal is what commits, and only EXTRA syncs the directory after that.
         connection.execute("PRAGMA synchronous = EXTRA").fetchall()
         yield connection
 

@@ -34,7 +34,8 @@ class WritePlan:
         starts: the new starts of logs that a snapshot replaces.
         cuts: the first index of the durable entries to delete at the end of each log.
         rows: the rows to write, by group and index.
-        tails: the state of each group after the commit.
+        tails: the state of each group after the commit. Its ``data_bytes`` still includes the
+            stored rows in ``cuts``, which the store subtracts when it deletes them.
 
     Args:
         tail_of: returns the durable state of a group before the commit.
@@ -61,7 +62,7 @@ class WritePlan:
             tail = self.tails[group] = self._tail_of(group).copy()
         if write.snapshot is not None:
             self._install(group, tail, write.snapshot)
-        if write.truncate_from:
+        if write.truncate_from:  # 0 means no truncation
             self._cut(group, tail, write.truncate_from)
         if (state := write.hard_state) is not None:
             self._set_hard_state(group, tail, state)
@@ -102,7 +103,7 @@ class WritePlan:
             )
         if group in self.starts:
             raise AssertionError(f"group {group}: two snapshots in one group commit")
-        self._drop_planned(group, tail, 1)
+        self._drop_planned(group, tail, 1)  # all entries, but not the hard state in row 0
         # If an earlier write of this commit has truncated the log, its cut is recomputed below.
         first_truncated = self.cuts.pop(group, durable.last_index + 1)
         last_stored = min(durable.last_index, first_truncated - 1)
@@ -125,7 +126,7 @@ class WritePlan:
             term=snapshot.term,
             configuration_index=snapshot.configuration_index,
             configuration=records.encode(snapshot.configuration),
-            generation=old_start.generation + 1,
+            generation=old_start.generation + 1,  # selects the received state file
             doomed_first=doomed_first,
             doomed_last=doomed_last,
         )

@@ -161,6 +161,7 @@ class LogStore:
                     "temp_store = MEMORY",
                 ):
                     connection.execute(f"PRAGMA {pragma}").fetchall()
+                # This tells how many frames SQLite has recovered from the WAL, or -1 without one.
                 frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
                 _refuse_lost_commit(connection, max(frames, 0), where)
                 _create_or_check(connection, where)
@@ -332,6 +333,7 @@ class LogStore:
             if not tail.start.index <= index <= tail.last_index:
                 return None
             term = tail.start.term
+            # This yields one entry, or none if ``index`` is the start of the log.
             for entry in self._entries(group, index, index):
                 term = entry.term
             configuration_index, encoded = self._configuration_at(group, index)
@@ -432,7 +434,7 @@ class LogStore:
         """Copy the WAL to the main file, so that it can be overwritten. Raises like ``persist``."""
         with self._guarded():
             self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
-            self._connection.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE, True)
+            self._connection.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE, True)  # resets the counter
 
     def close(self) -> None:
         """Truncate the WAL and close the log. Errors here do not affect durable data.
@@ -527,6 +529,7 @@ class LogStore:
         return start.configuration_index, start.configuration
 
     def _tail(self, group: GroupId) -> Tail:
+        """Return the cached summary of a group's durable log. Copy it before changing it."""
         tail = self._tails.get(group)
         if tail is None:
             with translated(self._where):
@@ -556,6 +559,7 @@ class LogStore:
         for row in ask("SELECT * FROM start WHERE grp = ?"):
             start = LogStart.from_row(row, self._where)
         ((last_index,),) = ask("SELECT max(idx) FROM entry WHERE grp = ?")
+        # After a snapshot, the log may start beyond all of its rows.
         last_index = max(last_index or 0, start.index)
         return Tail(hard_state, start, last_index, self._initial_bytes.get(group, 0), deleted)
 

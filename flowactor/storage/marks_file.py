@@ -113,6 +113,7 @@ def _count(marks: Marks) -> int:
 
 
 def _encoded(number: int, marks: Marks) -> bytes:
+    """Encode one place. ``number`` counts the writes to the file, and is not a mark's count."""
     others = {str(node): str(mark) for node, mark in sorted(marks.others.items())}
     data = (
         json.dumps({"number": number, "own": str(marks.own or ""), "others": others}).encode()
@@ -123,6 +124,7 @@ def _encoded(number: int, marks: Marks) -> bytes:
 
 def _decoded(place: bytes) -> tuple[int, Marks] | None:
     """The number of the write and its marks, or None if the place is unreadable."""
+    # The line may be followed by the remains of a longer, earlier one.
     line, end, _ = place.partition(_END)
     data = line[_CHECKSUM_DIGITS + 1 :] + end
     if line[:_CHECKSUM_DIGITS] != b"%08x" % crc32(data):

@@ -10,7 +10,9 @@ writes there. One transaction then exchanges the tables, and ``TABLE_old`` is em
 next one starts by deleting what it left behind.
 
 Released versions cannot open a converted log, so a new log starts in the old form too, and the
-conversion waits until a group has reached level 6. A rollback is impossible by then anyway.
+conversion waits until a group has reached level 6 (a version of the replicated rules). A rollback
+to those versions is impossible by then anyway.
+
 Converting at startup would keep a node with a long history down for minutes. A conversion needs
 space for a second copy of its table. If the disk fills up, the copy is deleted, and the node uses
 the old table until its next start.
@@ -41,6 +43,7 @@ def leftovers(table: str) -> tuple[str, str]:
 
 def has_rowid(connection: apsw.Connection, table: str) -> bool:
     """Whether the table exists and is an ordinary table."""
+    # The column ``wr`` means WITHOUT ROWID.
     return bool(connection.execute("SELECT 1 FROM pragma_table_list(?) WHERE NOT wr", (table,)).get)
 
 
@@ -159,15 +162,16 @@ class TableConversion:
         key = ", ".join(self.key)
         sql = f"SELECT {key}, length({self.large}) FROM {table} WHERE {self._beyond(after)}"
         cursor: Any = self.connection.execute(f"{sql} ORDER BY {key}", after)
-        last = ()
+        last_key = ()
         size_bytes = 0
         with closing(cursor):
             for count, row in enumerate(cursor, 1):
-                last = row[:-1]
+                # A row has the key columns, followed by the length of the large column.
+                last_key = row[:-1]
                 size_bytes = size_bytes + (row[-1] or 0)
                 if count == SLICE_ROWS or size_bytes >= SLICE_BYTES:
-                    return last, False
-        return last, True
+                    return last_key, False
+        return last_key, True
 
     def _beyond(self, after: tuple[Any, ...]) -> str:
         """Return the SQL condition for rows after a key. Pass ``after`` as its parameters."""

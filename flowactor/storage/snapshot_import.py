@@ -13,6 +13,9 @@ kernel's cache that are not on the disk (``open_database.py``).
 A power cut costs at most 8 MiB of a transfer. Another leader's copy may order its pages
 differently, so its transfer starts from the beginning. No error in a transfer affects the log or
 the current state.
+
+A *generation* is the number in the name of a state file. The log says which one is current, so the
+received file is not used until the log has recorded the snapshot.
 """
 
 from collections.abc import Callable, Iterator
@@ -121,7 +124,7 @@ class IncomingSnapshot:
                 file.close()
         self._state = self._receipt = self._image = None
 
-    # -- in the worker ----------------------------------------------------------------------------
+    # -- submitting jobs, and their code in the worker --------------------------------------------
 
     def _run(self, work: Work[T], done: Callable[[Any], None]) -> None:
         """Run a generator in the worker. Other jobs can run whenever it yields."""
@@ -227,6 +230,7 @@ class IncomingSnapshot:
         digest = yield from digest_of(state, image.size_bytes)
         if digest != image.digest or state.size_bytes() != image.size_bytes:
             raise MalformedDataError(f"{self._where} is not the copy that was announced")
+        # Close our descriptor first, because closing it later would release SQLite's POSIX locks.
         self.close()
         index = self._read_applied_index()
         if index != image.index:

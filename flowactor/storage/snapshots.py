@@ -11,6 +11,9 @@ and compaction, and they need shared memory, which the simulated disk lacks.
 A copy is useless after a crash, but it is still written and deleted in synced slices. Otherwise the
 kernel would write or discard hundreds of megabytes at once, and syncs of the log would wait for
 that: half a second with a state of 1 GB.
+
+A *flush* writes changed rows and their log index to the state file in one transaction. A ``Work``
+is a generator that runs in the same worker, and lets flushes run whenever it yields.
 """
 
 from collections.abc import Callable
@@ -127,6 +130,7 @@ def copy_state(
         target: apsw.Connection = disk.connect(name)
         try:
             with translated(where, target):
+                # The copy need not survive a crash, so SQLite needs no journal and no syncs.
                 for pragma in ("locking_mode = EXCLUSIVE", "journal_mode = OFF", "synchronous = 0"):
                     target.execute(f"PRAGMA {pragma}").fetchall()
                 with target.backup("main", source, "main") as backup:
@@ -165,8 +169,8 @@ def applied_index_of(connection: apsw.Connection, where: str) -> int:
     Raises:
         StorageCorrupt: the file does not have one.
     """
-    found: list[Any] = connection.execute("SELECT idx FROM applied_index").fetchall()
-    match found:
+    rows: list[Any] = connection.execute("SELECT idx FROM applied_index").fetchall()
+    match rows:
         case [(int(index),)]:
             return index
     raise StorageCorrupt(f"{where} does not have an applied index: {KEEP}")

@@ -107,10 +107,11 @@ class StateFiles:
         """
         self.drop_copy()
         old_state = self._current
-        self._incoming = None
+        self._incoming = None  # its ``finish`` has closed its files
         self._generation += 1
         self._current = self._open()
         old_state.discard(_ignore)
+        # The receipt lists the received chunks, and was only needed to resume the transfer.
         receipt = receipt_file(self._group, self._generation)
         ask(self._worker, lambda: self._disk.remove(receipt), _ignore)
         return self._current

@@ -112,6 +112,7 @@ class StateStore:
         # ``Slices`` runs a long job in the worker, in small pieces between the flushes.
         self._copying: Final[list[Slices[SnapshotFile]]] = []
         self._converting: Slices[None] | None = None
+        # The tables that declare a column with large values. Only these need ``convert``.
         self._large: Final = [table for table in tables if table.large]
         self._worker: Final = worker
         self._read_worker: Final = read_worker or worker
@@ -407,6 +408,7 @@ class StateStore:
         """Move the waiting rows to the overlay that the worker writes. Reads still find them."""
         self._flushing, self._waiting = self._waiting, self._flushing
         self._flushing_index = self._written_index
+        # Otherwise ``get`` would still skip these tables once their rows have left the overlay.
         self._is_used.update({table: True for table, rows in self._flushing.items() if rows})
 
     def _begin(self) -> None:
@@ -508,6 +510,7 @@ class StateStore:
                     self._put(self._sql[table], rows)
             self._writer.execute("UPDATE applied_index SET idx = ?", (self._flushing_index,))
             has_shrunk = self._shrink()
+        # This counts the pages written to the WAL since the last complete checkpoint.
         written, _ = self._writer.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE)
         return has_shrunk or written >= CHECKPOINT_PAGES
 

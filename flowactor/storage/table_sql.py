@@ -196,8 +196,8 @@ def _drop_other_tallies(connection: apsw.Connection, table: Table) -> None:
     """Drop the tallies of other versions, like their indexes."""
     wanted = {"_".join((table.name, "per", *columns)) for columns in table.tallies}
     sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB ?"
-    found: list[Any] = connection.execute(sql, (f"{table.name}_per_*",)).fetchall()
-    for (name,) in found:
+    existing: list[Any] = connection.execute(sql, (f"{table.name}_per_*",)).fetchall()
+    for (name,) in existing:
         if name not in wanted:
             connection.execute(f"""
                 DROP TRIGGER {_name(name + "_put")};
@@ -215,7 +215,7 @@ def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str,
     if connection.table_exists("main", name):
         return
     tally = _name(name)
-    rows = _name(table.name)
+    source = _name(table.name)
     kinds = dict(table.key + table.columns)
     listed = ", ".join(_name(column) for column in columns)
     new = ", ".join("NEW." + _name(column) for column in columns)
@@ -223,7 +223,7 @@ def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str,
     same_key = " AND ".join(f"{_name(key)} = NEW.{_name(key)}" for key, _ in table.key)
     # The counted values of the row that an insert is about to replace. If the new row has other
     # values, the trigger moves one count from the old values to the new ones.
-    replaced = f"SELECT {listed} FROM {rows} WHERE {same_key}"
+    replaced = f"SELECT {listed} FROM {source} WHERE {same_key}"
 
     def one_less(values: str) -> str:
         """Return SQL that decrements the count of these values, or deletes a count of 1."""
@@ -235,12 +235,12 @@ def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str,
     connection.execute(f"""
         CREATE TABLE {tally} ({declared}, count INTEGER, PRIMARY KEY ({listed}))
             WITHOUT ROWID, STRICT;
-        INSERT INTO {tally} SELECT {listed}, count(*) FROM {rows} NOT INDEXED GROUP BY {listed};
-        CREATE TRIGGER {_name(name + "_put")} BEFORE INSERT ON {rows}
+        INSERT INTO {tally} SELECT {listed}, count(*) FROM {source} NOT INDEXED GROUP BY {listed};
+        CREATE TRIGGER {_name(name + "_put")} BEFORE INSERT ON {source}
         WHEN ({new}) IS NOT ({replaced}) BEGIN {one_less(replaced)}
             INSERT INTO {tally} VALUES ({new}, 1) ON CONFLICT DO UPDATE SET count = count + 1;
         END;
-        CREATE TRIGGER {_name(name + "_delete")} AFTER DELETE ON {rows} BEGIN {one_less(old)}
+        CREATE TRIGGER {_name(name + "_delete")} AFTER DELETE ON {source} BEGIN {one_less(old)}
         END""")
 
 
@@ -256,6 +256,7 @@ def _create_derived(connection: apsw.Connection, table: Table, derived: DerivedT
 
 def _derive(connection: apsw.Connection, table: Table, derived: DerivedTable) -> None:
     """Fill a new derived table from ``table``, and create the triggers that maintain it."""
+    # ``derived.query`` is a SELECT without WHERE, and ``derived.when`` chooses the source rows.
     name = _name(derived.name)
     source = _name(table.name)
     key_column, _ = derived.columns[0]

@@ -80,6 +80,7 @@ def lost_commit(read: Reader, size_bytes: int, frames_replayed: int) -> int | No
         # header is damage and not a torn write.
         return 1 if size_bytes >= HEADER_BYTES + FRAME_HEADER_BYTES + PAGE_BYTES else None
     frame_bytes = FRAME_HEADER_BYTES + page_bytes
+    # SQLite changes the salts whenever it restarts the WAL, and copies them into each frame.
     salts = header[_SALTS]
 
     def start(number: int) -> int:
@@ -129,12 +130,14 @@ def _is_commit(frame: bytes, sums: _Sums, stored: _Sums, order: str, may_be_old:
     ``may_be_old``, size and checksum are in different sectors, so after a torn write the size may
     belong to an older frame.
     """
-    page, size = struct.unpack_from(">II", frame)
-    original_page, original_size = _original_header(frame[FRAME_HEADER_BYTES:], sums, stored, order)
+    page_number, size = struct.unpack_from(">II", frame)
+    original_number, original_size = _original_header(
+        frame[FRAME_HEADER_BYTES:], sums, stored, order
+    )
     if size == 0:
         # It does not look like a commit, but was one if a flipped bit has cleared its size. With
         # any other difference, the page itself is damaged, and the computed header means nothing.
-        return original_page == page and original_size.bit_count() == 1
+        return original_number == page_number and original_size.bit_count() == 1
     has_size_of_older_frame = may_be_old and original_size == 0
     return not has_size_of_older_frame
 

@@ -32,7 +32,7 @@ class ThreadWorker:
     """
 
     def __init__(self, name: str) -> None:
-        self._wake: Final = waker()
+        self._wake: Final = waker()  # schedules a call on the event loop, from any thread
         # None in this queue tells the thread to end.
         self._jobs: Final[SimpleQueue[Callable[[], Any] | None]] = SimpleQueue()
         # The undelivered outcomes, and the ``done`` callbacks that wait for an outcome. Both are in
@@ -60,6 +60,7 @@ class ThreadWorker:
             self._started = True
         GIL_WATCH.stir()  # so that a follower, which runs no steps, notices starvation too
         self._jobs.put(job)
+        # Check this last, so that the job fails even if the thread has died in the meantime.
         if self._error is not None:
             self._wake(self._deliver)
 

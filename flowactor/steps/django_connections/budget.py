@@ -7,7 +7,7 @@ Each database has a ``_Budget``. A step's thread puts a ``_Claim`` into a *line*
 steps of that name. ``_admit`` moves claims to ``holders`` while there is room, and closing the
 connection releases the claim. The room follows from the last *reading*, a query for the server's
 limit and usage. A ``Job`` is one attempt of a step, and its ``set_waiting`` stops the clock of its
-timeout.
+timeout. A reading needs a connection, so a claim is sometimes admitted without room, as a *probe*.
 
 ``_admit`` and ``_grant`` need the budget's lock. Other budgets and the garbage collector access
 ``holders`` without that lock, so copy it with ``list`` before iterating.
@@ -151,7 +151,8 @@ class _Budget:
         self.spares: Final = Spares()
         self.holders: Final[dict[int, _Claim]] = {}
         self.waiters: Final[dict[str, deque[_Claim]]] = {}
-        # The last reading, and when the latest reading or probe began.
+        # The last reading, and when the latest reading or probe began. With no connections of our
+        # own, as in this initial value, the allowance is ``CONNECTIONS_MIN``.
         self._usage = Usage(_USUAL_LIMIT, 0, 0)
         self._read_at = -math.inf
         # Held by the one waiter that is in ``_poll``. The others wait without a timeout.
@@ -165,6 +166,8 @@ class _Budget:
             Cancelled: the attempt has ended meanwhile.
         """
         key = id(connection)
+        # The callback may run in a thread that holds the lock, so it must not take it. The polling
+        # waiter finds the room that it frees.
         weak = ref(connection, lambda _: self.holders.pop(key, None))
         claim = _Claim(
             weak, ref(job), job.call.name, since=monotonic(), may_cancel=not job.is_given_up
@@ -186,6 +189,7 @@ class _Budget:
         """Queue the claim, and block until it is admitted or cancelled."""
         holds_connection = job in [each.job() for each in _all_holders()]
         line = _FURTHER if holds_connection else claim.step
+        # If others are waiting, even the lock may take a while, so stop the clock now.
         if self.waiters:
             job.set_waiting(True)
         with self._lock:
@@ -195,7 +199,7 @@ class _Budget:
                 self._usage = Usage(_USUAL_LIMIT, 0, 0)
             claim.is_admitted = False
             queue = self.waiters.setdefault(line, deque())
-            if claim.is_probe:
+            if claim.is_probe:  # it has already had its turn, and found no room
                 queue.appendleft(claim)
             else:
                 queue.append(claim)
@@ -207,7 +211,7 @@ class _Budget:
             else:
                 claim.news.get()
         job.set_waiting(False)
-        # Wake another waiter to take over the polling.
+        # Wake another waiter to take over the polling. The last in its line will stay longest.
         if self.waiters and not self._polling.locked():
             with self._lock:
                 for queue in islice(self.waiters.values(), 1):
@@ -265,6 +269,7 @@ class _Budget:
         if not (claim and claim.session) or self._count_open() > self._allowed():
             return
         if claim.session.reset(connection):
+            # The caller's ``close`` then releases the claim, but leaves the session open.
             connection.connection = None
             self.spares.add(claim.session)
             if (job := claim.job()) is None or job.is_given_up:  # its node may have ended
@@ -287,6 +292,7 @@ class _Budget:
             # The last reading allowed more connections, and the steps have now taken them all.
             may_rise = is_new and count >= self._allowed() > self._usage.own
             is_due = claim.is_probe or may_rise or now - self._read_at > _READING_SECONDS
+            # A pool has a fixed size, and ``CONNECTIONS_MIN`` connections are always allowed.
             if self.pool_size or count < CONNECTIONS_MIN or not is_due:
                 return
             own = self._count_open()
@@ -320,8 +326,8 @@ class _Budget:
             # Skip a step while an earlier attempt of it waits for a second connection, to any
             # database. The databases may share a server, where a new attempt would take its room.
             lines = [list(each.waiters.get(_FURTHER, ())) for each in list(_BUDGETS.values())]
-            stuck = {claim.step for line in lines for claim in line}
-            step = next((name for name in self.waiters if name not in stuck), None)
+            stuck_steps = {claim.step for line in lines for claim in line}
+            step = next((name for name in self.waiters if name not in stuck_steps), None)
             if step is None:
                 return
             self._grant(step, self.waiters[step][0])

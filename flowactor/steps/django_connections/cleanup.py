@@ -1,7 +1,7 @@
 """Keeps a plain step from inheriting anything through a connection of Django's ORM.
 
 Django keeps a connection for each thread, and the threads of steps are reused. So a step gives up
-its connections when it ends.
+its connections when it ends. A *plain* step is one that is not async.
 """
 
 import sys
@@ -54,6 +54,7 @@ def _give_up(connection: Any, *, may_reuse: bool) -> None:
             if connection.connection is not None and getattr(connection, "pool", None):
                 reset_for_the_pool(connection)
             elif may_reuse:
+                # If this keeps the session, it detaches it, so ``close`` leaves it open.
                 pass_on(connection)
         finally:
             connection.close()

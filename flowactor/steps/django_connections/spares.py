@@ -41,8 +41,8 @@ _DRIVER_STATE: Final = (
     *("readonly", "notices", "notifies", "string_types", "binary_types"),  # psycopg 2
 )
 """The attributes of the driver's connection that a step can change."""
-_RUNNING: Final = 1
-_SUCCEEDED: Final = (1, 2)
+_RUNNING: Final = 1  # PQTRANS_ACTIVE
+_SUCCEEDED: Final = (1, 2)  # PGRES_COMMAND_OK and PGRES_TUPLES_OK
 """These are libpq's numbers for the status of a transaction and of a result."""
 
 
@@ -69,13 +69,14 @@ class Session:
         # psycopg 2 can read only ISO dates, so it changes this setting when it connects.
         is_psycopg2 = not hasattr(driver, "pgconn")
         self._date_style: Final = driver.info.parameter_status("DateStyle") if is_psycopg2 else None
-        self._restore()
+        self._restore()  # gives the first step a copy of the adapters, so the originals stay intact
 
     def reset(self, connection: Any) -> bool:
         """Undo all that a step has done with the connection. False if that is impossible."""
         driver = self.driver
         # ``_named_cursor_idx`` counts the server-side cursors of ``QuerySet.iterator``. The garbage
-        # collector could close an unfinished iterator's cursor during another step.
+        # collector could close an unfinished iterator's cursor during another step. If Django
+        # ever drops that private attribute, no session is reused.
         is_in_use = connection.in_atomic_block or getattr(connection, "_named_cursor_idx", True)
         if is_in_use or driver is not connection.connection or monotonic() >= self.expires:
             return False
@@ -234,6 +235,7 @@ def _reset(driver: Any, statements: str, **settings: str | None) -> bool:
     """Execute ``statements`` and apply the non-empty ``settings``, in one round trip. Return True
     on success.
     """
+    # ``DEALLOCATE ALL`` deletes the prepared statements, so the driver must forget them too.
     if statements is _RESET_SESSION and hasattr(driver, "_prepared"):
         driver._prepared.clear()  # noqa: SLF001  # psycopg 3 lists what it has prepared
     for name, value in settings.items():
