@@ -225,7 +225,7 @@ class AttemptReports:
         return page
 
     async def save_checkpoint(self, key: str, value: bytes) -> None:
-        """Record a checkpoint, and wait for that. It is recorded even if the caller is cancelled."""
+        """Wait until the checkpoint is recorded, which happens even if the caller is cancelled."""
         await self._ask(self._queue, self.values_sent, key, value)
 
     async def _ask(self, request: Callable[..., None], *args: object) -> Any:

@@ -30,6 +30,7 @@ from flowactor.storage.log_store import LogSize, LogStore
 
 _Done = Callable[[], None]
 _Loaded = tuple[int, tuple[Entry, ...]]
+"""The term of the entry before the first one, and the entries."""
 
 
 class LoopTurn(AbstractContextManager[None], Protocol):
@@ -141,7 +142,9 @@ class LogWriter:
         self._turn.then(self.retry)
 
     def retry(self) -> None:
-        """Try again to write the waiting writes. That is needed only after ``StorageFull``."""
+        """Start writing the waiting writes. ``submit`` does that itself, so other callers need this
+        only after ``StorageFull``.
+        """
         # One queued job is enough: when it begins, it takes all waiting writes.
         if not self._job_queued and self._waiting and self._failure is None:
             self._job_queued = True
@@ -175,7 +178,7 @@ class LogWriter:
     def found(
         self, group: GroupId, configuration: Configuration, done: Callable[[Any], None]
     ) -> None:
-        """Call ``LogStore.found``, then ``done`` on the event loop, with None or the
+        """Create (found) a group, then call ``done`` on the event loop, with None or the
         ``StorageError`` that was raised.
 
         Raises:
@@ -241,7 +244,7 @@ class LogWriter:
             StoragePoisoned: the last sync failed. All acknowledged writes are durable.
         """
         if self._converting is not None:
-            self._converting.cancel()
+            self._converting.cancel()  # otherwise closing the worker would wait for all of it
         self._worker.close()
         try:
             self._store.close()
@@ -337,6 +340,7 @@ class LogWriter:
             del self._compacting[group]
 
     def _checkpoint_if(self, due: bool) -> None:
+        """Queue a checkpoint, which copies SQLite's WAL to the main file, unless one is queued."""
         if due and not self._checkpoint_queued:
             self._checkpoint_queued = True
             self._worker.submit(self._store.checkpoint, self._checkpointed)

@@ -28,18 +28,19 @@ class DirectoryStore:
     file remains. ``list`` shows it like any other object, so that it can be deleted.
     """
 
-    blocks: Final = True
+    blocks: Final = True  # its methods block, so they must not run in an event loop
 
     def __init__(self, path: Path) -> None:
         self._root: Final = path.absolute()
         self.where: Final = str(self._root)
 
     def put(self, key: str, data: bytes | Iterable[bytes]) -> None:
-        """See ``Store``."""
+        """Create or replace an object, atomically and durably."""
         path = self._root / checked_key(key)
         with self._translated("write", key):
             file = _create_beside(path)
         try:
+            # Iterate outside ``_translated``, so that the caller's own errors pass through.
             for chunk in [data] if isinstance(data, bytes) else data:
                 with self._translated("write", key):
                     file.write(chunk)
@@ -57,7 +58,7 @@ class DirectoryStore:
             raise
 
     def get(self, key: str) -> Iterator[bytes]:
-        """See ``Store``."""
+        """Yield an object in chunks. The iteration raises ``NotFound`` if it is missing."""
         path = self._root / checked_key(key)
         with self._translated("read", key):
             try:
@@ -69,7 +70,7 @@ class DirectoryStore:
                     yield chunk
 
     def list(self, folder: str = "") -> list[StoredObject]:
-        """See ``Store``."""
+        """Return all objects below a folder, at any depth, sorted by key."""
         top = self._root / (folder and checked_key(folder))
         with self._translated("list", folder):
             if folder and top.is_file():
@@ -77,7 +78,7 @@ class DirectoryStore:
             return sorted(self._below(top), key=lambda found: found.key)
 
     def delete(self, key: str) -> None:
-        """See ``Store``. Folders that become empty are deleted too."""
+        """Delete an object if it exists, and the folders that become empty."""
         with self._translated("delete", key), suppress(FileNotFoundError):
             self._remove(self._root / checked_key(key))
 

@@ -37,15 +37,17 @@ def open_store(location: Location) -> Store:
     Raises:
         ConfigurationError: the location is malformed.
     """
-    given: object = location
+    given: object = location  # callers may pass anything, whatever the annotation says
     if isinstance(given, Store):
         return given
     text = os.fspath(given) if isinstance(given, str | os.PathLike) else None
     if not isinstance(text, str) or not text.strip() or "\0" in text:
-        found = "an empty or invalid string" if isinstance(text, str) else type(given).__name__
+        description = (
+            "an empty or invalid string" if isinstance(text, str) else type(given).__name__
+        )
         raise ConfigurationError(
             f"the location of a store must be a directory or a URL like s3://bucket/prefix, not"
-            f" {found}"
+            f" {description}"
         )
     if not _LOOKS_LIKE_URL.search(text):
         return DirectoryStore(Path(os.path.expanduser(text)))  # noqa: PTH111  # it never raises

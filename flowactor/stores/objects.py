@@ -53,11 +53,12 @@ _SECRET_CHARACTERS_MIN: Final = 4
 """Shorter values of settings are flags, and hiding them would garble a message."""
 _IS_ENDPOINT: Final = re.compile(r"endpoint(?:_url)?(?:_s3)?$", re.IGNORECASE)
 _ENDPOINT: Final = re.compile(r"https?://[!-~]+")
-_PANIC: Final = "PanicException"
+_PANIC: Final = "PanicException"  # a panic in obstore's Rust code, which is not an ``Exception``
 _REFUSALS: Final = ("PermissionDeniedError", "UnauthenticatedError", _PANIC)
 _NO_OBJECT: Final = re.compile("NoSuchKey|BlobNotFound")
 """Only the store's own error code shows that an object is missing. A gateway can send a 404 too."""
 _NO_BUCKET: Final = re.compile("NoSuchBucket|ContainerNotFound")
+# The statuses are redirects, and 400 to 407 except 404. A "builder error" is an invalid request.
 _REFUSED: Final = re.compile(r"status code: (?:30\d|40[0-35-7])|redirect|builder error")
 # The server does not allow or implement the request's method.
 _UNASKED: Final = re.compile("status code: (?:405|501)")
@@ -71,7 +72,7 @@ class _Runtime:
     """obstore's threads exist only in the process that first used it.
 
     Attributes:
-        depth: ``FORKS.depth`` of that process, or None before the first use.
+        depth: the number of forks that led to that process, or None before the first use.
     """
 
     depth: int | None = None
@@ -99,7 +100,7 @@ class ObjectStore:
         self._clients: Final[dict[int, Any]] = {}
 
     def put(self, key: str, data: bytes | Iterable[bytes]) -> None:
-        """See ``Store``."""
+        """Create or replace an object, and check that the store really has it."""
         checked_key(key)
         if not isinstance(data, bytes):
             self._confirm(key, self._put_chunks(key, data))
@@ -197,7 +198,7 @@ class ObjectStore:
         self._call("write", key, confirm)
 
     def get(self, key: str) -> Iterator[bytes]:
-        """See ``Store``."""
+        """Yield an object in chunks. The iteration raises ``NotFound`` if it is missing."""
         checked_key(key)
 
         def begin(store: Any) -> Any:
@@ -211,7 +212,7 @@ class ObjectStore:
             yield bytes(chunk)
 
     def list(self, folder: str = "") -> list[StoredObject]:
-        """See ``Store``."""
+        """Return all objects below a folder, at any depth, sorted by key."""
         prefix = checked_key(folder) if folder else None
         found = self._call("list", folder, lambda store: _whole_listing(store, prefix))
         # A gateway's page also looks like an empty listing. ``check_answers`` reads a key that does
@@ -227,7 +228,7 @@ class ObjectStore:
         ]
 
     def delete(self, key: str) -> None:
-        """See ``Store``."""
+        """Delete an object if it exists."""
         checked_key(key)
 
         def delete(store: Any) -> None:
@@ -261,6 +262,7 @@ class ObjectStore:
         raise translated
 
     def _import(self) -> Any:
+        """Return ``obstore.store``. From then on, forks of this process cannot use it."""
         notice_fork()
         if _Runtime.depth not in (None, FORKS.depth):
             raise ConfigurationError(
@@ -349,6 +351,7 @@ class ObjectStore:
         if status := re.search(r"status code: \d+[\w ]*", message):
             message = status[0].strip() + (f", {code[1]}" if code else "")
         secrets = [value for name, value in self._settings().items() if _SECRET_NAME.search(name)]
+        # The longest go first, because one secret may contain another.
         for secret in sorted(secrets, key=len, reverse=True):
             if len(secret) >= _SECRET_CHARACTERS_MIN:
                 message = message.replace(secret, "***").replace(quote(secret, safe=""), "***")

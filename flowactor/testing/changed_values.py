@@ -5,7 +5,7 @@ A stored value may still decode after its class has changed, and yet cause troub
 - A new field has an *unstable default*, such as ``default_factory=uuid.uuid4``. Old values lack the
   field, so every replay would fill in something different.
 - The new class lacks a stored field. Passing the value to ``continue_as_new`` could lose that data,
-  so the run would be parked.
+  so the run would be *parked* (suspended until its code is fixed).
 """
 
 import inspect
@@ -41,6 +41,7 @@ def has_unstable_default(cls: Any, name: str) -> bool | None:
             return True
         first, second = (payloads.encode_bare(value, Any, "the default") for value in values)
     except UnencodableValue:  # its class is local, for example
+        # Unequal objects prove nothing, because their class may not define ``==``.
         return False if values and values[0] == values[1] else None
     except Exception:  # noqa: BLE001  # runs users' code
         return None
@@ -59,6 +60,7 @@ def unstable_default(cls: type, name: str, *, is_certain: bool) -> str:
 
 def _in_run(function: Callable[[], Any]) -> Any:
     """Call it as workflow code, where ``fa.now`` and ``fa.uuid4`` give repeatable results."""
+    # This is a dummy run of version 1 that started at time 0, under the newest rules.
     scheduler = Scheduler(RunInfo("check", RunId("check"), "check", 1, 0))
     scheduler.level = LEVEL
     with ActiveRun(scheduler):

@@ -15,6 +15,10 @@ The tests of logs use the groups ``ONE`` and ``TWO``, and builders whose terms d
 
 ``recover`` takes a group, its applied index and the bytes of the cache. In its result, ``deleted``
 is the (term, index) at which a dropped log ended.
+
+``read`` takes a group, a first and a last index, and a limit in bytes. It returns the term before
+the first entry, and the entries. ``EVERYTHING`` is a limit that is never reached. To *found* a
+group is to store its first members.
 """
 
 from abc import ABC, abstractmethod
@@ -146,6 +150,7 @@ class DiskConformance:
         for name in ("two", "one", "three"):
             with closing(disk.open(name)) as file:
                 file.write(0, name.encode())
+        # A real data directory also has its lock file.
         assert [name for name in disk.names() if name != "lock"] == ["one", "three", "two"]
         disk.remove("three")
         disk.remove("three")
@@ -427,8 +432,8 @@ class LogStoreConformance:
             store.persist([(ONE, append(5))])
             store.compact(ONE, 4)
             store.found(ONE, members(1, 2, 3))
-        found = _restored(open_log, applied=4)
-        assert (found.configuration, found.configuration_index) == (members(1, 2, 3), 0)
+        restored = _restored(open_log, applied=4)
+        assert (restored.configuration, restored.configuration_index) == (members(1, 2, 3), 0)
 
     def test_newest_configuration_before_the_tail_is_found(
         self, open_log: Callable[[], LogStore]
@@ -445,9 +450,9 @@ class LogStoreConformance:
             nine = (members(1, 2, 3), 9)
             expected = {3: founding, 4: four, 8: four, 9: nine, 10: (members(7), 10)}
             for applied, newest in expected.items():
-                found = store.recover(ONE, applied, 0)
-                assert found.previous_index == applied
-                assert (found.configuration, found.configuration_index) == newest
+                restored = store.recover(ONE, applied, 0)
+                assert restored.previous_index == applied
+                assert (restored.configuration, restored.configuration_index) == newest
                 assert store.snapshot_at(ONE, applied) == Snapshot(applied, 1, *newest)
             assert store.recover(ONE, 10, EVERYTHING).configuration == members(1)
             store.persist([(ONE, write(entry(10, 2), hard_state=state(2), cut=10))])
@@ -456,13 +461,13 @@ class LogStoreConformance:
             assert store.snapshot_at(ONE, 6) == Snapshot(6, 1, *four)
             assert store.snapshot_at(ONE, 10) == Snapshot(10, 2, *nine)
             assert store.snapshot_at(ONE, 11) is None
-        found = _restored(open_log, applied=6)
-        assert (found.configuration, found.configuration_index) == four
+        restored = _restored(open_log, applied=6)
+        assert (restored.configuration, restored.configuration_index) == four
         with closing(open_log()) as store:
             store.compact(ONE, 10)
-        found = _restored(open_log, applied=10)
-        assert (found.configuration, found.configuration_index) == nine
-        assert (found.previous_index, found.previous_term) == (10, 2)
+        restored = _restored(open_log, applied=10)
+        assert (restored.configuration, restored.configuration_index) == nine
+        assert (restored.previous_index, restored.previous_term) == (10, 2)
 
     def test_groups_come_and_go(self, open_log: Callable[[], LogStore]) -> None:
         """``groups`` lists all groups with data. A dropped group keeps only its term and vote,
@@ -488,6 +493,7 @@ class LogStoreConformance:
             )
         with closing(open_log()) as store:
             assert store.groups() == [TWO]
+            # A generation numbers the state file. 1 is skipped, as it may hold a partial snapshot.
             assert store.generation(ONE) > 1
             store.found(ONE, members(1, 2))
             assert store.recover(ONE, 0, EVERYTHING).hard_state == kept
@@ -495,11 +501,11 @@ class LogStoreConformance:
         with closing(open_log()) as store:
             assert store.generations()[ONE] > 1
             assert store.recover(ONE, 0, EVERYTHING).configuration == members(1, 2)
-            found = store.recover(ONE, 0, EVERYTHING)
-            assert found.entries == entries(1, 3)
-            assert found.deleted[1] == 9
+            restored = store.recover(ONE, 0, EVERYTHING)
+            assert restored.entries == entries(1, 3)
+            assert restored.deleted[1] == 9
             store.drop(ONE)
-            assert store.recover(ONE, 0, EVERYTHING).deleted == found.deleted
+            assert store.recover(ONE, 0, EVERYTHING).deleted == restored.deleted
         with closing(open_log()) as store:
             store.found(ONE, members(1, 2))
             store.persist([(ONE, append(12))])

@@ -160,6 +160,7 @@ class TransportConformance(_Suite):
                 await connection.aclose()
                 await world.settled()
                 nursery.cancel_scope.cancel()
+        # After a close, nobody can tell whether the frames that were sent have been handled.
         assert [error.outcome_unknown for error in heard] == [True, True]
         assert world.observed == []
 
@@ -173,6 +174,7 @@ class TransportConformance(_Suite):
 
         async with trio.open_nursery() as nursery:
             connection = await world.transport().dial(await world.serve(nursery, close))
+            # A WebSocket's reason has at most 123 bytes, and each of these letters takes two.
             with pytest.raises(Unavailable, match="я" * 60):
                 await connection.receive()
             await connection.aclose()
@@ -381,7 +383,7 @@ class BackPressureConformance(_Suite):
             async with trio.open_nursery() as flooding:
                 flooding.start_soon(flood, stuck)
                 await world.settled()
-                assert sent < 50
+                assert sent < 50  # megabytes, which leaves ample room for the system's buffers
                 other = await world.transport().dial(address)
                 for _ in range(10):
                     await other.send(b"alive")

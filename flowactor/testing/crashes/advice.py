@@ -4,6 +4,9 @@ The right fix depends on the system that runs the code. For example, a step can 
 attempt by its idempotency key, whereas a Celery task needs ``self.request.id``. The end of this
 file defines an ``Advice`` for each kind of code, and each ``for_...`` method words the fixes for
 one kind of finding.
+
+Other modules tell the kinds of code apart by the identity of their ``Advice``, so the class must
+keep ``eq=False``. A *message* is an effect that is counted, such as an email or a request.
 """
 
 import re
@@ -57,7 +60,8 @@ class Advice:
         noun: what reports call it.
         key: what is the same in each of its attempts.
         at_most_once: how to keep it from running twice, if its system can.
-        once: a ready-made way to make its SQL writes take effect once.
+        once: a ready-made way to make its SQL writes take effect once. Another fix is appended to
+            it, so it ends with ", or ".
         never_repeated: why its system does not repeat it after a crash.
         is_periodic: a schedule calls it again, after the locks of a crashed call have expired.
     """

@@ -109,6 +109,8 @@ class StandInCall:
             return False
         if earlier.source == "fixed":
             return bool(earlier.values or earlier._error)  # noqa: SLF001
+        # ``answers_reads`` is set in an extra execution, which finds out whether the test has
+        # failed only because it counts reads.
         is_known = self.is_recognized or (self.is_read and self.attempt.recorder.answers_reads)
         return earlier.source == "live" and is_known and bool(earlier.values)
 
@@ -164,9 +166,11 @@ class StandInCall:
         """Return ``value``, and save a copy if a retry may need it. A coroutine is not saved,
         because it can be awaited only once.
         """
-        may_repeat = (self.attempt.keeps_answers or self.earlier) and self.source != "service"
-        if may_repeat and not inspect.iscoroutine(value):
-            with covered():
+        # ``keeps_answers`` means that a fault is aimed at the attempt. A retry's answer is saved
+        # too, so that it can be compared with the earlier one.
+        is_needed = (self.attempt.keeps_answers or self.earlier) and self.source != "service"
+        if is_needed and not inspect.iscoroutine(value):
+            with covered():  # copying may read a response, which observers must not see
                 self.values.append(self.keep(value))
         return value
 

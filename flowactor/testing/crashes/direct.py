@@ -1,5 +1,8 @@
 """Crashes the steps, tasks and other functions that a test calls without a node.
 
+A *trial* is one execution of the test. An *effect* is a change to the outside world, such as a
+commit, and a *crash point* is the moment after one.
+
 The call dies at its crash point and is made again at once, as a retry would be. The test gets the
 outcome of the second attempt, and its transaction, patches and event loop stay the same.
 
@@ -127,6 +130,7 @@ class _DirectCall:
         try:
             if attempt.may_repeat:
                 self._prepare_retry()
+            # ``living`` observes the block's effects, and stops its code after the crash.
             with self._trial.living(attempt, self._function):
                 given = tuple(args), kwargs
                 yield duplicate(given) if attempt.may_repeat else given
@@ -143,6 +147,7 @@ class _DirectCall:
         if not attempt.is_dead:
             self._end(attempt, f"returns {mock_effects.plain(self.result)!r:.200}")
         elif self._has_step_info:
+            # ``_prepare_retry`` has created this for the attempt at which the crash was aimed.
             self._contexts.enter_context(self._retry)
 
     def _prepare_retry(self) -> None:
@@ -195,6 +200,7 @@ def repeatable(function: Any, name: str, advice: Advice | Callable[[], Advice]) 
         while not call.has_ended:
             with call.attempt(args, kwargs) as (attempt_args, attempt_kwargs):
                 call.current.is_awaited = True
+                # Observers use these two lists to flush and reset the test's async sessions.
                 await await_all(call.current.before_body)
                 call.result = await function(*attempt_args, **attempt_kwargs)
             if call.current.is_dead:
@@ -233,6 +239,7 @@ def _observe_steps() -> None:
         return wrap(function, step.name, AT_MOST_ONCE if plan.retry.at_most_once else STEP)
 
     def put(step: Any, function: Any) -> None:
+        # A test that undoes its patch assigns the wrapper that ``get`` gave it.
         original_property.fset(step, function.__wrapped__ if _is_repeatable(function) else function)
 
     Step.function = property(get, put, doc=original_property.__doc__)  # type: ignore[method-assign, assignment]

@@ -85,7 +85,7 @@ class Uncertain(Effect):
 class Patch(Effect):
     """A request that either sets values or appends them, so an identical one may be harmless."""
 
-    request: Hashable = None
+    request: Hashable = None  # the URL and the body, by which identical requests are recognized
 
 
 class Recorder(Protocol):
@@ -151,6 +151,7 @@ class ObservedAttempt:
         self.line = ""
         self.parent: ObservedAttempt | None = None
         self.is_dead = self.has_ended = self.may_repeat = self.is_direct = self.is_awaited = False
+        # The trial sets this again when the body begins, to the body's thread.
         self.thread = threading.get_ident()
         self.calls: Final[list[Any]] = []
         self.on_death: Final[list[Callable[[], object]]] = []
@@ -174,8 +175,8 @@ class ObservedAttempt:
         """
         if key not in self._kept:
             self._kept[key] = create()
-        found: T = self._kept[key]
-        return found
+        state: T = self._kept[key]
+        return state
 
     def here(self) -> str:
         """Return the user's line that is executing, or else the line of the latest write.
@@ -215,7 +216,9 @@ class ObservedAttempt:
                 self.die()
 
     def happens(self, effect: Effect) -> None:
-        """Announce an effect that follows this call."""
+        """Announce an effect that follows this call. At the crash point, the attempt dies without
+        raising, so the effect still takes place.
+        """
         self.before_write(effect.what)
         with self.happening(effect):
             pass
@@ -270,7 +273,9 @@ ENCLOSING: Final[ContextVar[tuple[Any, ...]]] = ContextVar("open calls", default
 LINE: Final = ContextVar("user's line", default="")
 """Set by an observer that hands work to a thread, whose stack does not have the user's code."""
 UNOBSERVED: Final[dict[str, None]] = {}
-"""Notes about ways in which any step of this process may have effects that nobody observes."""
+"""Notes about ways in which any step of this process may have effects that nobody observes. The
+dict serves as an ordered set.
+"""
 ON_BEGIN: Final[list[Callable[[ObservedAttempt], None]]] = []
 """Observers add functions to call before the body of each attempt."""
 

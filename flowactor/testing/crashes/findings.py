@@ -20,13 +20,14 @@ from attrs import field, frozen
 FILE: Final = "crash-findings.txt"
 LOST: Final = "lost"
 REPEATED: Final = "repeated"
-UNTESTED: Final = "untested"
+UNTESTED: Final = "untested"  # the test could not be crash-tested
 NOTE: Final = "note"
 """A finding that cannot happen with the project's settings, and so does not fail a test."""
-KINDS: Final = (LOST, REPEATED, UNTESTED, NOTE)
+KINDS: Final = (LOST, REPEATED, UNTESTED, NOTE)  # in the order in which they are reported
 _HEADER: Final = "# Known findings of flowactor's crash test. Update them with --crash-record.\n"
 # The parts of a key: the kind and place of the crash, the tables of the commit that it follows (if
-# any), and the subject that was damaged, such as a table.
+# any), and the subject that was damaged, such as a table. For example:
+# "lost: step `ship` after the commit to orders, items: POST /labels".
 _KEY: Final = re.compile(
     r"(?P<crash>\w+: .*?)(?: after the commit to (?P<tables>[^:]*))?: (?P<subject>.*)"
 )

@@ -47,7 +47,7 @@ class _Hosts:
 
     def contact_address(self, address: object) -> None:
         """Like ``contact``, for the address of a socket."""
-        if isinstance(address, tuple):
+        if isinstance(address, tuple):  # (host, port, ...), whereas a Unix socket has a path
             self.contact(address[0])
 
 
@@ -65,6 +65,7 @@ def is_local(host: str) -> bool:
 
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
+    """Check a socket's destination. An error from an audit hook prevents the operation."""
     if event in ("socket.connect", "socket.sendto", "socket.sendmsg"):
         HOSTS.contact_address(args[1])  # the arguments are the socket and the address
 

@@ -103,7 +103,9 @@ _KINDS: Final[dict[Kind, str]] = {
         "|delay(_on_commit)?|apply_async(_on_commit)?|start_execution|place_order"
     ),
 }
-"""Patterns for the last part of a name, in snake case. The first one that matches decides."""
+"""Patterns for the last part of a name, in snake case. The first one that matches decides. The
+prefix ``a?`` covers async variants, such as ``asave``.
+"""
 _CONSOLE: Final = re.compile(r"(?i)((.*console(\(\))?|rich|builtins)\.)?_?(fake_|mock_)?print")
 _METRICS: Final = re.compile(r"(?i)statsd|metric")
 # The names of arguments that certainly hold an idempotency key.
@@ -172,6 +174,7 @@ def arguments_of(
     names: list[str] = []
     with suppress(TypeError, ValueError):
         parameters = signature().parameters.values()
+        # The comparison selects the parameters that can be passed by position.
         names = [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
     positional = {names[n] if n < len(names) else str(n): each for n, each in enumerate(args)}
     arguments = {**positional, **kwargs}.items()
@@ -193,6 +196,8 @@ def _effect_of(what: str, kind: Kind, arguments: dict[str, Any]) -> Effect | Non
     """Describe a call according to the table at the top of this file. Return None for a read."""
     if kind == "reads":
         return None
+    # Effects with ``is_message`` are counted, and those with the same key count once. ``own_key``
+    # looks for the step's idempotency key in any argument.
     text = repr(arguments)
     key = _key_in(arguments) or http.own_key(text)
     if kind == "adds":
@@ -227,7 +232,7 @@ def begin(
 
     Args:
         name: the stand-in's own name. The name in the calling code is used where it says more.
-        arguments: see ``arguments_of``.
+        arguments: returns the call's arguments by name, as ``arguments_of`` does.
         is_fixed: it only has answers that the test has prepared, and runs no code.
         is_spy: it passes the call on to the real code.
         owner: tells stand-ins with the same name apart.
@@ -241,8 +246,8 @@ def begin(
         return None  # it is part of another stand-in's call, which counts as a single effect
     with covered():
         caller = _caller()
-        is_direct = is_users_file(caller.f_code.co_filename)
-        if is_direct:
+        is_called_by_user = is_users_file(caller.f_code.co_filename)
+        if is_called_by_user:
             name = _better_name(name, called_name(caller))
         kind = kind_of(name)
         given = arguments()
@@ -262,7 +267,7 @@ def begin(
         call.is_atomic = False  # the stand-ins that it calls may have more telling names
     if is_spy:
         call.source = "service"  # its answers are never replayed
-    return call, _recorded(call, effect, is_direct=is_direct)
+    return call, _recorded(call, effect, is_direct=is_called_by_user)
 
 
 def _better_name(own_name: str, name_in_source: str) -> str:

@@ -1,4 +1,12 @@
-"""Wraps the functions of libraries when they are imported, and only under ``--crash-test``."""
+"""Wraps the functions of libraries when they are imported, and only under ``--crash-test``.
+
+These are the tools of the *observers*, which report a step's effects on the outside world.
+``replace`` installs any wrapper. ``surround`` puts a context manager around the calls that a step
+makes, ``observe`` reports them as effects, and ``cover`` hides them.
+
+Of several patches on one function, the last is the outermost. Inside ``observe`` and ``cover``,
+``current_attempt()`` is None, so inner patches do not see the step.
+"""
 
 import functools
 import inspect
@@ -134,8 +142,10 @@ def surround(target: str, manager: Surround, *, is_optional: bool = False) -> No
 
 def copy_of(function: FunctionType) -> FunctionType:
     """A function that keeps this one's behavior after ``redirect``."""
+    # None is the name, which ``update_wrapper`` fills in.
     parts = function.__code__, function.__globals__, None, function.__defaults__
     copy = functools.update_wrapper(FunctionType(*parts, function.__closure__), function, _COPIED)
+    # The original will wrap this copy, so a link back would make ``inspect.unwrap`` fail.
     del vars(copy)["__wrapped__"]
     vars(copy).update(vars(function))
     return cast("FunctionType", copy)

@@ -10,6 +10,12 @@ A *trial* is one execution of a test, with new function-scoped fixtures. For eac
 4. pytest gets only the reports of the first trial, which are turned into a failure if a crash has
    done damage that the project has not recorded as known.
 
+A point's ``place`` identifies its attempt, and its ``kind`` is one of these:
+
+- "effect": a crash after an *effect*, such as a commit or a request.
+- "end": a crash at the end of an attempt that has had no effect.
+- "overlap": the attempt pauses before a write, while its retry overtakes it.
+
 A trial's ``struck`` has the points at which it really crashed. A *symptom* is one difference from
 the first trial, and a *finding* is a reported problem. The *path* of an attempt is the sequence of
 its effects. Throughout this file, ``seconds`` is how long the first trial took.
@@ -153,9 +159,11 @@ class CrashTest:
         return "\n\n".join(texts)
 
     def _play(self, item: Any, trial: Trial) -> list[pytest.TestReport]:
-        """Execute the test with new function-scoped fixtures."""
+        """Execute the test with new function-scoped fixtures, and store any failure in
+        ``trial``.
+        """
         function = getattr(item, "_obj", None)  # pytest-trio replaces it in each execution
-        PROBES.active = self._trial = trial
+        PROBES.active = self._trial = trial  # nodes and direct calls find the trial there
         try:
             # Naming the parent as the next item keeps the fixtures of wider scopes alive.
             reports = runtestprotocol(item, log=False, nextitem=item.parent)
@@ -197,7 +205,7 @@ class CrashTest:
                         warnings.simplefilter("ignore", kind)
                 self._play(item, trial)
         finally:
-            django.forget_keys(cached)
+            django.forget_keys(cached)  # removes the keys that this trial has added to the caches
             HOSTS.is_repetition = False
         if trial.has_timed_out:
             trial.error = trial.stuck
@@ -240,6 +248,7 @@ class CrashTest:
     def pytest_runtest_call(self) -> Generator[None, object, None]:
         """Read the stores before the fixtures clean up."""
         if self._trial is not None:
+            # The test's body has not begun, so all points so far belong to its fixtures.
             self._trial.in_fixtures.update(point.place for point in self._trial.points)
         yield
         if self._trial is not None:
@@ -302,7 +311,7 @@ class CrashTest:
             judge.notes.append(refusal)
         result.is_complete &= not refusal
         result.notes += [*first.notes, *judge.uncertain, *unobservable_libraries()]
-        result.own_notes += judge.notes
+        result.own_notes += judge.notes  # unlike ``notes``, these are shown with the test's name
         return result
 
     def _crash(
@@ -353,7 +362,7 @@ class CrashTest:
                 continue
             result.steps.append(point.place.step)
             is_new = verdicts.is_new(trial, symptoms, reported)
-            if is_new and all(each.is_doubtful for each in symptoms):
+            if is_new and all(each.is_doubtful for each in symptoms):  # only values differ
                 symptoms = self._confirmed(item, first, trial, judge, seconds)
             elif is_new and judge.may_count_reads(trial, symptoms):
                 # The test may only count the reads of a mock. Try again, and give the retry the

@@ -40,6 +40,7 @@ def _read(host: str, port: Any, given: Any) -> dict[str, Any]:
 
 def _store(db: Any, _is_private: bool) -> Store:
     """Describe the connection's database. asyncpg has its address only in private attributes."""
+    # ``_is_private`` is ignored, so writes that stay in a test's open transaction are not seen.
     address, given = db._addr, db._params  # noqa: SLF001
     # The address of a Unix socket is the string ``DIRECTORY/.s.PGSQL.PORT``.
     host, port = address.split("/.s.PGSQL.") if isinstance(address, str) else address
@@ -101,8 +102,10 @@ def install() -> None:
     """Register the patches."""
     connection = "asyncpg.connection:Connection"
     statement = "asyncpg.prepared_stmt:PreparedStatement"
+    # ``executemany`` calls its first parameter ``command``, and the others call it ``query``.
     direct = _observing(lambda db, query="", *_, **kwargs: (db, query or kwargs["command"]))
     prepared = _observing(lambda own, *_, **__: (own._connection, own.get_query()))  # noqa: SLF001
+    # This SQL is never sent. It only shows ``sql.statements`` which table is written.
     copying = _observing(lambda db, table_name, **_: (db, f"COPY {table_name} FROM STDIN"))
     replace(f"{connection}.execute", direct)
     for name in _METHODS:

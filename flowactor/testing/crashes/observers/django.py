@@ -135,6 +135,7 @@ def _leave(block: Any, connection: Any, outer: list[Any], depth: int) -> None:
     ``outer`` and ``depth`` are the connection's blocks and its ``_depth`` from before that block.
     """
     while _depth(connection) > depth:
+        # ``__exit__`` pops this list, but the crash may have interrupted it after it did so.
         connection.atomic_blocks[:] = [*outer, block]
         block.__exit__(Crash, Crash(), None)
         connection.atomic_blocks[:] = outer
@@ -150,6 +151,7 @@ def _adding(
 
     def release(only_expiring: bool) -> bool:
         """Delete the lock. With ``only_expiring``, keep a permanent one and return False."""
+        # Django stores None as the expiry time of a key without a timeout.
         if only_expiring and cache._expire_info.get(cache.make_key(key, version), 0) is None:  # noqa: SLF001
             return False
         cache.delete(key, version)

@@ -180,14 +180,15 @@ def _replace(owner: Any, name: str, value: Any, prefix: str = "") -> bool:
 
     The attributes of flowactor's own objects, such as the function of a step, are left alone.
     """
-    is_step = type(owner).__module__.startswith("flowactor.")
-    if is_step or (wrapper := _wrapped(value, prefix + name)) is value:
+    is_flowactors = type(owner).__module__.startswith("flowactor.")
+    if is_flowactors or (wrapper := _wrapped(value, prefix + name)) is value:
         return False
     setattr(owner, name, wrapper)
     return True
 
 
 def _file_of_module(module: Any) -> str:
+    """Return the module's file, or ``"<>"``, without triggering a lazy module's import."""
     return str(getattr(module, "__dict__", {}).get("__file__") or "<>")
 
 
@@ -207,6 +208,7 @@ def _wrap_class(cls: type) -> bool:
             is_method = type(value) in (FunctionType, staticmethod, classmethod)
             # "__e" and "__a" stand for the methods of sync and async context managers.
             if is_method and not name.startswith(("test", "setup", "teardown", "__e", "__a")):
+                # Name it like a call on an instance: ``fakeMailer.send``.
                 prefix = f"{base.__name__[:1].lower()}{base.__name__[1:]}."
                 has_wrapped |= _replace(base, name, value, prefix)
     return has_wrapped

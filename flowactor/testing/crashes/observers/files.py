@@ -116,6 +116,7 @@ class GeneratedFiles:
 
     def learn_lines(self, one: states.State, other: states.State) -> None:
         """From now on, the lines that only one trial has are merely counted."""
+        # These are the (table, column) pairs whose values differ and look like ids.
         generated, _ = states.varying_columns(one, other)
         for table in (table for table, _ in generated if is_file(table)):
             self._steady_lines[table] = states.row_texts(one, table) & states.row_texts(
@@ -158,6 +159,7 @@ def _read(path: Path) -> dict[str, list[dict[str, Any]]]:
         # The null character makes an empty or very large file count as binary.
         text = path.read_text("utf-8", "replace") if 0 < size <= _TEXT_BYTES_MAX else "\0"
         is_text = "\0" not in text and "\ufffd" not in text
+        # Of a traceback in the file, only the message is compared.
         lines = states.without_frames(text).splitlines()
         rows = [{"line": line} for line in lines] if is_text else [{"bytes": size}]
     return {_PREFIX + _name_of(path): rows}
@@ -218,6 +220,7 @@ def _before_open(attempt: ObservedAttempt, file: Any, flags: int) -> None:
     is_folder = not isinstance(file, int) and Path(os.fsdecode(file)).is_dir()
     if not is_folder and (effect := _effect("opening", file)):
         attempt.happens(effect)
+        # This effect needs no store, because the first has already registered the file.
         attempt.lasts_until_next(Effect(effect.what.replace("opening", "writing", 1)))
 
 

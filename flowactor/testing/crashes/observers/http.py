@@ -1,5 +1,8 @@
 """Code that the observers of HTTP clients share.
 
+A *message* is an effect that must happen as often with a crash as without one. Messages with the
+same *key* count once.
+
 Each request that writes is a message. PUT and DELETE are idempotent by definition, so their path
 is their key. A server is trusted to honor an idempotency key. Some POST requests only read: GraphQL
 queries, requests for a client's OAuth token, and, judging by their path, searches.
@@ -21,7 +24,7 @@ from flowactor.workflow.steps.calls import current_step
 
 _KEY_HEADER: Final = re.compile(r"idempoten|^(paypal|repeatability)-request-id$", re.IGNORECASE)
 _ID: Final = re.compile(r"(?!v\d+$)[\w.:%-]*\d[\w.:%-]*")
-"""A part of a path that may differ each time the test runs."""
+"""A part of a path that may differ each time the test runs: any with a digit, except a version."""
 _SEARCH: Final = re.compile(r".*/(_?search|_msearch|_mget|_count)/?")
 _GRAPHQL_QUERY: Final = re.compile(r"\s*(query\b[^{]*)?\{(?!.*\bmutation\b)", re.DOTALL)
 _CONTENT_BYTES_MAX: Final = 1 << 16
@@ -60,6 +63,7 @@ def _fields_of(body: Any) -> Mapping[str, Any]:
             body = json.loads(body)
         except ValueError:
             text = _text(body)
+            # An encoded form has only printable ASCII characters, and no spaces.
             body = dict(parse_qsl(text)) if re.fullmatch(r"[!-~]*", text) else {}
     if isinstance(body, list):
         return {"items": body}

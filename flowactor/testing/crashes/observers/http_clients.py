@@ -59,7 +59,7 @@ def _duplicate(response: Any) -> Any:
     """Copy a response so that it can be returned again. The stream of a response of requests can be
     read only once, so both copies get a new one.
     """
-    if not hasattr(response, "raw"):
+    if not hasattr(response, "raw"):  # httpx
         return response
     content = response.content
     other = copy.copy(response)
@@ -94,14 +94,14 @@ def _sending(describe: Callable[..., Request], send: Callable[..., Any]) -> Call
     def plain(*args: Any, **kwargs: Any) -> Any:
         if (attempt := current_attempt()) is None:
             return send(*args, **kwargs)
-        call, effect = _begin(attempt, describe(*args, **kwargs))
-        return call.make(effect, partial(send, *args, **kwargs))
+        call, recording = _begin(attempt, describe(*args, **kwargs))
+        return call.make(recording, partial(send, *args, **kwargs))
 
     async def awaited(*args: Any, **kwargs: Any) -> Any:
         if (attempt := current_attempt()) is None:
             return await send(*args, **kwargs)
-        call, effect = _begin(attempt, describe(*args, **kwargs))
-        return await call.make_async(effect, partial(send, *args, **kwargs))
+        call, recording = _begin(attempt, describe(*args, **kwargs))
+        return await call.make_async(recording, partial(send, *args, **kwargs))
 
     return awaited if inspect.iscoroutinefunction(send) else plain
 
@@ -142,7 +142,7 @@ def _choosing(choose: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def install() -> None:
-    """Register the patches. All methods of aiohttp call ``_request``, and no public one does."""
+    """Register the patches."""
     replace("requests.sessions:Session.send", partial(_sending, _of_requests))
     # Its pytest plugin has usually saved the original before this runs.
     replace(
@@ -154,12 +154,14 @@ def install() -> None:
         # The function passed to ``answering`` returns whether the response is fixed.
         answering(f"{module}:MockTransport.handle_request", lambda *_: False)
         answering(f"{module}:MockTransport.handle_async_request", lambda *_: False)
+    # All of aiohttp's requests pass through this private method, but through no single public one.
     observe("aiohttp.client:ClientSession._request", _of_aiohttp)
     for name in ("send_str", "send_bytes"):  # their socket is known, since it began with a request
         target = f"aiohttp.client_ws:ClientWebSocketResponse.{name}"
         observe(target, lambda *_, **__: sockets.UNKNOWN)
     observe("http.client:HTTPConnection.request", _of_urllib)
     observe("urllib3.connection:HTTPConnection.request", _of_urllib)
+    # Setting up a tunnel or TLS changes nothing, so it is hidden from the observer of sockets.
     cover("http.client:HTTPConnection._tunnel", "urllib3.connection:HTTPSConnection.connect")
 
     replace("vcr.cassette:Cassette.play_response", _playing)

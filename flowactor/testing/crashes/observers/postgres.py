@@ -52,20 +52,22 @@ def read_tables(query: Callable[[str], Sequence[Sequence[str]]]) -> dict[str, An
 
     The result also has an entry for each used sequence, with the range of its values so far.
     """
-    # See ``_TABLES`` for the columns. ``found`` has the user's tables, and ``listed`` only the
-    # fully readable ones. One query reads them all, and tags each row with its index in ``listed``.
-    found = [each for each in query(_TABLES) if not each[0].startswith(sql.OWN_TABLES)]
-    listed = [each for each in found if each[4] == "true"]
+    # Each table is (0: name, 1: schema, 2: quoted name, 3: masked columns, 4: is readable).
+    # One query reads all readable tables, and tags each row with its index in ``readable``.
+    user_tables = [each for each in query(_TABLES) if not each[0].startswith(sql.OWN_TABLES)]
+    readable = [each for each in user_tables if each[4] == "true"]
     selects = [
         f"SELECT {index}, row_to_json(t.*)::text FROM {quoted} t"  # noqa: S608
-        for index, (_, _, quoted, *_) in enumerate(listed)
+        for index, (_, _, quoted, *_) in enumerate(readable)
     ]
-    names = [_name_of(*each) for each in listed]
-    tables: dict[str, Any] = {_name_of(*each): None for each in found} | {x: [] for x in names}
-    serials = [json.loads(each[3]) for each in listed]
+    names = [_name_of(*each) for each in readable]
+    tables: dict[str, Any] = {_name_of(*each): None for each in user_tables} | {
+        x: [] for x in names
+    }
+    masked_columns = [json.loads(each[3]) for each in readable]
     for index, text in query(" UNION ALL ".join(selects)) if selects else ():
         row = json.loads(text)
-        masks = {name: sql.SERIAL for name in serials[int(index)] if row[name] is not None}
+        masks = {name: sql.SERIAL for name in masked_columns[int(index)] if row[name] is not None}
         tables[names[int(index)]].append(row | masks)
     return tables | {x: range(int(first), int(last) + 1) for x, first, last in query(_SEQUENCES)}
 

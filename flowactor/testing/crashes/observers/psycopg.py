@@ -26,6 +26,7 @@ def _query(pgconn: Any, text: str) -> list[list[str]]:
 
 
 def _read(dsn: str, password: str) -> dict[str, Any]:
+    """Read all tables over a new connection. The timeout covers locks that the test still holds."""
     options = {"password": password, "options": "-c lock_timeout=5s", "client_encoding": "utf8"}
     with closing(import_module("psycopg").connect(dsn, **options)) as other:
         return postgres.read_tables(partial(_query, other.pgconn))
@@ -63,6 +64,7 @@ def _execute(attempt: ObservedAttempt, cursor: Any, query: Any, *_: Any, **__: A
 
 
 def _copy(attempt: ObservedAttempt, cursor: Any, statement: Any, *_: Any, **__: Any) -> Any:
+    """Like ``_execute``, but psycopg names the parameter differently, and it may be a keyword."""
     return _observed(attempt, cursor.connection, statement)
 
 

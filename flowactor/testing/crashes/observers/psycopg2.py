@@ -18,12 +18,14 @@ from flowactor.testing.crashes.patching import replace
 
 
 def _query(db: Any, text: str) -> Any:
+    """Execute SQL with the driver's own cursor class, which is not observed."""
     with closing(import_module("psycopg2.extensions").cursor(db)) as cursor:
         cursor.execute(text)
         return cursor.fetchall() if cursor.description else []
 
 
 def _read(parameters: dict[str, Any]) -> dict[str, Any]:
+    """Read all tables over a new connection. The timeout covers locks that the test still holds."""
     options = parameters | {"options": "-c lock_timeout=5s"}
     with closing(import_module("psycopg2").connect(**options)) as other:
         return postgres.read_tables(partial(_query, other))
@@ -42,6 +44,7 @@ def _store(db: Any, is_private: bool) -> Store:
 
 
 def _undo(db: Any, text: str) -> None:
+    """Execute a rollback or a savepoint statement on behalf of the observer."""
     if text == "ROLLBACK":
         db.rollback()
     if db.info.transaction_status != 0:  # rollback() does nothing in autocommit mode
@@ -94,7 +97,7 @@ def _connection_class() -> type:
             self, name: Any = None, cursor_factory: Any = None, *args: Any, **kw: Any
         ) -> Any:
             if not self.closed:  # libpq connects without Python's sockets
-                HOSTS.contact(self.info.host)
+                HOSTS.contact(self.info.host)  # refuses a remote server while a test is repeated
             factory = cursor_factory or self.cursor_factory
             has_users_subclass = type(self).__bases__ != (extensions.connection,)
             if factory is None and has_users_subclass:

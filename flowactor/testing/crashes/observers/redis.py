@@ -33,12 +33,12 @@ def _commands(client: Any, commands: Sequence[Sequence[Any]]) -> Effect | None:
     if not writes:
         return None
     pool = client.connection_pool
-    place = tuple(pool.connection_kwargs.get(name) for name in ("host", "port", "path", "db"))
+    address = tuple(pool.connection_kwargs.get(name) for name in ("host", "port", "path", "db"))
     what = f"Redis {', '.join(dict.fromkeys(writes))}"
     return Effect(
         what,
-        is_message="PUBLISH" in writes,
-        store=Store(("redis", place), partial(_read, pool)),
+        is_message="PUBLISH" in writes,  # it leaves no data to compare, so it is counted
+        store=Store(("redis", address), partial(_read, pool)),
         tables=("Redis",),
     )
 
@@ -124,8 +124,8 @@ def _plain(value: Any) -> Any:
     text = value.decode(errors="replace")
     if re.fullmatch(r"-?\d{1,19}(\.\d+)?", text):
         return float(text) if "." in text else int(text)
-    name, is_field, rest = text.partition("=")
-    return {name: _plain(rest.encode())} if is_field and name.isidentifier() else text
+    name, separator, rest = text.partition("=")
+    return {name: _plain(rest.encode())} if separator and name.isidentifier() else text
 
 
 def _command(client: Any, *args: Any, **_: Any) -> Effect | None:

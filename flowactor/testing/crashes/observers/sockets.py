@@ -72,12 +72,14 @@ def _peer_of(own: socket.socket, args: tuple[Any, ...]) -> Any:
 def _sending(send: Callable[..., Any]) -> Callable[..., Any]:
     def observed(own: socket.socket, /, *args: Any, **kwargs: Any) -> Any:
         peer = _peer_of(own, args)
+        # This refuses a remote host while a test is repeated.
         HOSTS.contact_address(peer)  # it may have been connected before this test
         if IS_COVERED.get():
             _KNOWN.add(own)
         elif peer and own not in _KNOWN and (attempt := current_attempt()) is not None:
-            attempt.happens(UNKNOWN)
+            attempt.happens(UNKNOWN)  # a crash point, which raises if the step has already crashed
         elif own in _CLIENTS and own not in _KNOWN and (library := _background_library()):
+            # The keys of this dict become notes in the summary.
             UNOBSERVED[
                 f"{library} writes to a socket in a thread or task of its own, which belongs to no"
                 " step"

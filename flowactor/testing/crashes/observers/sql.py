@@ -59,6 +59,7 @@ _BUILT_IN: Final = re.compile(
     r"(?i)(?!pg_notify)pg_\w+|current_\w+|set_config|version|now|cast|exists|unnest|generate_series"
 )
 """Functions that change no data. Drivers call some of them only on new connections."""
+# Captures the name of a statement's table, without its schema or quotes.
 _TABLE: Final = re.compile(
     r'(?i)\b(?:into|update|from|table|copy)\s+(?:if\s+(?:not\s+)?exists\s+)?(?:"?\w+"?\.)?"?(\w+)'
 )
@@ -199,6 +200,7 @@ def statements(attempt: ObservedAttempt, connection: DriverConnection, text: str
         # end, so this happens after the rollback.
         attempt.after_death.insert(0, lambda: connection.undo("SELECT pg_advisory_unlock_all()"))
     if _is_write(sql, connection):
+        # ``_write`` also records the table, so it must come first.
         commits = _write(attempt, work, sql) or parts[-1].lower() == "commit"
     else:
         commits = _control(attempt, work, sql)
@@ -207,6 +209,7 @@ def statements(attempt: ObservedAttempt, connection: DriverConnection, text: str
             yield
             if connection.has_functions and not work.is_inherited:  # any statement may write
                 # Have the database compared at the end of the test. ``kept`` calls this only once.
+                # False means that other connections can see the writes.
                 watch = lambda: attempt.recorder.watch(attempt, connection.store(False))  # noqa: E731
                 attempt.kept(("watched", id(connection.raw)), watch)
         return
@@ -331,7 +334,7 @@ def _write(attempt: ObservedAttempt, work: _Transaction, sql: str) -> bool:
 
 def _set_own_savepoint(attempt: ObservedAttempt, work: _Transaction) -> None:
     """If the attempt may crash, make it possible to roll back its writes without the test's."""
-    if attempt.may_repeat:
+    if attempt.may_repeat:  # a fault is aimed at this attempt
         with covered():
             work.connection.undo(_OWN_SAVEPOINT)  # despite its name, this sets the savepoint
         work.has_own_savepoint = True

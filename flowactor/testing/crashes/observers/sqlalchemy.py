@@ -6,6 +6,11 @@ A real crash ends the process, and the retry gets new connections. A simulated c
 SQLAlchemy closes a connection after a ``BaseException``, which would lose a database in memory, and
 a session may roll back the whole transaction of the test. Neither is needed, because the driver's
 observer rolls back what the step did.
+
+A session's transaction with a ``parent`` is a nested one, and is left alone. An attempt ``is_dead``
+once it has crashed, and ``attempt.check()`` then raises ``Crash``. ``may_repeat`` means that a
+crash is aimed at it. Its lists ``before_body`` and ``before_retry`` take async functions, and
+``after_death`` takes synchronous ones.
 """
 
 import sys
@@ -31,6 +36,8 @@ def _committing(commit: Callable[..., None]) -> Callable[..., None]:
         if (attempt := current_attempt()) is None or transaction.parent is not None:
             return commit(transaction, *args, **kwargs)
         attempt.check()
+        # The first call notices savepoints that were mistaken for commits. The last reports this
+        # commit as an effect, if the driver has not seen it.
         sql.before_orm_commit(attempt)
         commit(transaction, *args, **kwargs)
         return sql.commit_in_test(attempt)

@@ -50,6 +50,7 @@ def _tables(db: sqlite3.Connection) -> dict[str, Any]:
     virtual = [name for name, page in listed if not page]  # virtual tables have no root page
     shadows = {f"{name}_{suffix}" for name in virtual for suffix in _SHADOWS}
     names = [x for x, _ in listed if not x.startswith(sql.OWN_TABLES) and x not in shadows]
+    # These are the columns of ``SELECT *``. 1 marks a hidden column of a virtual table.
     visible = "SELECT name, type, pk FROM pragma_table_xinfo(?) WHERE hidden <> 1"
     columns = {name: _query(db, visible, name) for name in names}
     serials = {}
@@ -83,6 +84,7 @@ def _read_files(paths: Mapping[str, str]) -> dict[str, Any]:
     tables: dict[str, Any] = {}
     for name, path in paths.items():
         prefix = "" if name == "main" else f"{name}."
+        # This mode does not create a file that the test has deleted.
         with closing(sqlite3.Connection(f"{Path(path).as_uri()}?mode=rw", uri=True)) as db:
             tables |= {prefix + table: rows for table, rows in _tables(db).items()}
     return tables
@@ -156,6 +158,7 @@ class _Connection(sqlite3.Connection):
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
         return super().cursor(sql.mixed(_Cursor, factory))
 
+    # The C versions of these three shortcuts would bypass ``cursor`` above.
     def execute(self, *args: Any) -> Any:
         return self.cursor().execute(*args)
 
