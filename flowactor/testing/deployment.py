@@ -154,6 +154,7 @@ async def check_deployment(
         KeyMissing: a run that is not parked needs a key that was not given.
     """
     sealer = sealer_of(keys)
+    # A page of 0 runs still has the counts of all matching runs.
     counts = (await client.select(type=types or None, status=_OPEN).page(0)).counts
     open_counts = Counter[str]()
     missing = {}
@@ -226,6 +227,7 @@ class _Notes:
         """Note the findings about the values that the block reads."""
         with collecting_doubts() as doubts, noting_differences() as found:
             yield found
+        # This is an alias, so ``|=`` below changes the attribute.
         filled = self.replayed if is_replayed else self.filled
         self.doubts |= {text: where for text in doubts if text not in self.doubts}
         filled |= {each: where for each in found.filled if each not in filled}
@@ -266,6 +268,7 @@ async def _check(
     """Check one run or actor against the new code. Return None if the run has ended meanwhile."""
     if run.version == ACTOR_VERSION:
         rows = await rows_of(client, run)
+        # An idle actor has no messages left to handle.
         waiting = () if run.reason == IDLE else await _inbox_of(client, run)
         with notes.reading(run.workflow_id, is_replayed=False) as differences:
             checked = check_actor(app, run, rows, waiting)
@@ -283,6 +286,7 @@ async def _check(
     except UnsealError as error:
         if run.status is not RunStatus.PARKED:
             raise  # the new code is not at fault
+        # The empty string means that the history does not come from a file.
         return Replayed("", Verdict.UNREADABLE, history.info, problem=str(error))
     with notes.reading(run.workflow_id) as differences:
         result = replay_histories(app, [history], strict=strict).results[0]
@@ -363,6 +367,7 @@ def check_actor(
     definition = app.get(run.workflow_type, run.version)
     assert isinstance(definition, ActorDefinition)
     info = RunInfo(run.workflow_id, run.run_id, run.workflow_type, run.version, run.started_ns)
+    # An actor reads its state page by page. Here a single page has all rows.
     whole = StatePage(tuple(rows))
     handlers = {**definition.updates, **definition.signals}
     reminders = [records.decode(row) for key, row in rows if key.startswith(REMINDER)]
@@ -409,7 +414,7 @@ async def rows_of(client: Client, run: RunView) -> Sequence[tuple[bytes, bytes]]
     """Read the stored state of an active or idle actor."""
     rows = list[tuple[bytes, bytes]]()
     start = b""
-    while start < PAST_ALL:
+    while start < PAST_ALL:  # the last page ends there, above all keys
         body = ReadActorRows(run.workflow_id, run.run_id, start)
         page = expect(await client._sender.read(body), ActorRowsPage)  # noqa: SLF001  # no public API
         rows += page.rows

@@ -20,6 +20,7 @@ __all__: list[str] = []
 
 APP = "flowactor_app"
 CLOCK = "flowactor_clock"
+# Each of these needs an entry in ``plugin._FIXTURE_VALUES``, which supplies its real value.
 FIXTURES = frozenset({"simulated_client", "simulated_cluster", "simulated_world"})
 MARKER = (
     "simulated(nodes=3, seeds=1, seed=None, sockets=False, settle_seconds=60.0, "
@@ -102,7 +103,7 @@ def _tests_crashes(options: Any) -> bool:
 
 
 def _observe(options: Any) -> None:
-    """Patch libraries so that the crash test sees their side effects."""
+    """Patch libraries so that the crash test sees their side effects. Repeating it is harmless."""
     if getattr(pytest, "version_tuple", ())[:2] < _PYTEST_MIN:
         raise pytest.UsageError(
             f"the crash test needs pytest 7.4 or later, not {pytest.__version__}"
@@ -239,6 +240,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, None]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Run a simulated test. Returning True keeps pytest from calling the test itself."""
     __tracebackhide__ = True
     prepared: SimulatedItem | None = getattr(pyfuncitem, _PREPARED, None)
     if prepared is None:

@@ -3,6 +3,9 @@
 A change of workflow code is safe for open runs if all of their histories still replay: in each
 activation the code must issue the same commands as before. ``docs/guides/changing_code.md``
 explains how to export histories and where to keep them.
+
+An *activation* gives a run's code some events, and lets it run until it waits again. Its *commands*
+are its requests, such as to execute a step.
 """
 
 import enum
@@ -250,7 +253,7 @@ def _replay(
     app: App, source: str, history: ExportedHistory, sealer: Sealer, *, strict: bool
 ) -> Replayed:
     """Decrypt one history, and replay it with the app's code for its type and version."""
-    import_everything()
+    import_everything()  # a lazy import in workflow code would be reported as file access
     info = history.info
     result = Replayed(source, Verdict.OK, info, history.status)
     try:
@@ -264,6 +267,7 @@ def _replay(
         listed = describe_types(app.registered) or "nothing"
         problem = f"not in this app; it has: {listed}"
         return evolve(result, verdict=Verdict.UNREGISTERED, problem=problem)
+    # As on a node, ``without_trio`` hides the caller's event loop from the workflow's code.
     interpreter = Interpreter(definition, info, without_trio, strict=strict)
     try:
         divergence = find_divergence(interpreter, past)

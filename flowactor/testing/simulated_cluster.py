@@ -145,8 +145,8 @@ class SimulatedCluster:
         if isinstance(run, ActorHandle):
             run = run.id
         workflow_id, run_id = (run, "") if isinstance(run, str) else (run.id, run.run_id)
-        machine = self._newest()
-        found = None if machine is None else machine.find(workflow_id, run_id)
+        state_machine = self._newest()
+        found = None if state_machine is None else state_machine.find(workflow_id, run_id)
         if found is None:
             raise NotFound(f"there is no run {workflow_id}")
         return found.owner
@@ -300,6 +300,8 @@ class SimulatedCluster:
         self._check_nodes((node,))
         at = self._moment
         fault = WorkerPause(node, at) if isinstance(node, str) else Pause(node, at)
+        # A pause takes the machine's tasks out of Trio's run queue. Called from the test's task, it
+        # could miss those that Trio has already taken out to run next, so it is scheduled.
         self._calendar.at(self._calendar.now_ns, partial(self._begin, fault))
 
     def resume(self, node: int | str) -> None:
@@ -376,6 +378,7 @@ class SimulatedCluster:
         """Put a fault into effect. In the trace, a final 1 marks its start and 0 its end."""
         if self._over:
             return
+        # Node 0 means that this line of the trace belongs to no node.
         self._checkers.write(0, Kind.FAULT, kind_of(fault), source_of(fault), 1)
         self._calendar.disturbed()
         self.befell.append(fault)

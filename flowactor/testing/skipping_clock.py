@@ -11,6 +11,9 @@ A skip runs in the node's event loop. It waits until the node is idle, advances 
 the log clock of every group to the next timer, and repeats. The monotonic clock is left alone,
 because ticks and leases depend on it. Client sessions expire during a long skip, and clients then
 open new ones as usual.
+
+*Log time* is the time in a group's log entries, by which timers fire. An ``Assembly`` holds the
+parts of a running node, and its ``LoopPortal`` runs calls in the node's event loop.
 """
 
 import logging
@@ -128,6 +131,7 @@ class _TestNodes:
 
     @contextmanager
     def serving(self, node: Node) -> Iterator[None]:
+        """Surround the life of a node, and refuse a second node with another directory."""
         if any(other.config.data != node.config.data for other in self.running):
             raise ConfigurationError(
                 "skipping_time() supports one node at a time, and another one is running: stop it"
@@ -162,7 +166,9 @@ class _ToTestNode(WebSocketTransport):
     async def dial(self, address: str) -> WebSocketConnection:
         if (found := self._nodes.holder()) is not None:
             _, node = found
-            node.workers.prefers_workers = True  # a worker has its own lifespan
+            # This node has all labels, but a connected worker must still get its steps, because
+            # they may need the resources of that worker's lifespan.
+            node.workers.prefers_workers = True
             return await super().dial(node.address)
         error = Unavailable if self._nodes.has_started else Refused
         raise error(
@@ -284,10 +290,12 @@ class SkippingClock:
     async def _skip(self, node: Assembly, left_ns: int) -> None:
         """Advance the clocks by ``left_ns``, timer by timer, in the node's event loop."""
         await self._until_idle(node)
-        for poll in self._nodes.polls:
-            await node.client.start(poll)
+        for scheduled_call in self._nodes.polls:
+            await node.client.start(scheduled_call)
             await self._until_idle(node)
         while left_ns > 0:
+            # ``groups`` has only the groups that execute runs. ``replicas`` also has the management
+            # group, whose clock must move with theirs.
             leap_ns = min(left_ns, *map(_until_due_ns, node.replicas.groups.values()))
             left_ns -= leap_ns
             self._nodes.clock.ahead_ns += leap_ns

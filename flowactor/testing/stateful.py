@@ -107,6 +107,7 @@ class SimulatedMachine(RuleBasedStateMachine):
             check_changes(changes, faults, self.nodes)
         except ConfigurationError:
             return False
+        # ``playable`` drops the faults that contradict others, or damage a majority of the disks.
         return len(playable(faults, self.nodes)) == len(faults)
 
     @initialize(seed=st.integers(0, SEED_MAX))
@@ -148,6 +149,7 @@ class SimulatedMachine(RuleBasedStateMachine):
         Raises:
             ScenarioFailed: a check failed.
         """
+        # Hypothesis calls this from a ``finally`` block, so a rule's error is still active.
         is_failing = sys.exc_info()[0] is not None
         if not is_failing and (self._acts or self._changes):
             check(self.scenario(), self.depth)

@@ -1,4 +1,8 @@
-"""Lets a unit test call the body of a step without a run."""
+"""Lets a unit test call the body of a step without a run.
+
+A stored checkpoint or heartbeat may carry a *note* with flowactor's bookkeeping about
+``fa.compute`` calls. ``without_note`` removes it, and leaves the user's value.
+"""
 
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
@@ -148,9 +152,9 @@ def step_attempt(
     reports = _Reports(details, recorded)
     run_id = RunId("0" * 32)
     info = StepInfo(
-        "test",
+        "test",  # the workflow id
         run_id,
-        ((), "test", 0),
+        ((), "test", 0),  # the first call of the step "test" in the run's main task
         attempt,
         idempotency_key or f"{run_id}:/test#0",
         level=LEVEL,
@@ -186,6 +190,7 @@ def next_attempt() -> AbstractContextManager[None]:
     @contextmanager
     def retrying() -> Iterator[None]:
         ends = [len(each) for each in lists]
+        # Use the crashed attempt's last heartbeat that had details, if there is one.
         reports.last_details = next(
             filter(None, reversed(reports.details[starts[0] :])), details_before
         )

@@ -56,6 +56,7 @@ async def check_variables(client: Client) -> VariableFindings:
 
 async def _names(client: Client) -> AsyncIterator[str]:
     """Yield the names of all variables. Each page says where the next one begins."""
+    # Names are hashed into slots. This empty page points to the start of the first slot.
     page = VariableNames((), 0, "")
     while page.slot < SLOTS:
         asked = ListVariables(page.slot, page.first)
@@ -78,6 +79,7 @@ def _check(name: str, data: bytes, found: VariableFindings) -> None:
         unknown = [each.name for each in types.classes if find_imported(each.name) is None]
     with collecting_doubts() as doubts, noting_differences() as differences:
         try:
+            # With ``keeps_type``, a value gets its stored class even where the hint is ``Any``.
             payloads.decode_payload(data, hint, "value", keeps_type=True)
         except InvalidInput as error:
             # The error is certain if it reports an ambiguous change (such messages contain
@@ -106,6 +108,6 @@ def _hint_for(stored: Any, types: StoredTypes) -> Any:
             return find_imported(types.classes[stored].name) or Any
         case ["list", item]:
             return list[_hint_for(item, types)]  # type: ignore[misc]
-        case ["dict", key, item, "dict"]:
+        case ["dict", key, item, "dict"]:  # the last element names the class of the mapping
             return dict[_hint_for(key, types), _hint_for(item, types)]  # type: ignore[misc]
     return Any

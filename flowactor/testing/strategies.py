@@ -105,6 +105,7 @@ def clusters(
 
     def of_size(nodes: int) -> st.SearchStrategy[ClusterShape]:
         node = st.integers(1, nodes)
+        # From time 0 on, a clock is off by up to an hour, or runs at half to double speed.
         wrong = st.one_of(
             st.builds(f.ClockOffset, node, _nonzero(3600), st.just(0.0)),
             st.builds(f.ClockDrift, node, _percents(50, 200), st.just(0.0)),
@@ -241,8 +242,10 @@ def _fault(kind: str, nodes: int, seconds: float) -> st.SearchStrategy[Fault]:
         case "disk-slow":
             return _made(make, node, _one(_seconds(3)), span)
         case "sync-error":
+            # Either one sync fails, or with ``lasting=True`` all syncs during the span.
             return st.one_of(_made(make, node, at), _made(make, node, span, st.just((True,))))
         case "bit-flip" | "misdirected-write":
+            # This fraction selects where in the stored data the damage is.
             place = st.integers(0, 999).map(lambda thousandths: thousandths / 1000)
             return _made(make, node, _one(place), at)
         case _:

@@ -48,7 +48,7 @@ def shifted(address: str, ports: int) -> str:
 
 
 def reachable(address: str) -> str:
-    """Return the address of a node, to which other nodes connect.
+    """Check that other nodes could connect to this address, and return it unchanged.
 
     Raises:
         ConfigurationError: it stands for all addresses of a machine, or has no port.

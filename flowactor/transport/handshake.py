@@ -161,6 +161,9 @@ class _HeadStream(trio.abc.Stream):
         return bytes(self._seen[before : self._end])
 
     def _is_upgrade(self) -> bool:
+        """True if frames may follow the head. A server assumes so, and a client needs status
+        101.
+        """
         return not self._is_client or self._seen.startswith(UPGRADE)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:

@@ -104,6 +104,7 @@ def level_of(hello: Hello) -> int:
     It is 1 if the hello names no valid level.
     """
     level = facts_of(hello).get("level", "")
+    # The length is limited because the other side chooses this string.
     return int(level) if level.isascii() and level.isdecimal() and len(level) < 7 else 1
 
 
@@ -115,7 +116,8 @@ class HelloReply:
     Attributes:
         refusal: the reason for the rejection; empty if accepted.
         proof: the proof of the secret; empty if there is no secret, or the reply needs no proof.
-        gone: for a node that was permanently removed from the cluster: its final state.
+        gone: for a node that was permanently removed from the cluster: its final state. For an
+            outdated disk mark, it is ``OLD_COPY`` and the latest mark, and nothing was removed.
     """
 
     refusal: str = ""
@@ -137,6 +139,9 @@ class TakenOut(Refused):
 
     The report is reliable. The other node has applied the removal, and it names this node's own
     data directory. A node that lags, or belongs to another cluster, cannot report this.
+
+    The exception is a ``state`` that begins with ``OLD_COPY``. It reports no removal, and a delayed
+    hello can cause it, so this node must check its own directory.
     """
 
     def __init__(self, message: str, state: str) -> None:
@@ -235,6 +240,8 @@ async def _exchange(
         raise
     if not isinstance(reply, HelloReply):
         raise MalformedDataError(f"{connection.remote} sent {type(reply).__name__}, no verdict")
+    # Without a secret, both proofs are empty, and so match. The hellos are in the opposite order
+    # here, so the other side cannot simply send our own proof back.
     is_proven = hmac.compare_digest(reply.proof, _proof(secret, their_bytes, my_bytes))
     # A removal takes precedence over this side's own verdict.
     if reply.gone and is_proven and _are_same_cluster(mine, theirs):

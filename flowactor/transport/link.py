@@ -83,7 +83,7 @@ class SendQueue:
 
     def add(self, message: bytes) -> None:
         """Like ``put``, but the message may wait until ``flush``."""
-        if len(message) >= FRAME_BYTES_MAX:
+        if len(message) >= FRAME_BYTES_MAX:  # the frame also needs a byte for its array header
             raise InvalidInput(
                 f"{len(message)} bytes, but a frame must be smaller than {FRAME_BYTES_MAX}"
             )
@@ -198,7 +198,8 @@ async def pump(
     on_sent: Callable[[list[bytes]], None] = lambda _: None,
 ) -> NoReturn:
     """Send queued messages forever. Each frame contains everything queued since the last one.
-    ``on_sent`` is called with the messages that it has sent.
+    ``on_sent`` is called with the messages that it has sent, but not with those that
+    ``SendQueue.flush`` has written directly.
 
     Raises:
         Unavailable: the connection has ended.
@@ -245,7 +246,7 @@ async def keep_connected(
                 await connection.aclose(str(cause) if isinstance(cause, FlowactorError) else "")
                 raise
             finally:
-                await connection.aclose()
+                await connection.aclose()  # does nothing if it was closed above
         except* WorldError as group:
             reason = str(_first(group))
         if trio.current_time() - connected_at >= stable_seconds:

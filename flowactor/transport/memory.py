@@ -103,7 +103,7 @@ class MemoryConnection:
 
     def _gone(self, why: str | None) -> Unavailable:
         error = Unavailable(f"{self._remote}: {why}")
-        error.outcome_unknown = True
+        error.outcome_unknown = True  # earlier frames may or may not have been handled
         return error
 
 
@@ -156,6 +156,7 @@ class MemoryTransport:
         async with trio.open_nursery() as nursery:
 
             def accept(connection: MemoryConnection) -> None:
+                """Start a handler. This runs inside the client's ``dial``, which gets its error."""
                 if self._connections >= self._connections_max:
                     reason = f"the limit of {self._connections_max} connections is reached"
                     self._observe(ConnectionRefused(connection.remote, reason))

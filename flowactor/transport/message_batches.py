@@ -67,11 +67,11 @@ def unpack(frame: bytes, kinds: type | types.UnionType | tuple[type, ...]) -> li
 def _check_count(frame: bytes) -> None:
     """Check that the frame is a CBOR array of plausible length. Each item needs at least a byte."""
     head = frame[0] if frame else 0
-    info = head & 0x1F
-    if head & 0xE0 != ARRAY or (info >= 24 and info not in COUNT_BYTES):
+    low_bits = head & 0x1F
+    if head & 0xE0 != ARRAY or (low_bits >= 24 and low_bits not in COUNT_BYTES):
         raise MalformedDataError("a frame is not an array of messages")
-    count = info
-    if info >= 24:
-        count = int.from_bytes(frame[1 : 1 + COUNT_BYTES[info]])
+    count = low_bits
+    if low_bits >= 24:
+        count = int.from_bytes(frame[1 : 1 + COUNT_BYTES[low_bits]])
     if count > FRAME_MESSAGES_MAX or count > len(frame):
         raise MalformedDataError(f"a frame of {len(frame)} bytes claims to hold {count} messages")

@@ -1,4 +1,9 @@
-"""The real network: TCP, and Unix sockets between the processes of a shared node."""
+"""The real network: TCP, and Unix sockets between the processes of a shared node.
+
+A socket that a forked child inherits would stay open after this process dies. ``hide_from_forks``
+keeps it out of later children. ``FORKS.events`` changes with each fork, and so reveals one that
+happened before the socket was hidden.
+"""
 
 import errno
 import os
@@ -167,6 +172,7 @@ class BareSocket:
         while (descriptor := self._socket.fileno()) >= 0:
             await trio.lowlevel.wait_readable(descriptor)
             try:
+                # Ask again, because the socket may have been closed and its number reused.
                 return os.read(self._socket.fileno(), bytes_max)
             except BlockingIOError:
                 continue

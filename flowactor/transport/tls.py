@@ -59,7 +59,7 @@ class TlsStream(trio.abc.Stream):
         read_wire: receives from it. May be replaced by a faster way.
     """
 
-    certificate: Certificate
+    certificate: Certificate  # ``Tls`` sets it, and no data may be sent or received before that
 
     def __init__(
         self,
@@ -279,6 +279,7 @@ class Tls:
                 return FirstBytes(stream, first)
             tls = self._wrap(stream, is_server=True, received=first)
             await tls.do_handshake()
+            # False only drops the requirement, so both nodes and clients are accepted.
             tls.certificate = self.credentials.check_peer(tls.tls, is_node=False)
         except ssl.SSLError as error:
             if first.startswith(HANDSHAKE):

@@ -56,6 +56,7 @@ CLOSED_HERE: Final = "closed by this side"
 INTERNAL_ERROR: Final = 1011
 REFUSED: Final = 1008
 """Two status codes for close frames (RFC 6455, section 7.4)."""
+# Content-Length must match the body, including its line break.
 NO_ROOM: Final = (
     b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain\r\n"
     b"Content-Length: 33\r\nConnection: close\r\n\r\nthe limit of connections is met\r\n"
@@ -88,7 +89,7 @@ class WebSocketConnection:
 
     Args:
         leftover: the bytes that were read beyond the end of the handshake.
-        random_masks: see ``WebSocketTransport``.
+        random_masks: a client masks its frames with random keys, instead of with zero.
         large_frames: shared by the connections of a server, which take turns to unmask and decode
             large frames. All at once, they would block the event loop for seconds.
 
@@ -263,6 +264,7 @@ class WebSocketConnection:
         self._send_end = CLOSED_HERE
         # After a protocol violation, further bytes are discarded without being parsed.
         can_parse = True
+        # Only one task may read, so do not wait if another one is in ``receive``.
         while self._receive_end is None and not self._reading:
             try:
                 item = self._reader.next() if can_parse else None
@@ -317,6 +319,7 @@ class WebSocketConnection:
         try:
             if self._tls is not None:
                 data = self._tls.encrypt(data)
+            # ``_unsent`` is already encrypted, so it is added only now.
             data = self._unsent + data
             self._unsent = b""
             await self._stream.send_all(data)
@@ -468,7 +471,7 @@ class WebSocketTransport:
                 with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                     stream = await self._tls.accept(stream, remote)
             await self._serve_upgraded(handler, stream, remote)
-        except NothingSaid:
+        except NothingSaid:  # such as a load balancer that checks the port
             pass
         except Exception as error:  # noqa: BLE001  # ends only this connection
             self._observe(ConnectionRefused(remote, _describe(error)))

@@ -34,8 +34,8 @@ CLOSE: Final = 8
 PING: Final = 9
 PONG: Final = 10
 
-FINAL: Final = 0x80
-MASKED: Final = 0x80
+FINAL: Final = 0x80  # in the first byte of a frame
+MASKED: Final = 0x80  # the top bit of the second byte, so ``second >= MASKED`` tests it
 _EXTENSION_BITS: Final = 0x70
 _OPCODE_BITS: Final = 0x0F
 ZERO_MASK: Final = bytes(4)
@@ -91,6 +91,7 @@ def pong(payload: bytes, *, masked: bool, mask: bytes = ZERO_MASK) -> bytes:
 
 def close(code: int, reason: str, *, masked: bool, mask: bytes = ZERO_MASK) -> bytes:
     """A close frame. The reason is truncated to what fits."""
+    # Decoding and encoding again drops a character that the cut has split.
     text = reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore").encode()
     return _frame(CLOSE, code.to_bytes(2) + text, masked, mask)
 

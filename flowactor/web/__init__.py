@@ -106,6 +106,7 @@ def bind_dashboard(*args: Any, **options: Any) -> _Dashboard:
     Raises:
         ConfigurationError: the address cannot be used.
     """
+    # ``app`` is optional although it comes first, so the two forms are told apart here.
     if "app" in options or (args and isinstance(args[0], App)):
         return _bind_dashboard(*args, **options)
     return _bind_dashboard(App([]), *args, **options)

@@ -136,6 +136,7 @@ UPDATE: Final = Action(
     _update,
     "update completed; its result is in the history",
     "the update has no answer yet",
+    # The second field is "arguments", as for a signal.
     fields=(ActionField("update", "Name", is_required=True), SIGNAL.fields[1]),
 )
 
@@ -209,6 +210,7 @@ _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
         and bool(doubtful_call(run.reason))
         and not is_about_end(run.reason)
     ),
+    # A step has a ``due_ns`` while it waits for its next retry.
     RetryRun: lambda run: (
         run.status is RunStatus.RUNNING and any(step.due_ns for step in run.steps)
     ),
@@ -231,11 +233,12 @@ _DECISION: Final = (
 async def _control(control: type[RunControl], handle: WorkflowHandle[Any], form: Form) -> bool:
     """Send a control to a run, with the form's values for the fields that the control has."""
     given: dict[str, object] = {"reason": form.get("reason", "")} if _takes_reason(control) else {}
+    # ``number`` selects one failed message of an actor. 18 digits fit into 64 bits.
     if "number" in attrs.fields_dict(control) and "message" in form:
         if not re.fullmatch("[0-9]{1,18}", form["message"]):
             raise InvalidInput(f"{form['message']!r:.80} is not the number of a failed message")
         given["number"] = int(form["message"])
-    if "call" in attrs.fields_dict(control):
+    if "call" in attrs.fields_dict(control):  # a decision
         given = {"call": form.get("call", "").strip(), "remaining": bool(form.get("option"))}
     return await handle.control(control, **given)
 

@@ -58,10 +58,12 @@ class PercentAxis:
         end_ns = max(end_ns, start_ns + 1)
         busy = _merged([(start_ns, start_ns), *work, (end_ns, end_ns)])
         working = sum(end - start for start, end in busy)
-        idle_max = working * _IDLE_SHARE or end_ns - start_ns
+        # Setting this to the length of the whole axis turns squeezing off. That happens if there is
+        # no working time, or if there would be too many breaks.
+        break_length = working * _IDLE_SHARE or end_ns - start_ns
         waits = (next_start - end for (_, end), (next_start, _) in pairwise(busy))
-        if sum(wait > idle_max * _WIDE for wait in waits) > _BREAKS_MAX:
-            idle_max = end_ns - start_ns
+        if sum(wait > break_length * _WIDE for wait in waits) > _BREAKS_MAX:
+            break_length = end_ns - start_ns
         # (time, place) at both ends of each busy period. Times in between are interpolated.
         place = 0.0
         points = [(start_ns, place)]
@@ -70,7 +72,7 @@ class PercentAxis:
             place += end - start  # subtract first, because a float cannot hold ``end`` exactly
             points.append((end, place))
             idle = next_start - end
-            drawn = idle_max if idle > idle_max * _WIDE else idle
+            drawn = break_length if idle > break_length * _WIDE else idle
             if drawn < idle:
                 squeezed.append((end, next_start))
             place += drawn

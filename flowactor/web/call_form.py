@@ -100,6 +100,7 @@ class CallForm:
             if self.has_errors:
                 return None
             # With other values it is another call, even if the browser has restored an old form.
+            # The ``repr`` of a call must be the same in each request, or repeats get new keys.
             parts = json.dumps([self.once, repr(self.call), self.options.value, self.text])
             key = blake2b(parts.encode(), digest_size=16).hexdigest()
             outcome = await self.call.send(self.visit, arguments, self.options.value, key)
@@ -126,6 +127,7 @@ class CallForm:
         if self.arguments is not None:
             self.arguments.show_problems(converted.problems)
         else:
+            # A path begins with a dot, as in ".order.id", and is empty for the input as a whole.
             self.text_errors = [
                 f"{path[1:]}: {problem}" if path else problem
                 for path, problem in converted.problems
@@ -158,6 +160,7 @@ async def open_form(
         The form to show, or else the response that leads on from a successful call.
     """
     sent = visit.form
+    # ``sent`` has the posted fields, whereas ``asked`` reads the URL's query string.
     mode = sent.get("mode") or (_JSON if visit.asked("json") else _FIELDS)
     once = sent.get("once") or _new_once(visit)
     text = sent.get("arguments", "")
@@ -189,14 +192,14 @@ async def open_form(
 async def _add_arguments(form: CallForm) -> None:
     """Load the call's type and build its fields, or note in ``form.unknown`` why that failed."""
     try:
-        found = await form.load()
+        typed_input = await form.load()
     except FlowactorError as error:
         if not is_type_unknown(error):
             raise
         form.unknown = str(error)
         return
-    if found is not None and form.mode == _FIELDS:
-        form.arguments = build_fields(json.loads(found.schema), "arg", form.visit.form)
+    if typed_input is not None and form.mode == _FIELDS:
+        form.arguments = build_fields(json.loads(typed_input.schema), "arg", form.visit.form)
 
 
 def is_type_unknown(error: FlowactorError) -> bool:

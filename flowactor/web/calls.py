@@ -3,6 +3,9 @@ answer to a promise. Each can be sent with converted arguments, or as JSON if it
 
 A ``Run`` is a pair of a workflow id and a run id. In a redirect, ``did`` selects the confirmation
 on the run's page: ``start:1`` means that the call took effect, and ``start:`` that it had none.
+
+``attach_context`` adds the caller's ``fa.context`` to a payload. A *level* is a version of the
+cluster's replicated rules.
 """
 
 from collections.abc import Mapping
@@ -97,6 +100,7 @@ class HandlerCall:
         run = self.run
         name = options.get("name", self.name)
         if "key" in options:  # the key of an actor, unrelated to the idempotency ``key``
+            # An empty run id selects the current run.
             run = (visit.client.get_actor(self.workflow_type, options["key"]).id, "")
         if self.kind is HandlerKind.SIGNAL:
             with suppress(Refused):  # below level 6, a signal cannot have an id
@@ -135,6 +139,7 @@ class PromiseCall:
     token: str
 
     def type_request(self, arguments: str, /) -> ReadPromiseType:
+        # A token consists of a workflow id and the promise's key.
         return ReadPromiseType(*self.run, parse_token(self.token)[1], arguments)
 
     async def send(

@@ -109,6 +109,7 @@ def chart_of(period: Period, start: datetime, series: Mapping[str, Sequence[int]
         in_all = _in_words({name: sum(counts) for name, counts in series.items()})
         busiest = labels[totals.index(max(totals))]
         description = f"{in_all}. The peak was {max(totals):,}, at {busiest} UTC."
+    # As in SVG, y grows downwards, so the highest count is at 0.
     levels = ((0.0, _short(top)), (50.0, _short(top // 2)), (100.0, "0"))
     return Chart(columns, round(step * _BAR_SHARE, 2), levels, _times(period, start), description)
 

@@ -40,7 +40,7 @@ class Connections:
         self._site: Final = _closing(_with_small_heads(site))
         self._config: Final = config
         self._tls: Final = tls
-        self._context: Final = WorkerContext(None)
+        self._context: Final = WorkerContext(None)  # no limit on the number of requests
         # The open connections, oldest first, each with the scope that ends it. Throughout this
         # class, ``plain`` is the TCP stream below any TLS, and identifies a connection.
         self._open: Final[dict[trio.SocketStream, trio.CancelScope]] = {}
@@ -71,6 +71,7 @@ class Connections:
         app = self._noting_work(app, plain)
         try:
             with trio.CancelScope() as self._open[plain]:
+                # The empty dict is the state of ASGI's lifespan, which is not used.
                 server = _Http1Server(ASGIWrapper(app), self._config, self._context, {}, connection)
                 await server.run()
         finally:
@@ -88,6 +89,7 @@ class Connections:
                     self._busy.add(plain)
                 return message
 
+            # A GET has no body to wait for, so the app may never call ``receive``.
             if scope.get("method") == "GET":
                 self._busy.add(plain)
             try:

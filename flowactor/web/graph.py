@@ -65,6 +65,7 @@ async def graph_of(site: Site, handle: WorkflowHandle[Any], run: RunView) -> Gra
     try:
         nodes = await handle.query_json("progress", "[]")
     except NotFound as error:
+        # Only the message tells a missing query from a missing run, which must not be cached.
         if "has no query" in str(error):
             site.without_graph.add(key)
         return None
@@ -109,6 +110,7 @@ def _step_of(node: Mapping[str, Any]) -> str:
 
 def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> GraphDrawing:
     """Place each node to the right of those whose values it gets."""
+    # Only sources that come earlier in the list affect a node's position, so cycles are harmless.
     columns: dict[str, int] = {}
     for node in nodes:
         before = [columns[name] for name in node["after"] if name in columns]
@@ -149,6 +151,7 @@ def _free_row(used: list[float], wanted: float) -> float:
     """Reserve and return the free y position in a column that is nearest to ``wanted``."""
     candidates = [wanted, *(place + way for place in used for way in (-_ROW, _ROW))]
     free = [place for place in candidates if all(abs(place - other) >= _ROW for other in used)]
+    # Of two equally near positions, take the one further down the page.
     chosen = min(free, key=lambda place: (abs(place - wanted), -place))
     used.append(chosen)
     return chosen

@@ -75,6 +75,7 @@ def grouped(
         if len(members) < size_min(members[0]):
             result.append(item)
         elif item is members[0]:
+            # The id appears in links, so it must be the same in every process, unlike ``hash``.
             name = f"{PAGE_PREFIX}{crc32(ascii(key(item)).encode()):08x}"
             ordered = sorted(members, key=lambda each: _URGENCY.get(status(each), len(_URGENCY)))
             result.append(Group(name, ordered, Counter(map(status, members))))
@@ -95,7 +96,7 @@ class Slice(Generic[T]):
 
 def slice_of(items: Sequence[T], name: str, number: int, size: int) -> Slice[T]:
     """The page with this number, or the nearest one that exists."""
-    pages = max(1, -(-len(items) // size))
+    pages = max(1, -(-len(items) // size))  # the division rounds up
     number = min(max(1, number), pages)
     skipped = (number - 1) * size
     return Slice(name, items[skipped : skipped + size], number, pages, skipped, len(items))

@@ -1,7 +1,8 @@
 """Checks each request before a page sees it, and adds the headers that restrict what pages can do.
 
 Requests that change something must come from a page of this site: a browser tells the origin, and
-the form repeats a random token from a cookie that other sites cannot read.
+the form repeats a random token from a cookie that other sites cannot read. The middleware does not
+check that. The code that accepts a form must call ``is_from_this_site``.
 """
 
 import ipaddress
@@ -93,5 +94,6 @@ def has_own_origin(request: Request) -> bool:
     headers = request.headers
     if site := headers.get("sec-fetch-site"):  # also right behind a proxy that changes the host
         return site == "same-origin"
+    # A request with neither header is taken to come from a program, not from a page.
     origin = headers.get("origin")
     return origin is None or origin.partition("//")[2] in public_hosts(request)

@@ -31,6 +31,7 @@ _SHORT_EVENTS_MAX: Final = 200
 _RUNS_MAX: Final = 8
 _EVENTS_MAX: Final = 200_000
 """The limit on events in all cached histories. The latest history is kept even if it is longer."""
+# The last byte encodes the empty key id, so the rest is common to all placeholders.
 _PLACEHOLDER: Final = placeholder("")[:-1]
 """The first bytes of the payload that stands for an encrypted value."""
 
@@ -62,7 +63,7 @@ class Histories:
         key = _key(account, run)
         reading = self._readings.get(key) or _Reading()
         deadline_ns = clock.now_ns() + _READ_SECONDS_MAX * NANOSECONDS
-        is_whole = bool(reading.rows.closed_ns)
+        is_whole = bool(reading.rows.closed_ns)  # set once the run's last event has been read
         while not is_whole and clock.now_ns() < deadline_ns:
             place = reading.place
             page = await _page_at(handle, place, PAGE_ITEMS_MAX)
@@ -133,4 +134,5 @@ def _is_encrypted(event: EventView) -> bool:
 
 
 def _continues_as_new(events: Sequence[EventView]) -> bool:
+    """True if one is the input of a continuation. A run's first input has no ``detail``."""
     return any(event.kind == "input" and event.detail for event in events)

@@ -37,6 +37,7 @@ def is_users_file(name: str) -> bool:
 
 def add_to_app(name: str) -> None:
     """Treat the installed package of this file as the user's code, because it defines a step."""
+    # This matches up to the top-level package, as in ".../site-packages/shop/".
     package = re.match(r".*-packages/(?!flowactor/)[^/]+/?", name)
     if package and package[0] not in _INSTALLED_APPS:
         _INSTALLED_APPS.add(package[0])
@@ -65,6 +66,7 @@ def called_name(frame: FrameType) -> str:
 
 @cache
 def _called_name(code: CodeType, file: str, offset: int) -> str:
+    """``file`` is part of the cache's key, because code objects of two files can be equal."""
     # Find where the current instruction ends in the source. There is one position for every two
     # bytes of bytecode.
     _, line, _, column = next(islice(code.co_positions(), max(offset, 0) // 2, None))

@@ -60,6 +60,7 @@ class _Hook(threading.local):
     def acquire(self) -> Callable[[], None]:
         """Set the hook, and return a function that releases it."""
         if not self.users and sys.getprofile() is not None:
+            # The keys of this dict become notes in the summary.
             UNOBSERVED["a profiler is active, so crashed steps ran until their next effect"] = None
             return lambda: None
         self.users += 1
@@ -103,7 +104,7 @@ def _stop(frame: FrameType, event: str, function: Any) -> None:
     # represents a single request to a service.
     if any(each.is_atomic for each in ENCLOSING.get()):
         return  # a service finishes the request that it has received
-    with covered():
+    with covered():  # ``called_name`` reads source files, which observers must not see
         if event == "call" and not _enters_other_code(frame, caller):
             return
         callee = frame.f_code.co_name if event == "call" else function.__name__
@@ -125,6 +126,7 @@ def _is_helping_cleanup(caller: FrameType) -> bool:
         return False
     for frame in takewhile(lambda each: not begins_step(each), callers()):
         code = frame.f_code
+        # contextlib's ``__exit__`` may be running the user's own generator, so it proves nothing.
         is_generic = frame.f_globals.get("__name__") == "contextlib"
         is_cleanup = code.co_name in _CLEANUP or code.co_name in _IMPLICIT_CLEANUP
         if is_cleanup and not is_generic and not is_users_file(code.co_filename):

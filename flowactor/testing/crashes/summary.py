@@ -19,6 +19,7 @@ from flowactor.testing.crashes.findings import FILE, NOTE, Finding, KnownFinding
 NO_STEP: Final = "ran no step"
 NO_POINT: Final = "had no crash point"
 LEFT_OUT: Final = "left out"
+# The options with which pytest may run only some of the tests in a file.
 _FILTERS: Final = ("keyword", "markexpr", "deselect", "lf", "stepwise", "maxfail")
 
 
@@ -27,7 +28,7 @@ class Result:
     """What the crash test has found in one test.
 
     Attributes:
-        reports: the full text of each finding.
+        reports: the full text of each finding, in the order of ``findings``.
         notes, own_notes: what was not checked. The latter need the name of the test.
         steps: the names of the steps that were crashed.
         points: the counts for the last line, by their label. ``NO_STEP``, ``NO_POINT`` and

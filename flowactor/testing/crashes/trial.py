@@ -207,6 +207,7 @@ class Trial:
         clean: "Trial | None" = None,
         harmless: Collection[str] = (),
     ) -> None:
+        # The dicts whose values are None serve as ordered sets.
         self.points: Final[dict[FaultPoint, EffectSite]] = {}
         self.struck: Final[dict[FaultPoint, EffectSite]] = {}
         self.sent: Final[list[Sent]] = []
@@ -284,7 +285,7 @@ class Trial:
             self._at_most_once.add(place)
         if info.client is not None:
             self.clients[info.client()] = None
-        if where := step.elsewhere:
+        if where := step.elsewhere:  # such as "on a worker", and empty for this process
             self.note(f"{attempt.line}: step `{call.name}` runs {where}, which cannot be observed")
         else:
             function = step.declared.function
@@ -360,9 +361,11 @@ class Trial:
         for number in count(1):
             if self.has_timed_out:
                 raise Crash
+            # A direct call has no workflow type, so that part of its key is empty.
             attempt = self._attempt_at(AttemptKey(name, ("", name), call, number), function)
             attempt.is_direct = True
             yield attempt
+            # The caller asks for another attempt only after a crash.
             if advice.never_repeated or advice.is_periodic:  # the next call comes much later
                 has_expired = self.release_locks(only_expiring=True)
                 if has_expired and advice.is_periodic:
@@ -395,6 +398,7 @@ class Trial:
         covered_token = IS_COVERED.set(False)
         enclosing_token = ENCLOSING.set(())
         try:
+            # Fakes must be wrapped to be observed. Their classes are searched once in each trial.
             if not self._has_fakes:
                 self._has_fakes = True
                 find_fake_classes()
@@ -468,8 +472,8 @@ class Trial:
         """The earlier attempts whose work this attempt repeats. If a retry enqueues a task again,
         that task repeats the one that the crashed attempt enqueued.
         """
-        struck = self._targeted_attempts.get(_call_at(attempt.place), ())
-        replaced = [other for other in struck if other is not attempt]
+        targeted = self._targeted_attempts.get(_call_at(attempt.place), ())
+        replaced = [other for other in targeted if other is not attempt]
         if attempt.parent is not None and (parents := self._replaced_by(attempt.parent)):
             replaced += [
                 x for x in self._attempts if x.parent in parents and x.step == attempt.step
@@ -521,6 +525,7 @@ class Trial:
                 self.note(f"a store could not be read, so it was not compared: {error!r:.200}")
         now_seconds = SystemClock().now_ns() / 1e9
         for name, rows in tables.items():
+            # Times are masked, but with ``keeps_days`` future times must still agree to the day.
             self.state |= read_state(name, rows, now_seconds, keeps_days=True)
         for what in {each.effect.what for each in self.sent}:
             rows = [x.effect.content for x in self.sent if x.effect.what == what]

@@ -205,6 +205,7 @@ class Judge:
             self._learn_growth(one, other)
         self._files.learn_lines(self._comparable(self._first.state), self._comparable(state))
         one, other = self._comparable(self._first.state), self._comparable(state)
+        # Generated columns look like ids. Other varying columns may matter, so they get a note.
         generated, measured = states.varying_columns(one, other)
         for table, column in sorted(measured - self._ignored):
             self.notes.append(f"{table}.{column} differs without any crash, so it was not compared")
@@ -403,6 +404,7 @@ class Judge:
         """
         first = self._first
         expected, actual = _counts(first), _counts(trial)
+        # ``real_code`` names the supposed stand-ins that are judged by the effects inside them.
         for what in sorted(first.contents.keys() - self._unsteady - first.real_code):
             describe = partial(states.describe_missing, table=what, ignored=self._ignored)
             text = self._describe(describe, trial, what, first.contents, trial.contents)
@@ -444,6 +446,7 @@ class Judge:
             if gained < expected:
                 yield Symptom(name, text, self._for_loss(trial), is_loss=True)
             elif gained > expected and not self._is_harmless(name):
+                # Only the sign of ``gain`` matters to the advice.
                 yield Symptom(name, text, _advice(trial).for_store(name, gain=1))
 
     def _lacks_write(self, trial: Trial, table: str) -> bool:

@@ -11,6 +11,9 @@ repetition, and intervenes in two stages:
 
 To interrupt a blocked test, it sends a signal whose handler raises ``Crash``. That works only if
 the test runs in the main thread.
+
+A *dead* attempt has had its simulated crash, but its code may still be executing. ``trial.alive``
+has all attempts that are executing, including dead ones.
 """
 
 import asyncio
@@ -62,6 +65,7 @@ class Watchdog:
         with ExitStack() as stack:
             if self._has_signal:
                 usual = signal.signal(signal.SIGURG, self._on_signal)
+                # The previous handler is None if it was not installed from Python.
                 stack.callback(signal.signal, signal.SIGURG, usual or signal.SIG_DFL)
             threading.Thread(target=keep_running, args=(self._watch,), daemon=True).start()
             stack.callback(self._done.set)
@@ -135,6 +139,7 @@ def _where(thread: int) -> str:
     """Describe the innermost line of the user's code that a thread is executing."""
     frame = current_frames().get(thread)
     stack = traceback.extract_stack(frame) if frame else []
+    # Frames at module level are skipped, because the script that runs pytest has one.
     user_frames = [
         each for each in stack if is_users_file(each.filename) and each.name != "<module>"
     ]
