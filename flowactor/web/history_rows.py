@@ -264,6 +264,7 @@ class DisplayRows:
                 else:
                     if found["attempt"] == "1":  # the step has waited in a queue until now
                         row.bars[-1].kind = "queued"
+                        row.bars[-1].attempt = 0  # the wait does not count as an attempt
                     # Only an attempt that is still running becomes "lost". A wait simply ends.
                     _end_bar(row, stamp, "lost", "its node was lost")
                     attempt = int(found["attempt"])

@@ -208,3 +208,15 @@ def test_repeated_nodes_of_a_graph_are_one_shape():
         ("merge", "waiting", ""),
     ]
     assert len(drawing.edges) == 1
+
+
+def test_the_wait_in_a_queue_is_not_an_attempt():
+    """The page must not say that a queued step has run twice."""
+    told = events(
+        (0, "step_scheduled", "charge"),
+        (1, "attempt_started", "charge attempt 1"),
+        (2, "step_completed", "charge"),
+    )
+    (row,) = build_timeline(told, now_ns=9 * SECOND).rows
+    assert [bar.kind for bar in row.bars] == ["queued", "done"]
+    assert len(row.attempts) == 1
