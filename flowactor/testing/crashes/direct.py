@@ -146,6 +146,10 @@ class _DirectCall:
             self._trial.reach_end(attempt, self._function)
         if not attempt.is_dead:
             self._end(attempt, f"returns {mock_effects.plain(self.result)!r:.200}")
+        elif self._trial.has_timed_out:
+            # The watchdog kills attempts that have no retry prepared, too. The next call of
+            # ``attempt`` raises ``Crash``, and ``step_info`` must not leak into later tests.
+            self._contexts.close()
         elif self._has_step_info:
             # ``_prepare_retry`` has created this for the attempt at which the crash was aimed.
             self._contexts.enter_context(self._retry)

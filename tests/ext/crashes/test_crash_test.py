@@ -68,6 +68,19 @@ def test_sql(crash_test, postgres):
     assert "done has 3 rows instead of 2" in race
 
 
+def test_uncommitted_rows_of_asyncpg_get_a_note(crash_test, postgres):
+    options = {"plugins": ["asyncio"], "POSTGRES_URL": postgres.url.replace("+psycopg", "")}
+    result = crash_test("--crash-test", "-k", "test_rows", app="limits", **options)
+    assert list(result.failed) == ["test_rows[committed]"], result.output
+    assert "so its rows were not compared" in result.output, result.output
+
+
+def test_a_direct_call_that_times_out_does_not_affect_later_tests(crash_test):
+    result = crash_test("--crash-test", "-k", "timeout", app="limits", plugins=["asyncio"])
+    assert list(result.failed) == ["test_timeout"], result.output
+    assert "step `work_with_lock` was still waiting" in result.failed["test_timeout"]
+
+
 def test_redis(crash_test, redis_port):
     """Also under pytest-xdist, whose workers contribute to the summary."""
     options = {"plugins": ["xdist"], "REDIS_PORT": str(redis_port)}

@@ -13,7 +13,13 @@ from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
-from flowactor.testing.crashes.effects import Crash, Store, covered, current_attempt
+from flowactor.testing.crashes.effects import (
+    Crash,
+    ObservedAttempt,
+    Store,
+    covered,
+    current_attempt,
+)
 from flowactor.testing.crashes.observers import postgres, sql
 from flowactor.testing.crashes.patching import cover, replace
 
@@ -38,9 +44,15 @@ def _read(host: str, port: Any, given: Any) -> dict[str, Any]:
         return thread.submit(read).result()
 
 
-def _store(db: Any, _is_private: bool) -> Store:
+def _store(attempt: ObservedAttempt, db: Any, is_private: bool) -> Store:
     """Describe the connection's database. asyncpg has its address only in private attributes."""
     # ``_is_private`` is ignored, so writes that stay in a test's open transaction are not seen.
+    if is_private:
+        # Only ``db`` sees these rows, and a synchronous ``Store.read`` cannot await its queries.
+        attempt.recorder.note(
+            f"{attempt.here()}: step `{attempt.step}` commits in a transaction of the test, so its"
+            " rows were not compared"
+        )
     address, given = db._addr, db._params  # noqa: SLF001
     # The address of a Unix socket is the string ``DIRECTORY/.s.PGSQL.PORT``.
     host, port = address.split("/.s.PGSQL.") if isinstance(address, str) else address
@@ -83,7 +95,7 @@ def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]
                 in_transaction=in_transaction,
                 autocommits=bool,  # true for every statement that is not empty
                 undo=pending_sql.append,
-                store=partial(_store, db),
+                store=partial(_store, attempt, db),
             )
             try:
                 with sql.statements(attempt, connection, text):
