@@ -317,7 +317,11 @@ class RequestSender:
             return await self.run(RequestSender.send_change, body, trace)
 
     def _change_directly(self, call: PortalCall, body: Mutation) -> None:
-        """Begin a ``DirectChange``, or take the normal path if a session must be opened first."""
+        """Begin a ``DirectChange``, or take the normal path if a session must be opened first.
+
+        A direct change takes no room in a window, even when ``_resume`` retries it. If its first
+        attempt succeeds, it is not counted in ``_answered_changes`` either.
+        """
         session = self._session
         now = trio.current_time()
         if session is None or session.is_full or now - session.used_at > SESSION_IDLE_SECONDS_MAX:
@@ -441,7 +445,10 @@ class RequestSender:
     def _request(
         self, session: ClientSession, sequence: int, body: Mutation, trace: str, wait_ms: int = 0
     ) -> Request:
-        """Build the first attempt of a change. Its number is 0 until the channel assigns one."""
+        """Build the first attempt of a change. Its number is 0 until the channel assigns one.
+
+        ``wait_ms`` is how long the node may delay its answer to a start, to include the result.
+        """
         return Request(
             0,
             self._attempt_ms,
@@ -512,6 +519,10 @@ class RequestSender:
         the last error, with ``outcome_unknown`` set if any attempt had an unknown outcome.
         ``first`` is the answer to an attempt that has already been made. The request gives up its
         ``place`` in a window if its group is stopped.
+
+        The ``try`` block makes one attempt and classifies its answer. It raises a refusal as an
+        error, so that the ``except`` block decides for both refusals and errors of the channel
+        whether to give up. Otherwise the loop backs off, and fits the request into the time left.
         """
         may_be_applied = False
         pause = PAUSE_SECONDS_MIN
@@ -532,15 +543,15 @@ class RequestSender:
                 is_busy = answer.try_again and not is_stopped
                 if is_busy:
                     self._answered_changes += 1
-                if is_stopped and place:
+                if is_stopped and place:  # make room for changes to other groups
                     window, key = place
                     window.leave(key)
                 if is_stopped and not self.waits_for_groups:
                     deadline = -math.inf  # leaves no time for another attempt
-                raise _to_error(answer)
+                raise _to_error(answer)  # caught just below
             except FlowactorError as error:
                 may_be_applied = error.outcome_unknown = may_be_applied or error.outcome_unknown
-                seconds = _pause_when_busy(request, pause) if is_busy else pause
+                backoff = _pause_when_busy(request, pause) if is_busy else pause
                 now = trio.current_time()
                 # The attempt took far longer than its own timeout, so this process was probably
                 # paused. That time should not count against the request.
@@ -548,7 +559,7 @@ class RequestSender:
                 if was_paused and extensions_left:
                     extensions_left -= 1
                     deadline = max(deadline, now + self.timeout)
-                left = deadline - now - seconds
+                left = deadline - now - backoff  # the time for the next attempt
                 if is_busy and left < self._reserve_seconds:
                     if may_be_applied:  # ``Overloaded`` would say that nothing has happened
                         raise DeadlineExceeded(_BUSY_AND_UNKNOWN) from None
@@ -556,9 +567,9 @@ class RequestSender:
                 is_retryable = is_busy or isinstance(error, Unavailable | DeadlineExceeded)
                 if left <= 0 or not is_retryable:
                     raise
-            await trio.sleep(seconds)
+            await trio.sleep(backoff)
             pause = min(pause * 2, PAUSE_SECONDS_MAX)
-            asked_at = now + seconds
+            asked_at = now + backoff
             request = _within(_after(original, asked_at - began), left)
 
 
@@ -577,6 +588,8 @@ def _is_small_write(body: Mutation) -> bool:
 def _after(request: Request, seconds: float) -> Request:
     """Return the request for an attempt so long after the first. A long poll waits only for the
     rest of its time, or the node would not answer before the deadline.
+
+    That time is the body's ``wait_ms``. ``Request.wait_ms`` is for starts, and stays unchanged.
     """
     body: Any = request.body
     wait_ms = getattr(body, "wait_ms", 0)

@@ -202,6 +202,7 @@ class Round:
         self._variable: Final = self._impatient.variable(f"flowactor.outbox/{name}", dict[str, Any])
         self._lease: Lease | None = None  # None with the tables of version 0.3.0
         # The busy ids and lines that the next batch leaves out, or None for an ordinary batch.
+        # Other rows overtake their rows. This has nothing to do with a takeover of the lease.
         self._overtaken: reading.Busy | None = None
         # The state for the round's one early report of a backlog. None once that has been made.
         self._unreported: State | None = None
@@ -299,10 +300,13 @@ class Round:
     # -- the lease --------------------------------------------------------------------------------
 
     async def _acquire(self, own: Lease, *, is_told: bool, is_scheduled: bool) -> Lease | None:
-        """Take or renew the lease. Returns the other cluster's lease if that is not allowed.
+        """Take or renew the lease. Return None on success, and otherwise the lease in the way.
 
-        ``own`` is the lease as this cluster would write it now. ``claimed`` makes the decision from
-        a ``Watch``, which records what earlier rounds have seen of another cluster's lease.
+        ``own`` is the lease as this cluster would write it now. ``lease`` is the row in the
+        database, and ``new_lease`` is its replacement, or None if this cluster may not have it.
+
+        ``claimed`` decides that from a ``Watch``, which records what was seen of another cluster's
+        lease. ``stored_watch`` comes from earlier calls, and ``watch`` adds the present reading.
         """
         lease = await self._read_lease(own)
         stored_watch = Watch(*(await self._state()).watch)
@@ -387,6 +391,7 @@ class Round:
         newest = await self._use(lambda x: journal.newest(x, origin)) if self._lease else 0
         state = await self._state()
         new_restores = restores[state.restores :]
+        # ``newest`` is the journal's highest counter. A cluster below it has forgotten deliveries.
         is_behind = state.counter < newest
         if not (is_behind or new_restores or state.has_taken_over):
             await self._confirm(origin, None)
@@ -398,7 +403,8 @@ class Round:
         if self._lease is not None and (state.counter or state.has_taken_over):
             await self._requeue(origin, state.counter, newest, min(new_restores, default=now))
             gap = now if self._lease.pruned > state.counter else gap
-        # The counter jumps past the values in the backups of all related clusters.
+        # The counter jumps past the values in the backups of all related clusters. Those values
+        # are unknown, but a counter rises far more slowly than the time in microseconds.
         state = await self._change(
             at_least=max(newest, int(now * 1e6)),
             restores=len(restores),
@@ -453,6 +459,7 @@ class Round:
         """
 
         def requeue(tables: Tables) -> int:
+            """Put one page of entries back, and return the first counter that is still missing."""
             self._check_lease(tables)
             return journal.requeue(tables, origin, missing, counter, now)
 
@@ -461,7 +468,10 @@ class Round:
             journal.note_attempts(tables, origin, counter)
 
         now = system.now()
+        # An earlier restore may have put rows back as new, although this backup may contain them.
+        # Mark them as attempted, so that their delivery checks whether they are safe to repeat.
         await self._use(note_attempts)
+        # Lower ``counter`` if necessary, so that it precedes every delivery after ``time``.
         after = await self._use(lambda x: journal.counter_at(x, origin, time, counter))
         if missing := range(after + 1, newest + 1):
             fa.logger.info("the outbox %r repeats what the restored backup lacks", self._name)

@@ -238,7 +238,8 @@ def begin(
         owner: tells stand-ins with the same name apart.
     """
     if (attempt := current_attempt()) is None:
-        # An outer observer, such as the one for an HTTP client, may be handling this call.
+        # An outer observer, such as the one for an HTTP client, may be handling this call. Tell
+        # it that a stand-in answers instead of a real service, so that the answer can be replayed.
         if not is_spy:
             answered_by(is_fixed=is_fixed)
         return None
@@ -252,6 +253,8 @@ def begin(
         kind = kind_of(name)
         given = arguments()
         effect = _effect_of(f"{name}()", kind, given)
+    # The name has given a first guess, which the cases below refine. A mocked HTTP client is judged
+    # like a real request, by its method and URL.
     if request := _request_in(name, given):
         headers = given.get("headers")
         body = given.get("json") or given.get("data")
@@ -263,6 +266,8 @@ def begin(
     if is_spy:
         effect = None  # the effects of the real code are observed instead
     call = _call_of(attempt, (name, owner), given, effect, is_fixed=is_fixed)
+    # ``_call_of`` assumes an ordinary stand-in, whose write is *atomic*: the stand-ins that it
+    # calls in turn are not observed. There are two exceptions.
     if kind == "unknown":
         call.is_atomic = False  # the stand-ins that it calls may have more telling names
     if is_spy:
@@ -297,22 +302,28 @@ def _call_of(
 
     A retry's call is paired with the crashed attempt's call by ``name`` and the idempotency key.
     Without a key, the arguments (``given``) are compared, with ids and times masked by ``steady``.
+
+    Only an explicit idempotency key pairs calls. ``effect.key`` decides which effects count as one,
+    and may also be inferred, for example from a ``reference`` argument or an S3 object's name.
     """
     source: Any = "fixed" if is_fixed else "live"
     if effect is None:
         return StandInCall(attempt, (name, steady(repr(given))), source, is_read=True)
-    key = _key_in(given) or http.own_key(repr(given))
-    call = StandInCall(attempt, (name, key or steady(repr(given))), source, is_atomic=True)
+    explicit_key = _key_in(given) or http.own_key(repr(given))
+    call = StandInCall(attempt, (name, explicit_key or steady(repr(given))), source, is_atomic=True)
     earlier = attempt.recorder.earlier_calls(attempt)
     reads_from_fake = any(each.is_read and each.source == "live" for each in earlier)
     is_harmless = attempt.recorder.is_harmless(effect.what)
-    if key or is_harmless:
+    if explicit_key or is_harmless:
         call.is_recognized = True
         return call
-    # Any key of the effect was only inferred by ``_effect_of``. A recognized repetition does not
-    # reach the fake, but a retry that reads from a fake must find there what it has written again.
+    # Any key of the effect was only inferred. A recognized repetition does not reach the fake, but
+    # a retry that reads from a fake must find there what it has written again.
     call.is_recognized = effect.key is not None and not reads_from_fake
-    has_assumed_key = effect.content and isinstance(effect.key, str)  # see ``_POSSIBLE_KEYS``
+    # ``_effect_of`` sets ``content`` only for a call that adds, whose key must then come from
+    # ``_POSSIBLE_KEYS``. ``http.request`` sets it too, but the key of a PUT or DELETE is a tuple,
+    # and the key of a POST or PATCH is normally explicit, and so was handled above.
+    has_assumed_key = effect.content and isinstance(effect.key, str)
     if call.earlier and has_assumed_key:
         attempt.recorder.note(
             f"{attempt.line}: step `{attempt.step}` repeats {effect.what} after a crash, and"

@@ -4,6 +4,9 @@
 may see. A search returns a page of runs and the ``counts`` of all matches as (type, status,
 number), which are lower bounds unless ``is_exact``. ``page(0)`` only counts. ``FAILING`` is a
 filter, not a stored status, so it needs a search of its own.
+
+``wanted.q`` is the text in the search box. It has either search terms, such as
+``type=Order status=failed``, or the beginning of an id, such as ``order-1`` (``is_prefix``).
 """
 
 import re
@@ -69,6 +72,7 @@ async def show(visit: Visit) -> Response:
             for action in ACTIONS
             if action.name not in _ONLY_FOR_ACTORS
             and visit.user.may(action.needs)
+            # The filter must allow at least one status to which the action applies.
             and wanted.among(action.statuses)
         ],
     )
@@ -90,7 +94,8 @@ async def _find(
         return found, found
     any_status = await wanted.with_status("").select(visit, kinds).page(0)
     statuses = {status for _, status, _ in any_status.counts}
-    # Skip the second search if the counts already show that no run has this status.
+    # Skip the second search if the counts already show that no run has this status. A term
+    # ``status=`` in the search box also narrows ``any_status``, which then omits other statuses.
     are_counts_complete = any_status.is_exact and "status=" not in wanted.q
     if are_counts_complete and wanted.status not in {FAILING, *statuses}:
         return SelectedRuns((), (), is_exact=True), any_status
@@ -120,6 +125,7 @@ async def _actors(
     if wanted.since or (wanted.q and not wanted.is_prefix and not is_type):
         return []
     matches = await evolve(wanted, kind=ACTORS).select(visit, kinds).page(0)
+    # That page has no filter "running", so the link leads to actors with any status.
     status = "" if wanted.status == RunStatus.RUNNING.value else wanted.status
     links = []
     for name in dict.fromkeys(name for name, _, _ in matches.counts):

@@ -63,8 +63,10 @@ class _Attribute:
             from an annotation inside ``__init__``.
         declared: the class of its hint, or else of its initial value.
         needs_source: only the source code of ``__init__`` declares the type of its keys, or may
-            declare it but is missing.
-        plain: ``dict`` for a ``Map``, ``list`` for a ``Log``, otherwise None.
+            declare it but is missing. The head then records the classes of the keys, so that a
+            process without the source can still convert them.
+        plain: the builtin counterpart of a collection: ``dict`` for a ``Map``, ``list`` for a
+            ``Log``, otherwise None. It is unrelated to ``KeyType.is_plain``.
         row, head, prefix: the keys of its value, or of the head and entries of a collection.
     """
 
@@ -107,6 +109,10 @@ def _attribute(definition: ActorDefinition, name: str, initial: object = None) -
     declared = getattr(declared, "__origin__", declared)
     types = typing.get_args(hint) if declared in (Map, Log, dict, list) else ()
     key_type = key_type_of(hint)
+    # Keys are stored as basic values, such as strings. A key type ``is_plain`` if they need no
+    # conversion back, unlike the enum in ``self.stock: Map[Color, int] = Map()``. Such an
+    # annotation inside ``__init__`` exists only in the source code. So if the source is missing,
+    # assume that there may be one.
     in_init = key_type_of(definition.init_hints.get(name))
     init_may_convert = not in_init.is_plain if in_init else not has_source_of_init(definition.cls)
     plain: type[Any] | None = None
@@ -152,6 +158,8 @@ class ActorObject:
         try:
             self._construct(key)
         except (Exception, SystemExit) as error:
+            # ``rows.lost`` has the error that made the state unreadable. Once it is set, the code's
+            # work is discarded, even if the code catches the error. Keep the first cause.
             if rows.lost is not None:
                 raise
             line, more = error_texts(encode_failure(error, level=TRACEBACKS))
@@ -193,6 +201,8 @@ class ActorObject:
         """Find out under which names the attributes are stored, in case any were renamed."""
         if self._definition.name in BUILT_IN_TYPES:
             return _NO_LAYOUT
+        # The layout records the key type of each ``Map``, to detect incompatible changes. ``Any``
+        # records none. A dict gets that too, because its keys are encoded inside its single row.
         keys = tuple(
             (name, Any if each.key_type is None or each.declared is dict else each.key_type.hint)
             for name, each in self._attributes.items()
@@ -239,6 +249,9 @@ class ActorObject:
         object.__setattr__(self.instance, attribute.name, value)
 
     def _declare_keys(self, attribute: _Attribute, value: object) -> None:
+        """Give a ``Map`` that is not stored yet its key type, so that it returns keys of the same
+        class before and after it is stored.
+        """
         if isinstance(value, Map):
             attribute.entries(self._rows).declare_keys(value)
 
