@@ -56,8 +56,9 @@ async def test_engine_touches_no_object_of_users(new_cluster):
                 await moment(0.05)
         await run.signal_json("add", empty)
         await run.wait()
-        await client.start_json("Watched", f"[{empty}, 1]", id="terminated")
-        await client.get_handle("terminated").terminate("enough")
+        for number in range(30):  # some of these end while the engine has the computed function
+            await client.start_json("Watched", f"[{empty}, {number % 2}]", id=str(number))
+            await client.get_handle(str(number)).terminate("enough")
     threads = (new_cluster.outside.folder / "threads").read_text().split("\n")
     assert {name.rstrip("0123456789") for name in threads if name} == {
         "flowactor steps ",

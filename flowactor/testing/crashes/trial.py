@@ -69,6 +69,7 @@ from flowactor.testing.crashes.sources import add_to_app
 from flowactor.testing.crashes.stopping import stopped_when_dead, tasks_stopped_when_dead
 from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.engine.signatures import looks_async
+from flowactor.workflow.steps.function_handle import FunctionHandle
 from flowactor.workflow.steps.lifespans import resources
 
 EXTRA_FAILURES_MAX: Final = 3
@@ -262,7 +263,7 @@ class Trial:
         """Wrap the engine's function for running a step, so that its attempts are observed. The
         relay of an outbox, and a step that the test has replaced, are left alone.
         """
-        is_ours = getattr(step.declared.function, "__module__", "") == "flowactor.ext.outbox.relay"
+        is_ours = getattr(_function_of(step), "__module__", "") == "flowactor.ext.outbox.relay"
         return run if is_ours or step.declared.is_replaced else partial(self._run, step, run)
 
     async def _run(
@@ -278,7 +279,7 @@ class Trial:
         it.
         """
         place = self._place_of(call, info)
-        attempt = self._attempt_at(place, step.declared.function)
+        attempt = self._attempt_at(place, _function_of(step))
         outcome = None
         self.is_on_node = True
         if step.is_at_most_once:
@@ -288,7 +289,7 @@ class Trial:
         if where := step.elsewhere:  # such as "on a worker", and empty for this process
             self.note(f"{attempt.line}: step `{call.name}` runs {where}, which cannot be observed")
         else:
-            function = step.declared.function
+            function = _function_of(step)
             call = evolve(call, around=(lambda _: self.living(attempt, function), *call.around))
         with trio.CancelScope() as scope:
             # A plain step is not async and runs in a thread, which continues after the
@@ -299,7 +300,7 @@ class Trial:
             outcome = await run(call, info, seconds, ended)
         # Bytes are the encoded result of a successful attempt.
         if isinstance(outcome, bytes) and attempt is not self._held:
-            self.reach_end(attempt, step.declared.function)
+            self.reach_end(attempt, _function_of(step))
         if attempt.is_dead or attempt is self._held:
             return CRASHED
         await self._let_held_attempt_finish(place)
@@ -618,3 +619,9 @@ def _definition(function: Any) -> str:
     """Return the "file:line" at which a function is defined, or "" if it has no Python code."""
     code = getattr(inspect.unwrap(function), "__code__", None)
     return f"{code.co_filename}:{code.co_firstlineno}" if code else ""
+
+
+def _function_of(step: ProbedStep) -> Any:
+    """The user's own function. For a ``compute``, the engine has only a handle to it."""
+    function = step.declared.function
+    return function.__wrapped__ if isinstance(function, FunctionHandle) else function

@@ -81,6 +81,7 @@ from flowactor.workflow.starting.queues import Queue, place_of
 from flowactor.workflow.steps.at_most_once import note_call as note_at_most_once_call
 from flowactor.workflow.steps.calls import IS_UNDOING, LoopKind, StepCall
 from flowactor.workflow.steps.checkpoints import compute_in_step
+from flowactor.workflow.steps.function_handle import FunctionHandle
 from flowactor.workflow.steps.hooks import Hook
 
 P = ParamSpec("P")
@@ -906,7 +907,7 @@ class AwaitedStep(Wait):
         body_plan = plan.declared or plan
         return StepCall(
             plan.name,
-            body_plan.function,
+            FunctionHandle(body_plan.function) if plan.local else body_plan.function,
             self.arguments,
             self.signature,
             plan.where,

@@ -46,7 +46,6 @@ def _read(host: str, port: Any, given: Any) -> dict[str, Any]:
 
 def _store(attempt: ObservedAttempt, db: Any, is_private: bool) -> Store:
     """Describe the connection's database. asyncpg has its address only in private attributes."""
-    # ``_is_private`` is ignored, so writes that stay in a test's open transaction are not seen.
     if is_private:
         # Only ``db`` sees these rows, and a synchronous ``Store.read`` cannot await its queries.
         attempt.recorder.note(
