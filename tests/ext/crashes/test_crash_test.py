@@ -69,6 +69,7 @@ def test_sql(crash_test, postgres):
 
 
 def test_uncommitted_rows_of_asyncpg_get_a_note(crash_test, postgres):
+    """The crash test cannot read them, so it must not pass in silence."""
     options = {"plugins": ["asyncio"], "POSTGRES_URL": postgres.url.replace("+psycopg", "")}
     result = crash_test("--crash-test", "-k", "test_rows", app="limits", **options)
     assert list(result.failed) == ["test_rows[committed]"], result.output
@@ -76,6 +77,7 @@ def test_uncommitted_rows_of_asyncpg_get_a_note(crash_test, postgres):
 
 
 def test_a_direct_call_that_times_out_does_not_affect_later_tests(crash_test):
+    """Its ``step_info`` ends with it."""
     result = crash_test("--crash-test", "-k", "timeout", app="limits", plugins=["asyncio"])
     assert list(result.failed) == ["test_timeout"], result.output
     assert "step `work_with_lock` was still waiting" in result.failed["test_timeout"]

@@ -259,7 +259,7 @@ def test_a_debounced_task_is_unique_while_it_waits(client):
     assert [each.case for each in Entry.objects.filter(case__startswith="edit ")] == ["edit 2"]
 
 
-def test_a_value_keeps_its_class_only_if_every_process_knows_it():
-    """A node may never import the module of this test, but it has set up Django."""
+def test_a_subclass_of_str_keeps_its_class():
+    """It does not matter whether ``django.setup()`` has imported the class."""
     stored = finished(tasks.write.enqueue(Caption("a"), suffix=SafeString("<b>")))
-    assert (type(stored.args[0]), type(stored.kwargs["suffix"])) == (str, SafeString)
+    assert (type(stored.args[0]), type(stored.kwargs["suffix"])) == (Caption, SafeString)

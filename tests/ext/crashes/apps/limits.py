@@ -25,6 +25,7 @@ def work_with_lock() -> None:
 
 
 def test_timeout():
+    """The retry waits forever for the lock of the crashed attempt."""
     watchdog.WAIT_SECONDS = 1  # for the repetitions
     LOCKS.clear()
     try:
@@ -35,6 +36,7 @@ def test_timeout():
 
 
 def test_after_timeout():
+    """The previous test has seen no internal error, and has left no context behind."""
     assert (ERRORS, is_in_step_attempt()) == ([], False)
 
 
@@ -47,6 +49,7 @@ async def add_row(db) -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("mode", ["committed", "uncommitted"])
 async def test_rows(mode):
+    """A retry inserts the row a second time."""
     db = await asyncpg.connect(os.environ["POSTGRES_URL"])
     try:
         await db.execute("create table if not exists entries (n int); delete from entries")
