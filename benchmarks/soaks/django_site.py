@@ -49,7 +49,7 @@ TASK_OPTIONS = {
         "retry_on": ["django.db.OperationalError"],
     },
     "*.mail": {"start_to_close": 120, "expires": 3600},
-    "*.report": {
+    "soaks.django_site.report": {
         "schedule": {"every": 15, "args": [RELEASE]},
         "retry": fa.RetryPolicy(maximum_interval=5),
         "process": True,
