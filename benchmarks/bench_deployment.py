@@ -62,7 +62,7 @@ TYPES = "type=Checkout,django_task"
 
 
 class Deployment(Soak):
-    program = ("-m", "soaks.django_site", "flowactor")
+    program = ("-m", "soaks.manage", "flowactor")
     kinds = (*["process", "machine", "connection"] * 2, "gunicorn", "database")
 
     def __init__(self, options: argparse.Namespace) -> None:
@@ -348,7 +348,7 @@ class Deployment(Soak):
     async def run(self) -> None:
         fix_below(0)
         self.database.start()
-        await python("-m", "soaks.django_site", "migrate", is_old=self.site.is_old)
+        await python("-m", "soaks.manage", "migrate", is_old=self.site.is_old)
         create_tables = "from soaks.django_site import create_tables; create_tables()"
         await python("-c", create_tables, is_old=self.site.is_old)
         for server in self.servers:

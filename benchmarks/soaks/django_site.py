@@ -1,4 +1,4 @@
-"""The Django site of ``bench_deployment.py``, and its ``manage.py``. It runs on 0.5.0 and later.
+"""The Django site of ``bench_deployment.py``. It runs on 0.5.0 and later.
 
 Transactional steps and tasks insert an ``Effect``, and plain ones append to the ledger. No
 constraint hides a duplicate, or an effect of an order that was rolled back.
@@ -7,13 +7,11 @@ Each deploy raises ``RELEASE``, which edits a schedule. The first also patches `
 """
 
 import os
-import sys
 import time
 from contextlib import suppress
 
 import django
 from django.conf import settings
-from django.core.management import execute_from_command_line
 from django.core.wsgi import get_wsgi_application
 from django.db import models, transaction
 from django.http import HttpResponse
@@ -34,12 +32,6 @@ from soaks.orders import (
     Stage,
     fixed_below,
 )
-
-if __name__ == "__main__":
-    from soaks import django_site  # noqa: F401, PLW0406  # nodes find the tasks under this name
-
-    execute_from_command_line()
-    sys.exit()
 
 RETENTION = fa.Retention(completed=RETENTION_SECONDS)
 RELEASE = int(os.environ["SOAK_RELEASE"])
