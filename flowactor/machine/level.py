@@ -3,8 +3,8 @@
 The first release is level 1. An entry of the group's own log raises the level. The effect of an
 entry is therefore defined by the level at its position, on every node and forever.
 
-Levels 1 to 9 are released, and their rules are fixed: ``tests/released`` has logs that were written
-with them. Level 10 is not released yet, so every new or changed rule uses it.
+Levels 1 to 10 are released, and their rules are fixed: ``tests/released`` has logs that were
+written with them. The next new or changed rule needs level 11.
 
 ``docs/internals/levels.md`` lists the changes of each level, and ``docs/contributing.md`` shows how
 to add one.
