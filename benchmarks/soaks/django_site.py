@@ -3,7 +3,8 @@
 Transactional steps and tasks insert an ``Effect``, and plain ones append to the ledger. No
 constraint hides a duplicate, or an effect of an order that was rolled back.
 
-Each deploy raises ``RELEASE``, which edits a schedule. The first also patches ``Trial``.
+Each deploy raises ``RELEASE``, which edits a schedule. The first deploy also patches ``Trial``
+and gives the tasks their options, which need all nodes to be upgraded.
 """
 
 import os
@@ -48,7 +49,7 @@ TASK_OPTIONS = {
         "start_to_close": 5,
     },
 }
-HAS_TASK_OPTIONS = LEVEL >= 10
+HAS_TASK_OPTIONS = RELEASE > FIRST_RELEASE
 settings.configure(
     ALLOWED_HOSTS=["127.0.0.1"],
     DATABASES={
