@@ -11,8 +11,6 @@ from typing import Any, Final
 from attrs import field, frozen
 
 import flowactor as fa
-from flowactor.limits import NANOSECONDS
-from flowactor.simulation.core.step_tasks import LATE_SECONDS_MAX
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import (
     Act,
@@ -344,23 +342,15 @@ def _attempt(effect: Effect) -> tuple[str, str, int]:
 
 
 def check_bookings(world: World) -> None:
-    """A cancelled run returns its table once, after taking it. The workflow does not wait for its
-    cancelled step, so the order may be reversed in two cases:
-
-    - An isolated former owner on another node takes the table late.
-    - The task that cancels the body begins late, as in a busy engine.
-
-    I23 checks that no body *begins* once its node knows that it is no longer wanted.
+    """A cancelled run returns its table once, after taking it. The order may only be reversed if an
+    isolated former owner on another node takes the table late. Whether that owner could know that
+    it had lost the run is checked elsewhere (I23).
     """
     for workflow_id in world.results:
         effects = [each for each in world.ledger("tables").entries if each.value[0] == workflow_id]
         did = [effect.value[1] for effect in effects]
-        if did == ["give back", "take"]:
-            returned, taken = effects
-            late_seconds = (taken.at_ns - returned.at_ns) / NANOSECONDS
-            if returned.node != taken.node or 0 < late_seconds < LATE_SECONDS_MAX:
-                continue
-        if did not in ([], ["give back"], ["take", "give back"]):
+        late = did == ["give back", "take"] and effects[0].node != effects[1].node
+        if did not in ([], ["give back"], ["take", "give back"]) and not late:
             raise CheckFailed("clean-up", f"{workflow_id} ended with these table operations: {did}")
 
 

@@ -126,8 +126,11 @@ class _MeasuredBody:
         self._count(_OUTCOMES[type(outcome)])
         return outcome
 
-    async def cancel(self) -> None:
-        await self._inner.cancel()
+    def cancel(self) -> None:
+        self._inner.cancel()
+
+    async def wait_for_cleanup(self) -> None:
+        await self._inner.wait_for_cleanup()
         self._count("cancelled")
 
     def _count(self, name: str) -> None:

@@ -58,6 +58,11 @@ class Job:
         return bool(self._takers)
 
     @property
+    def taker(self) -> object | None:
+        """Who runs the body, or None if nobody does."""
+        return self._takers[0] if self._takers else None
+
+    @property
     def is_given_up(self) -> bool:
         """True once the node no longer waits for the outcome."""
         return None in self._takers
@@ -116,7 +121,7 @@ class Job:
         """
         if not self.is_taken:
             ended = self.ended
-            # ``_end`` will call it again, but the slots must be returned only once.
+            # ``_wait_for_cleanup`` will call it again, but the slots must be returned only once.
             self.ended = lambda: None
             ended()
 
@@ -163,9 +168,13 @@ class BegunJob:
         """See ``Body``."""
         return self.outcome.result()
 
-    async def cancel(self) -> None:
+    def cancel(self) -> None:
         """See ``Body``."""
-        await _end(self._job, self._place)
+        _cancel(self._job, self._place)
+
+    async def wait_for_cleanup(self) -> None:
+        """See ``Body``."""
+        await _wait_for_cleanup(self._job, self._place)
 
 
 async def attend(job: Job, place: BodyRunner) -> Outcome | None:
@@ -198,14 +207,26 @@ def _begin(job: Job, place: BodyRunner) -> None:
 
 async def _end(job: Job, place: BodyRunner) -> Outcome | None:
     """Cancel the job. If the body still produces an outcome in time, return that outcome."""
+    _cancel(job, place)
+    return await _wait_for_cleanup(job, place)
+
+
+def _cancel(job: Job, place: BodyRunner) -> None:
+    """Prevent the body from beginning, or tell it to end."""
+    if job.outcome.done:
+        return
+    taker = job.give_up()
+    if taker is not None and place.cancels:
+        place.cancel(job, taker)
+
+
+async def _wait_for_cleanup(job: Job, place: BodyRunner) -> Outcome | None:
+    """After ``_cancel``: return the body's outcome, if it produces one in time."""
     if job.outcome.done:
         return job.outcome.result()
-    taker = job.give_up()
-    if taker is None:  # the body never began, so no place will call ``settle``
+    if job.taker is None:  # the body never began, so no place will call ``settle``
         job.ended()
-        return None
-    if place.cancels:
-        place.cancel(job, taker)
+    elif place.cancels:
         with trio.move_on_after(STEP_GRACE_SECONDS, shield=True):
             return await job.outcome.wait()
     return None

@@ -73,13 +73,15 @@ class DirectAttempt:
         """Cancel the body. Its outcome is ignored."""
         if self._is_running:
             self._is_running = False
-            self._tasks.start_soon(self._cancel, name=f"end of step {self._attempt.name}")
+            # This must not wait for the task, or the body could outlive its own compensation.
+            self._body.cancel()
+            self._tasks.start_soon(self._clean_up, name=f"end of step {self._attempt.name}")
         elif self._recording is not None:
             self._recording.cancel()
 
-    async def _cancel(self) -> None:
+    async def _clean_up(self) -> None:
         try:
-            await self._body.cancel()
+            await self._body.wait_for_cleanup()
         finally:
             self._steps.runner.finish(self._attempt, None)
             self._steps.close(self._reports)
