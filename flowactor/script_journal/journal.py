@@ -20,7 +20,7 @@ must not be deleted.
 
 - An outcome is in the journal before the node records its delivery. Otherwise a crash in between
   would repeat the run.
-- ``close`` keeps the outcomes after an interruption, and always keeps those of other jobs.
+- ``close`` keeps the outcomes after an interruption, and always keeps other jobs' outcomes.
 - Entries with arguments or results pass through ``sealed``.
 - Outcomes are discarded by appending ``CallsReusable(..., are_reusable=False)``. The next execution
   runs those calls again. Until then, even a failure is reused.

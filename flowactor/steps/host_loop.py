@@ -251,7 +251,7 @@ class _AsyncioHost(HostLoop):
 
 
 def _lost_its_task(job: Job) -> Failure:
-    """Return a failure that counts towards the retry limit, unlike that of ``_cut_off``."""
+    """Return a failure that counts towards the retry limit, unlike a ``_cut_off``."""
     text = f"the event loop of step {job.info.name} was closed, or other code cancelled its task"
     return encode_failure(Unavailable(text))
 

@@ -323,7 +323,7 @@ class CodeWatch:
     def _abandon(self, thread: Watched, stall: _Stall, task: WatchedTask) -> bool:
         """Prepare to interrupt a thread. Return False if it has just finished this request, because
         the interruption could then hit the code of another run. The thread is displaced first, so
-        that it does not go on to serve other runs after this check.
+        that it serves no other runs after this check.
         """
         self._displace(thread)
         # ``begin`` writes ``turn`` before ``work``. Reading them in the opposite order ensures that
