@@ -191,6 +191,8 @@ CUT_OFF_RETRY_SECONDS: Final = 1
 the body out of an event loop that is shutting down. This is a replicated rule.
 """
 
+CODE_WAIT_SECONDS_MAX: Final = 60
+"""The longest wait before a step is offered again to workers that lack the class of an argument."""
 RETRY_WAIT_SECONDS_MAX: Final = 366 * 86_400
 """The longest backoff between attempts of a step. It also bounds the arithmetic of unlimited
 retries.

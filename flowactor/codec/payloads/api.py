@@ -1019,7 +1019,7 @@ def _decode_value(
         if is_json_like(hint):
             # This hint is marked as lenient. Try again without the names of unknown classes, and
             # without the mark, so that there is only one retry.
-            plain = without_missing_classes(plain, may_import=not source)
+            plain = without_missing_classes(plain, may_import=not source, is_argument=root != "$")
             return _decode_value(plain, bare(hint), root, where, source, strict, short, undescribed)
         raise InvalidInput(f"{where}: {root}{error.path}: {error.text}") from error.__cause__
 

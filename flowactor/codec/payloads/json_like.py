@@ -10,7 +10,10 @@ Suppose that a view passes ``Color.RED`` from a module that the node has not imp
 1. The node validates the request. That must not run any code, so it checks the plain ``"red"``. It
    stores the bytes as they came.
 2. The run decodes its input. This imports the module, and the task gets ``Color.RED``.
-3. If the node has older code without this class or member, the task gets ``"red"``.
+3. If the node or a worker has older code without this class or member, the task waits for a deploy
+   (``MissingCode``). Only a class from the writer's ``__main__`` is left out, because no deploy
+   could provide it.
+4. A process that only looks at the task's arguments or result gets ``"red"`` if it lacks the class.
 
 The writer thus chooses a module that the reader imports. Use the mark only where the writer can do
 that anyway, as it can with the import path of a task.
@@ -25,14 +28,22 @@ from typing import Any, Final
 from attrs import evolve
 from cbor2 import CBORTag
 
+from flowactor.codec.payloads.context import ACTIVE, STEP_INFO
 from flowactor.codec.payloads.forms import ARRAYS, OBJECT_TAG, Stored
 from flowactor.codec.payloads.ordinary_code import call_as_ordinary_code
 from flowactor.codec.payloads.types import find_imported
+from flowactor.errors import InvalidInput
 
 JSON_LIKE: Final = "flowactor.json_like"
 """In ``Annotated``, marks a value whose subclasses of ``str``, ``int`` and ``float`` are imported
-on demand, or read as plain values. Whoever writes the value can make its reader import any module.
+on demand. If that fails, they are read as plain values, except that a workflow or step with such an
+argument waits for a deploy. Whoever writes the value can make its reader import any module.
 """
+_SCRIPT_PREFIXES: Final = ("__main__.", "__mp_main__.")
+
+
+class MissingCode(InvalidInput):
+    """A function cannot be called yet, because this process lacks the class of an argument."""
 
 
 def is_json_like(hint: Any) -> bool:
@@ -40,8 +51,14 @@ def is_json_like(hint: Any) -> bool:
     return any(mark is JSON_LIKE for mark in getattr(hint, "__metadata__", ()))
 
 
-def without_missing_classes(wire: Any, *, may_import: bool) -> Any:
-    """Copy a parsed payload, leaving out the unknown class names of its strings and numbers."""
+def without_missing_classes(wire: Any, *, may_import: bool, is_argument: bool) -> Any:
+    """Copy a parsed payload, leaving out the unknown class names of its strings and numbers.
+
+    Raises:
+        MissingCode: a workflow or a step would be called with such a value.
+    """
+    is_executing = ACTIVE.scheduler is not None or STEP_INFO.get(None) is not None
+    needs_classes = may_import and is_argument and is_executing
 
     def copy(part: Any) -> Any:
         if isinstance(part, ARRAYS):
@@ -54,6 +71,8 @@ def without_missing_classes(wire: Any, *, may_import: bool) -> Any:
             case [str(name), *_] if may_import and "." in name and find_imported(name) is None:
                 _try_import(name)
         match part.value:
+            case [str(name), value, *_] if needs_classes and _awaits_deploy(name, value):
+                raise _missing_code(name, value)
             # Tags among the attributes would escape the validation if they were dropped here.
             case [str(name), str() | int() | float() as value, *attributes] if (
                 "." in name and not _has_tags(attributes)
@@ -88,6 +107,18 @@ def _is_missing(name: str, value: object) -> bool:
     )
     members: Mapping[str, enum.Enum] = cls.__members__
     return not creates_members and all(member._value_ != value for member in members.values())
+
+
+def _awaits_deploy(name: str, value: object) -> bool:
+    if "." not in name or name.startswith(_SCRIPT_PREFIXES):
+        return False
+    return isinstance(value, str | int | float) and _is_missing(name, value)
+
+
+def _missing_code(name: str, value: object) -> MissingCode:
+    if find_imported(name) is None:
+        return MissingCode(f"an argument has the class {name}, which cannot be imported")
+    return MissingCode(f"an argument has the value {value!r}, which the enum {name} lacks")
 
 
 def _try_import(name: str) -> None:

@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Protocol
 
 from attrs import evolve, field, frozen
 
@@ -19,8 +19,10 @@ from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import COMPACT_VALUES, STEP_INFO
 from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
-from flowactor.errors import ConfigurationError, InvalidInput, WorkflowMisuse
+from flowactor.codec.payloads.json_like import MissingCode
+from flowactor.errors import ConfigurationError, InvalidInput, RetryAfter, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, describe_key
+from flowactor.limits import CODE_WAIT_SECONDS_MAX
 from flowactor.machine.commands import MarkUndo
 from flowactor.machine.failures import Failure, Frame
 from flowactor.machine.level import FAITHFUL_FORKS, REUSED_CALLS
@@ -145,7 +147,10 @@ class StepCall:
 
     def _call(self) -> Any:
         if self.signature is not None:
-            args, kwargs = self.signature.decode(self.arguments)
+            try:
+                args, kwargs = self.signature.decode(self.arguments)
+            except MissingCode as error:
+                _wait_for_deploy(error)
         else:
             args = tuple(payloads.decode_payload(self.arguments, None, self.where))
             kwargs = {}
@@ -158,6 +163,14 @@ class StepCall:
             f"result of {self.where}",
             compact=self.run_level >= COMPACT_VALUES,
         )
+
+
+def _wait_for_deploy(error: MissingCode) -> NoReturn:
+    """Give the attempt back without using it up. A worker may have older code than the node."""
+    info = step_info()
+    info.retry_decision[:] = [True, False]  # it is retried, and not counted
+    seconds = min(info.attempt, CODE_WAIT_SECONDS_MAX)
+    raise RetryAfter(seconds, f"waiting for code that can call the task: {error}") from error
 
 
 def outcome_at_level(outcome: bytes | Failure, level: int) -> bytes | Failure:
