@@ -111,9 +111,12 @@ def without_values(problem: object) -> str:
     if mismatch := Mismatch.behind(problem):
         sides = converted((mismatch.recorded, mismatch.produced), _HIDING)
         return str(Mismatch(mismatch.index, *sides, mismatch.python))
+    summary = f"the code does not match what is stored ({type(problem).__name__})"
+    if str(problem).startswith(MISSING_CODE):
+        summary = MISSING_CODE
     return (
-        f"the code does not match what is stored ({type(problem).__name__}). The details may"
-        " contain values, so they are only in the log of the node that parked the run"
+        f"{summary}. The details may contain values, so they are only in the log of the node that"
+        " parked the run"
     )
 
 
