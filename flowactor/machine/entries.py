@@ -140,6 +140,8 @@ def decode_batch(data: bytes, known: Mapping[bytes, Advance] = MappingProxyType(
     plain = records.decode_plain(data)
     if not isinstance(plain, tuple) or len(plain) != 3 or plain[0] != SCHEMA_VERSION:
         raise MalformedDataError(f"not a batch of schema {SCHEMA_VERSION}: {plain!r:.80}")
+    if type(plain[2]) is not tuple:
+        raise MalformedDataError(f"not a list of operations: {plain[2]!r:.80}")
     kept: list[bytes | None] = []
     operations: list[Operation] = []
     for item in plain[2]:
