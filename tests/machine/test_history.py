@@ -7,6 +7,7 @@ from flowactor.errors import MalformedDataError, StorageRefused
 from flowactor.machine import TABLES, Machine
 from flowactor.machine.commands import CompleteRun, SetVariable
 from flowactor.machine.entries import (
+    SCHEMA_VERSION,
     ClientOperation,
     decode_batch,
     encode_batch,
@@ -159,6 +160,8 @@ def test_an_unknown_operation_stops_the_group_loudly():
             decode_batch(encode_batch(0, [operation]))
     with pytest.raises(MalformedDataError, match="schema"):
         decode_batch(records.encode_plain((99, 0, ())))
+    with pytest.raises(MalformedDataError, match="list of operations"):
+        decode_batch(records.encode_plain((SCHEMA_VERSION, 0, 3)))
 
 
 def test_rows_of_another_schema_are_refused(group, make_rows):

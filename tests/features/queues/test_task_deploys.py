@@ -6,10 +6,13 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.cluster.user_code.hosted_run import without_values
 from flowactor.extending import as_job, require_code
 from flowactor.identity import SCHEDULE_TYPE, slot_of
 from flowactor.limits import TASK_DEPLOY_SECONDS
 from flowactor.testing.deployment import check_deployment
+from flowactor.workflow.engine.interpreter import UnreadableValue
+from flowactor.workflow.engine.readings import MISSING_CODE
 from tests.cluster.harness import cluster
 
 pytestmark = pytest.mark.long
@@ -125,3 +128,10 @@ async def test_a_schedule_follows_deploys_while_its_slot_moves(tmp_path, autojum
             await finish_moves()
             found = [x.schedule.every for x in await c.client(1).schedules.list()]
             assert found == ([every] if every else [])
+
+
+def test_the_reason_in_an_encrypted_cluster_says_that_code_is_missing():
+    """It still leaves out the details, which may contain values."""
+    reason = without_values(UnreadableValue(f"{MISSING_CODE}: secret"))
+    assert reason.startswith(MISSING_CODE)
+    assert "secret" not in reason
