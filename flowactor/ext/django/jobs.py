@@ -16,8 +16,9 @@ A *misfit* means that a job's arguments do not match the task's parameters. Ther
 import socket
 import traceback
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, datetime
 from typing import Annotated, Any, Final, NoReturn
 
@@ -35,9 +36,11 @@ from flowactor.ext.django.framework import (
     TaskResult,
     TaskResultStatus,
 )
+from flowactor.ext.django.schedule_settings import schedule_of_run
 from flowactor.ext.django.task_arguments import (
     fitted_at_enqueue,
     is_refusal_of_arguments,
+    may_misfit,
     misfit,
     noting_misfit,
 )
@@ -136,6 +139,24 @@ def call_of(job: Job, task: "Task[..., Any]") -> fa.Call:
         )
 
 
+def current_job(job: Job, workflow_id: str, *, checks_arguments: bool) -> Job:
+    """Return the job, or its schedule's present call if a deploy has made the stored one unusable.
+
+    A time can fall due before the cluster has applied the edited schedule. That run would wait
+    forever for the old code, and its schedule would skip all later times.
+    """
+    if "@" not in workflow_id or not (schedule := schedule_of_run(conf.load(), workflow_id)):
+        return job
+    with suppress(LookupError):
+        task = find_task(job.task)
+        if not (checks_arguments and may_misfit(task, job.args, job.kwargs)):
+            return job
+    path, given = schedule
+    args = portable(given.get("args", ()))
+    kwargs = portable(given.get("kwargs", {}))
+    return replace(job, task=path, args=args, kwargs=kwargs)
+
+
 def callable_task(job: Job, *, checks_arguments: bool) -> "Task[..., Any]":
     """Import a job's task.
 
@@ -208,13 +229,14 @@ def result_of(job: Job, result_id: str, progress: JobProgress) -> "TaskResult[..
 @fa.step(name="django_task", retry=fa.RetryPolicy(maximum_attempts=1))
 def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
     """Call the task. It is retried if it asks for that, or if its options say so."""
+    info = fa.step_info()
     checks_arguments = fitted_at_enqueue(job.task)
+    job = current_job(job, info.workflow_id, checks_arguments=checks_arguments)
     try:
         task = callable_task(job, checks_arguments=checks_arguments)
     except LookupError as error:
         _wait_for_code(error)
     options = options_of(job, task, conf.load())
-    info = fa.step_info()
     now = timezone.now()
     # Django counts the attempts by the length of ``worker_ids``.
     attempts = [socket.gethostname()] * info.attempt

@@ -33,11 +33,16 @@ def misfit(task: "Task[..., Any]", args: Sequence[Any], kwargs: Mapping[str, Any
     return _binding_error(outer.bind, task, args, kwargs)
 
 
+def may_misfit(task: "Task[..., Any]", args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+    """True if the arguments do not fit, or only fit if a decorator consumes some of them."""
+    return bool(misfit(task, args, kwargs)) or _has_surplus(task, args, kwargs)
+
+
 def noting_misfit(
     task: "Task[..., Any]", args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> AbstractContextManager[None]:
     """Return the context in which to start the task's run."""
-    if misfit(task, args, kwargs) or _has_surplus(task, args, kwargs):
+    if may_misfit(task, args, kwargs):
         return fa.context({_MISFIT_KEY: task.module_path})
     return nullcontext()
 

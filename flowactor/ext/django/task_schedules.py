@@ -1,7 +1,6 @@
 """Periodic tasks: turns the option ``schedule`` into schedules, and a task into a ``Call``."""
 
-import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import attrs
@@ -13,9 +12,9 @@ from flowactor.ext import outbox
 from flowactor.ext.django import conf
 from flowactor.ext.django.framework import Task
 from flowactor.ext.django.jobs import NOT_ENQUEUED, call_of, find_task, job_of
+from flowactor.ext.django.schedule_settings import default_name, given_schedules
 from flowactor.ext.django.task_arguments import misfit
 
-_NAME_LENGTH_MAX: Final = 64
 _KEYS: Final = (
     *(each.name for each in attrs.fields(fa.Schedule) if each.kw_only),
     "name",
@@ -53,7 +52,7 @@ def task_schedules(config: conf.Config) -> list[fa.Schedule]:
         ImproperlyConfigured: a schedule is invalid, or its task does not exist.
     """
     schedules: dict[str, fa.Schedule] = {}
-    for path, given in _given_schedules(config):
+    for path, given in given_schedules(config):
         where = f"the option 'schedule' of the task {path!r}"
         try:
             schedule = _schedule(path, given)
@@ -67,22 +66,13 @@ def task_schedules(config: conf.Config) -> list[fa.Schedule]:
     return list(schedules.values())
 
 
-def _given_schedules(config: conf.Config) -> Iterator[tuple[str, object]]:
-    for path, entry in config.tasks.entries.items():
-        given = entry.get("schedule")
-        if isinstance(given, Mapping):
-            yield path, given
-        else:
-            yield from ((path, each) for each in given or ())
-
-
 def _schedule(path: str, given: object) -> fa.Schedule:
     if not isinstance(given, Mapping) or given.keys() - set(_KEYS):
         raise fa.InvalidInput(
             f"{given!r:.80} must be a dict with some of these keys: {', '.join(_KEYS)}"
         )
     options = dict(given)
-    name = options.pop("name", _default_name(path))
+    name = options.pop("name", default_name(path))
     args = options.pop("args", ())
     kwargs = options.pop("kwargs", {})
     if not (isinstance(args, list | tuple) and isinstance(kwargs, Mapping)):
@@ -109,11 +99,3 @@ def _check_jitter(config: conf.Config, path: str, schedule: fa.Schedule) -> None
             f" ({limit:g} s), or some runs would expire before they start. Lower 'jitter', or"
             " raise 'expires'"
         )
-
-
-def _default_name(path: str) -> str:
-    """The task's path. If that is too long, a hash replaces its beginning."""
-    if len(path) <= _NAME_LENGTH_MAX:
-        return path
-    prefix = f"{hashlib.sha256(path.encode()).hexdigest()[:8]}-"
-    return prefix + path[len(prefix) - _NAME_LENGTH_MAX :]

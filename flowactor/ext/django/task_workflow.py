@@ -23,6 +23,7 @@ from flowactor.ext.django.jobs import (
     NOT_ENQUEUED,
     Job,
     callable_task,
+    current_job,
     options_of,
     run_task,
 )
@@ -40,7 +41,9 @@ def task_workflow(config: conf.Config) -> object:
     """
     steps: dict[tuple[str, str, bool], fa.Step[[Job], Any]] = {}
 
-    def step_for(job: Job, *, checks_arguments: bool) -> fa.Step[[Job], Any]:
+    def step_for(job: Job, workflow_id: str, *, checks_arguments: bool) -> fa.Step[[Job], Any]:
+        # The step still gets the stored job, so that a replay does not depend on the settings.
+        job = current_job(job, workflow_id, checks_arguments=checks_arguments)
         task = callable_task(job, checks_arguments=checks_arguments)
         # ``NODES`` is empty except inside ``testing.local_node``. Another process would see neither
         # a test's transaction nor its mocks.
@@ -53,7 +56,12 @@ def task_workflow(config: conf.Config) -> object:
 
     @fa.workflow(name=run_task.name)
     async def django_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
-        find = functools.partial(step_for, job, checks_arguments=fitted_at_enqueue(job.task))
+        find = functools.partial(
+            step_for,
+            job,
+            fa.workflow_info().workflow_id,
+            checks_arguments=fitted_at_enqueue(job.task),
+        )
         # If ``find`` fails, the run is parked. Only the replay of an older run continues, and it
         # must still call a step of the same name.
         step = require_code(find) or run_task

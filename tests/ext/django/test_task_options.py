@@ -67,6 +67,11 @@ def old_greet(schema, name):
 
 
 @task
+def greet_in(name, language, *, title=""):
+    return [name, language]
+
+
+@task
 @once
 @transaction.atomic
 def old_write(case):
@@ -192,6 +197,30 @@ def test_a_periodic_task_is_an_ordinary_task(stack):
     assert result.finished_at - result.enqueued_at < timedelta(hours=1)
     assert node.client.get_handle(result.id).describe().expires_ns
     assert node.client.search("schedule=own status=failed").count() == 1
+
+
+@pytest.mark.parametrize("change", ["new parameter", "behind a decorator", "renamed", "none"])
+def test_an_outdated_call_does_not_block_its_schedule(stack, monkeypatch, change):
+    """The cluster still has the old schedule, while the code and the settings are already new."""
+    old_schedule = {"name": "hourly", "every": 3600, "args": ["ann"], "kwargs": {"title": "Dr"}}
+    new_schedule = {"name": "hourly", "every": 3600, "args": ["bob"]}
+    path = greet.module_path
+    node = node_with(stack, {path: {"schedule": old_schedule}})
+    expected = ["", "bob"]
+    if change == "new parameter":
+        monkeypatch.setitem(globals(), "greet", greet_in)
+        new_schedule["args"] = expected = ["bob", "French"]
+    elif change == "behind a decorator":
+        monkeypatch.setitem(globals(), "greet", old_greet)
+    elif change == "renamed":
+        monkeypatch.delitem(globals(), "greet")
+        path = old_greet.module_path
+    else:
+        expected = ["", "Dr", "ann"]
+    with with_tasks({path: {"schedule": new_schedule}}):
+        node.run(hours=2)
+    runs = list(node.client.search("schedule=hourly status=completed"))
+    assert [node.client.get_handle(run.workflow_id).result() for run in runs] == [expected] * 2
 
 
 def test_a_wrong_call_fails_but_a_newer_call_waits(stack, monkeypatch):
