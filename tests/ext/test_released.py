@@ -43,15 +43,26 @@ def test_long_conversations_of_format_8_continue(tmp_path):
     assert continued(8, tmp_path, "script_v8.py") == ["then " * 10 + "now"] * 2
 
 
-def test_a_script_of_format_9_takes_a_decision(tmp_path, monkeypatch):
+@pytest.mark.parametrize("data_format", [9, 10])
+def test_a_script_takes_a_decision(data_format, tmp_path, monkeypatch):
     """It has repaired the call for Bob, and has stopped to ask about the call for Dan."""
     monkeypatch.setenv("FLOWACTOR_RETRY", "reuse")
-    billed = continued(9, tmp_path, "script_v9.py")
+    billed = continued(data_format, tmp_path, "script_v9.py")
     assert billed == ["ann first", "bob then", "cid first", "dan first"]
 
 
+def test_django_tasks_of_format_10_finish(tmp_path):
+    """They were waiting in a queue, for a retry, or in the outbox. One had already finished."""
+    assert continued(10, tmp_path, "script_v10.py") == [
+        "queued Size.LARGE now",
+        "attempt 2 now",
+        "finished '' then",
+        *(f"priority {priority} Size.LARGE now" for priority in (-1, 0, 1)),
+    ]
+
+
 @pytest.mark.parametrize(
-    ("data_format", "call"), [(7, "call then"), (8, "call now"), (9, "call now")]
+    ("data_format", "call"), [(7, "call then"), (8, "call now"), (9, "call now"), (10, "call now")]
 )
 def test_a_script_continues(data_format, call, tmp_path):
     """Its journal, the rows of its outbox, and the checkpoints of its graph and its agent. Since

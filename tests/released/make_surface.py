@@ -16,7 +16,7 @@ from flowactor.cli import main
 from tests.processes.nodes import NodeProcess
 from tests.released.surface import command_line, describe, http_api, plugin, session, stored, web
 
-RELEASED = "a2644875"
+RELEASED = "50379094"
 HERE = Path(__file__).parent / "surface" / RELEASED
 WIDTH = 100
 

@@ -48,7 +48,7 @@ pytestmark = pytest.mark.filterwarnings(
 
 FORMATS = ("", "2/", "3/")
 """The folders of their fixtures; those of format 1 lie at the top. Later formats have other runs,
-which ``test_data_4.py`` to ``test_data_9.py`` open.
+which ``test_data_4.py`` to ``test_data_10.py`` open.
 """
 ONES = tuple(f"{folder}one" for folder in FORMATS)
 THREES = tuple(f"{folder}three" for folder in FORMATS)
@@ -298,7 +298,7 @@ def test_histories_replay(folder):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("folder", [*FORMATS, "4/", "5/", "6/", "7/", "8/", "9/"])
+@pytest.mark.parametrize("folder", [*FORMATS, "4/", "5/", "6/", "7/", "8/", "9/", "10/"])
 def test_exports_are_written_as_they_were(folder):
     """Exported rows that are read and written again are the same rows."""
     data = fixture(folder, "histories.jsonl.xz")
@@ -311,7 +311,10 @@ def rows(data: bytes) -> list[bytes]:
     return [line for line in data.splitlines() if line.startswith(b"[")]
 
 
-@pytest.mark.parametrize("folder", [*FORMATS, "4/", "5/", "6/", "7/", "8/", "9/"])
+@pytest.mark.parametrize(
+    "folder",
+    [*FORMATS, "4/", "5/", "6/", "7/", "8/", pytest.param("9/", marks=pytest.mark.long), "10/"],
+)
 def test_frames_are_read_and_written_as_they_were(folder):
     """Every kind of message of nodes and clients, with the log entries in it, means the same and
     has the same bytes.

@@ -22,7 +22,7 @@ def states_of(disk, group, tables):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("cluster", ["one", *(f"{number}/one" for number in range(2, 10))])
+@pytest.mark.parametrize("cluster", ["one", *(f"{number}/one" for number in range(2, 11))])
 @pytest.mark.parametrize("group", [0, 1, 2])
 def test_the_same_log_leaves_the_same_rows(tmp_path, group, cluster):
     """A whole log, applied from its first entry on by the machine of this version, leaves the very

@@ -34,7 +34,7 @@ from tests.released.surface import (
 pytestmark = pytest.mark.processes
 
 HERE = Path(__file__).parent
-RELEASES = ("9954ed2", "2c508785", "eeb5ec55", "fafea870", "0d47621d", "a2644875")
+RELEASES = ("9954ed2", "2c508785", "eeb5ec55", "fafea870", "0d47621d", "a2644875", "50379094")
 FIRST = RELEASES[0]
 SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH = (RELEASES[start:] for start in range(1, 5))
 SINCE_SIXTH = RELEASES[5:]

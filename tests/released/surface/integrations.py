@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.released.surface import compare, describe, stored
 
-RELEASES = ("eeb5ec55", "fafea870", "0d47621d", "a2644875")
+RELEASES = ("eeb5ec55", "fafea870", "0d47621d", "a2644875", "50379094")
 """The releases that have integrations."""
 
 
