@@ -354,8 +354,16 @@ class Soak:
         async def fault() -> None:
             if server.address:
                 await self.command(*health, "--safe-to-stop")
-            vars(server).update(changes)
-            await server.stop()
+            try:
+                await server.stop()
+            except RuntimeError as error:
+                if not server.is_old:
+                    raise
+                # With many waiting runs, 0.6.0 exits so slowly that its supervisor kills it.
+                self.say(f"the released version did not stop cleanly: {error}")
+                self.counts["unclean stops of the released version"] += 1
+            finally:
+                vars(server).update(changes)
             server.start()
             if server.address:
                 await self.command(*health, "--ready")
