@@ -686,6 +686,10 @@ CHEAP_REPLAY_ACTIVATIONS: Final = 20
 """Replaying this many activations costs about as much as one new activation."""
 UNLOADS_PER_TICK: Final = 150
 """How many runs an owner makes dormant in one operation. It must keep up with their starts."""
+BACKLOG_UNLOADS_PER_TICK: Final = 10
+"""How fast a group unloads the runs that were already waiting when it began to unload."""
+UNLOAD_PATIENCE_SECONDS: Final = 3.0
+"""After this long, an owner assumes that its proposal to unload runs has been lost."""
 UNLOAD_CHECKS_PER_TICK: Final = 1_000
 """How many loaded runs an owner looks at in one tick, to find those that can become dormant."""
 DEPLOY_SAMPLE_RUNS: Final = 20

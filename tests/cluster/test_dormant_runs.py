@@ -10,15 +10,18 @@ from attrs import evolve
 import flowactor as fa
 from flowactor.backups.restore import restore_backup
 from flowactor.cluster.group.compaction import Compaction
+from flowactor.cluster.runs import unloading
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.unloading import UnloadPolicy
 from flowactor.identity import slot_of
 from flowactor.limits import (
     DEPLOY_SAMPLE_RUNS,
     IDLE_RUNS_MAX,
+    UNLOAD_PATIENCE_SECONDS,
     WAITING_RUNS_PER_VOTER,
     WAKES_AT_ONCE_MAX,
 )
+from flowactor.machine.dormancy.rules import Dormancy
 from flowactor.machine.level import DORMANT_RUNS, LEVEL
 from flowactor.observability.events import SnapshotInstalled
 from flowactor.placement.operations import CreateGroup
@@ -381,6 +384,39 @@ async def test_only_the_surplus_is_unloaded(tmp_path, autojump_clock):
         c.members[1].level = DORMANT_RUNS
         await c.start()
         assert await owners() == {("h", 1): 1, ("w", 1): 4, ("w", 0): 6}
+
+
+async def test_an_upgrade_unloads_its_backlog_slowly(tmp_path, autojump_clock, monkeypatch):
+    """Runs that start meanwhile still do not add to those in memory."""
+    monkeypatch.setattr(unloading, "BACKLOG_UNLOADS_PER_TICK", 1)
+    async with cluster(tmp_path, APP, 1, waiting_runs=0, level=DORMANT_RUNS - 1) as c:
+        for _ in range(40):
+            await c.client(1).start(Waiter.run, "signal")
+        await c.stop()
+        c.members[1].level = DORMANT_RUNS
+        await c.start()
+        await c.until(lambda: machines(c)[0].dormant.count)
+        await trio.sleep(1)
+        [machine] = machines(c)
+        loaded = len(machine.runs)
+        assert 15 < loaded < 35
+        for _ in range(40):
+            await c.client(1).start(Waiter.run, "signal")
+        await trio.sleep(0.5)
+        assert len(machine.runs) < loaded
+        await until_dormant(c)
+
+
+async def test_proposals_to_unload_do_not_pile_up(tmp_path, autojump_clock, monkeypatch):
+    """An owner waits for a slow proposal, and replaces a lost one."""
+    async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
+        await c.client(1).start(Waiter.run, "signal")
+        lost = []
+        with monkeypatch.context() as patch:
+            patch.setattr(Dormancy, "_unload", lambda _, operation: lost.append(operation))
+            await trio.sleep(1.5 * UNLOAD_PATIENCE_SECONDS)
+        assert len(lost) == 2
+        await until_dormant(c)
 
 
 def test_only_a_higher_limit_for_idle_runs_changes_the_allowance():

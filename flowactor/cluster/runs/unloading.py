@@ -7,6 +7,13 @@ Beyond it, each owner makes *passes* over the loaded runs, a portion in every ti
 those that were loaded first. It proposes to unload the runs that are unlikely to be needed soon. A
 lost proposal needs no special care, because the next pass finds the same runs again.
 
+Unloading must not crowd other work out of the log, so it has two limits:
+
+- An owner waits for one proposal to be applied before it makes the next.
+- The surplus that it finds at first is a *backlog*, which shrinks at a slow, fixed pace. After an
+  upgrade, that can be all runs. Any further surplus is unloaded at once, because unloading a run
+  costs much less than starting it did.
+
 Looking for candidates in ticks, rather than tracking them, costs runs nothing while the group is
 within its allowance.
 """
@@ -21,12 +28,14 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec.records import encode
 from flowactor.identity import NodeId, RunId
 from flowactor.limits import (
+    BACKLOG_UNLOADS_PER_TICK,
     CHEAP_REPLAY_ACTIVATIONS,
     IDLE_RUNS_MAX,
     IDLE_SECONDS_PER_ACTIVATION,
     NANOSECONDS,
     TICK_SECONDS,
     UNLOAD_CHECKS_PER_TICK,
+    UNLOAD_PATIENCE_SECONDS,
     UNLOADS_PER_TICK,
     WAITING_RUNS_KEPT_PER_VOTER,
     WAITING_RUNS_PER_VOTER,
@@ -82,6 +91,9 @@ class Unloader:
         self._unchecked: list[RunId] = []  # the rest of the current pass, last run first
         # While the applied index has this value, another pass would find nothing. -1 forces a pass.
         self._settled_index = -1
+        self._backlog: int | None = None  # None until there is a surplus
+        self._proposed = UnloadRuns(())
+        self._patience_ticks = 0  # how much longer to wait for ``_proposed``
         self.woken_ns: Final[dict[RunId, int]] = {}
         """When each loaded run that was dormant has woken, in log time. The caller maintains it."""
 
@@ -115,12 +127,14 @@ class Unloader:
         if not (self.is_busy and self._group.leader):
             self._unchecked.clear()
             return
+        wanted = self._portion()
+        if wanted <= 0:
+            return
         runs = self._group.machine.runs
         if not self._unchecked:
             self._unchecked = list(runs)[::-1]
             self._settled_index = self._group.applied
 
-        wanted = min(self._surplus(), UNLOADS_PER_TICK)
         chosen: list[tuple[RunId, int, int]] = []
         for _ in range(min(len(self._unchecked), UNLOAD_CHECKS_PER_TICK)):
             run = runs.get(self._unchecked.pop())
@@ -135,7 +149,29 @@ class Unloader:
             if len(chosen) == wanted:
                 break
         if chosen:
-            self._group.propose(encode(UnloadRuns(tuple(chosen))))
+            self._proposed = UnloadRuns(tuple(chosen))
+            self._patience_ticks = round(UNLOAD_PATIENCE_SECONDS / TICK_SECONDS)
+            self._group.propose(encode(self._proposed))
+
+    def _portion(self) -> int:
+        """Advance both limits by a tick, and return how many runs may be unloaded in it."""
+        surplus = self._surplus()
+        backlog = surplus if self._backlog is None else self._backlog
+        self._backlog = max(backlog - BACKLOG_UNLOADS_PER_TICK, 0)
+        self._patience_ticks = max(self._patience_ticks - 1, 0)
+        if self._patience_ticks and self._is_proposal_pending():
+            return 0
+        return min(surplus - self._backlog, UNLOADS_PER_TICK)
+
+    def _is_proposal_pending(self) -> bool:
+        """True if applying the latest proposal would still unload a run."""
+        machine = self._group.machine
+        return any(
+            (run := machine.runs.get(run_id)) is not None
+            and (run.epoch, run.history_length) == (epoch, history_length)
+            and machine.dormancy.may_unload(run)
+            for run_id, epoch, history_length in self._proposed.runs
+        )
 
     def _judge(self, run: RunState, replay_length: Callable[[RunState], int | None]) -> _Verdict:
         """Decide whether to unload a run that this node owns."""
