@@ -19,7 +19,7 @@ from simulations.workloads import registers, updates, workloads
 STEP_PATHS = (
     RunActor._activate_at_once,
     DirectAttempt._ended,
-    DirectAttempt._cancel,
+    DirectAttempt._clean_up,
     DirectAttempt._record,
     StepReports.execute,
     Job.settle,
