@@ -51,6 +51,10 @@ from flowactor.extending import JSON_LIKE, decide_retry, encode_value, is_retrya
 
 NOT_ENQUEUED: Final = datetime(1970, 1, 1, tzinfo=UTC)
 """The ``enqueued_at`` in a call that is stored, as by a schedule. Its run has the real time."""
+OUTDATED_KEY: Final = "flowactor.outdated_call"
+"""In a step's context, the id of a run whose node has chosen ``current_job``. A worker must not
+decide that alone, because its own settings may be the outdated ones.
+"""
 _CODE_WAIT_SECONDS_MAX: Final = 60
 """The longest wait before a task is offered again to workers that could not call it."""
 
@@ -231,7 +235,8 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
     """Call the task. It is retried if it asks for that, or if its options say so."""
     info = fa.step_info()
     checks_arguments = fitted_at_enqueue(job.task)
-    job = current_job(job, info.workflow_id, checks_arguments=checks_arguments)
+    if fa.current_context().get(OUTDATED_KEY) == info.workflow_id:
+        job = current_job(job, info.workflow_id, checks_arguments=checks_arguments)
     try:
         task = callable_task(job, checks_arguments=checks_arguments)
     except LookupError as error:

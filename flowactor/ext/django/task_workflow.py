@@ -11,7 +11,6 @@ live in any module. A type would also say nothing about a new parameter.
 """
 
 import dataclasses
-import functools
 from datetime import UTC, datetime
 from typing import Annotated, Any
 
@@ -21,6 +20,7 @@ import flowactor as fa
 from flowactor.ext.django import conf, under_test
 from flowactor.ext.django.jobs import (
     NOT_ENQUEUED,
+    OUTDATED_KEY,
     Job,
     callable_task,
     current_job,
@@ -41,9 +41,7 @@ def task_workflow(config: conf.Config) -> object:
     """
     steps: dict[tuple[str, str, bool], fa.Step[[Job], Any]] = {}
 
-    def step_for(job: Job, workflow_id: str, *, checks_arguments: bool) -> fa.Step[[Job], Any]:
-        # The step still gets the stored job, so that a replay does not depend on the settings.
-        job = current_job(job, workflow_id, checks_arguments=checks_arguments)
+    def step_for(job: Job, *, checks_arguments: bool) -> fa.Step[[Job], Any]:
         task = callable_task(job, checks_arguments=checks_arguments)
         # ``NODES`` is empty except inside ``testing.local_node``. Another process would see neither
         # a test's transaction nor its mocks.
@@ -56,18 +54,26 @@ def task_workflow(config: conf.Config) -> object:
 
     @fa.workflow(name=run_task.name)
     async def django_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
-        find = functools.partial(
-            step_for,
-            job,
-            fa.workflow_info().workflow_id,
-            checks_arguments=fitted_at_enqueue(job.task),
-        )
+        workflow_id = fa.workflow_info().workflow_id
+        checks_arguments = fitted_at_enqueue(job.task)
+
+        def find() -> tuple[fa.Step[[Job], Any], bool]:
+            current = current_job(job, workflow_id, checks_arguments=checks_arguments)
+            return step_for(current, checks_arguments=checks_arguments), current is not job
+
         # If ``find`` fails, the run is parked. Only the replay of an older run continues, and it
         # must still call a step of the same name.
-        step = require_code(find) or run_task
+        step, is_outdated = require_code(find) or (run_task, False)
         if job.enqueued_at == NOT_ENQUEUED:
             job = _with_times(job)
-        return await step(job)
+        if not is_outdated:
+            return await step(job)
+        fa.logger.warning(
+            "the stored call of %s no longer fits, so it is taken from the settings", job.task
+        )
+        # The step still gets the stored job, so that a replay does not depend on the settings.
+        with fa.context({OUTDATED_KEY: workflow_id}):
+            return await step(job)
 
     # Steps are otherwise built on demand, but a worker must know its steps in advance.
     for_workers = [

@@ -223,6 +223,25 @@ def test_an_outdated_call_does_not_block_its_schedule(stack, monkeypatch, change
     assert [node.client.get_handle(run.workflow_id).result() for run in runs] == [expected] * 2
 
 
+def test_only_the_node_decides_that_a_call_is_outdated(stack, tmp_path, monkeypatch):
+    """A worker's other code may be the older one, so it waits until the node has that code too."""
+    path = greet.module_path
+    stored = {"schedule": {"every": 10**9, "args": ["ann"]}, "on": "heavy"}
+    edited = {"schedule": {"every": 10**9, "args": ["bob", "French"]}, "on": "heavy"}
+    with ExitStack() as before:
+        node, app = real_node_with(before, tmp_path, {path: stored})
+        until(node.client.schedules.list)
+        run = node.client.schedules.trigger(path)
+        until(lambda: run.describe().steps)
+        monkeypatch.setitem(globals(), "greet", greet_in)
+        before.enter_context(with_tasks({path: edited}, connect=node.address))
+        before.enter_context(fa.sync.Worker(app, node.address))
+        until(lambda: "waiting for code" in repr(run.describe()))
+    node, app = real_node_with(stack, tmp_path, {path: edited})
+    stack.enter_context(fa.sync.Worker(app, node.address))
+    assert node.client.get_handle(run.id).result(timeout=60) == ["bob", "French"]
+
+
 def test_a_wrong_call_fails_but_a_newer_call_waits(stack, monkeypatch):
     """This also holds behind decorators, which may add and consume arguments."""
     node = node_with(stack, {"*": {"retry": fa.RetryPolicy(maximum_attempts=1)}})
