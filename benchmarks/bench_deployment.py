@@ -271,7 +271,8 @@ class Deployment(Soak):
     async def check_effects(self, sales: list[Sale]) -> None:
         """Report wrong effects, and note which of these orders have finished."""
         statement = (
-            "SELECT number, what, run, at FROM shop_effect WHERE number = ANY(%s) ORDER BY id"
+            "SELECT number, what, run, at, wall_time FROM shop_effect"
+            " WHERE number = ANY(%s) ORDER BY id"
         )
         effects = defaultdict(list)
         for number, *row in await self.sql(statement, [sale.number for sale in sales]):

@@ -108,6 +108,7 @@ class Effect(models.Model):
     what = models.TextField()
     run = models.TextField()
     at = models.FloatField()
+    wall_time = models.FloatField()
 
     class Meta:
         app_label = "shop"
@@ -136,7 +137,13 @@ def meet_bug(number: int, fate: Fate) -> None:
 
 
 def write(number: int, what: str) -> None:
-    Effect.objects.create(number=number, what=what, run=fa.step_info().run_id, at=time.monotonic())
+    Effect.objects.create(
+        number=number,
+        what=what,
+        run=fa.step_info().run_id,
+        at=time.monotonic(),
+        wall_time=time.time(),
+    )
     time.sleep(0.02)  # so that some faults hit an open transaction
 
 

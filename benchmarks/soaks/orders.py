@@ -51,6 +51,8 @@ class Effect(NamedTuple):
     what: str
     run_id: str
     at: float
+    wall_time: float
+    """Timers follow this clock. Unlike ``at``, it also counts a pause of the virtual machine."""
 
 
 @dataclass
@@ -85,7 +87,7 @@ class Sale:
         wanted = ["reserved", second, "closed after [0, 1, 2, 3]"]
         if found != wanted[: len(found)]:
             raise ValueError(f"{self.id} has {found} instead of {wanted}")
-        times = {each.what: each.at for each in effects}
+        times = {each.what: each.wall_time for each in effects}
         if times.get(wanted[-1], math.inf) < times.get("charged", -math.inf) + TIMER_SECONDS:
             raise ValueError(f"{self.id} did not wait for its timer: {effects}")
         return found == wanted and invoices == 1
