@@ -9,6 +9,10 @@ group's leader hears from it at least once per *lease*:
    and a higher *epoch*, so the state machine refuses whatever node 2 still proposes for them.
 3. Node 2 comes back, sees that it no longer counts as alive, and announces itself again.
 
+A node catches up with the log before it announces itself. Otherwise it would get runs that it
+cannot see yet, and could lose them again by being too busy to answer. On reaching their assignment
+in the log, it would then execute steps that their next owner has already finished.
+
 Each tick compares the replicated state with what it should be, and proposes what is missing, so
 lost proposals need no special care. The leader also raises the group's *level*, the version of its
 rules, once all nodes support a higher one.
@@ -41,7 +45,13 @@ from flowactor.codec.record_layouts import without_later_fields
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import GroupId, NodeId
-from flowactor.limits import LEVEL, NANOSECONDS, RESEND_SECONDS, TICK_SECONDS
+from flowactor.limits import (
+    ANNOUNCE_ENTRIES_BEHIND_MAX,
+    LEVEL,
+    NANOSECONDS,
+    RESEND_SECONDS,
+    TICK_SECONDS,
+)
 from flowactor.machine.alert_handlers import DeclareHandler, Handler
 from flowactor.machine.level import (
     APP_ROLLBACKS,
@@ -185,6 +195,8 @@ class OwnerLeases:
                 self._report_low_level()
                 self._report_ignored()
                 self._registered.set(None)
+        elif self._group.entries_behind > ANNOUNCE_ENTRIES_BEHIND_MAX:
+            pass  # it must catch up first
         elif (announcement := self._with_suspects()) is not None:
             self._propose(self._node, encode(announcement))
         if self._group.is_leader:
