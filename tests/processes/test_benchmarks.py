@@ -75,13 +75,13 @@ def test_the_soak_of_the_deployment_shows_wrong_effects(monkeypatch, tmp_path):
     orders = load("soaks.orders")
     sale = orders.Sale(orders.Fate.BUG_IN_SAGA.value)
     names = ["reserved", "released", "reserved", "charged", "closed after [0, 1, 2, 3]", "invoiced"]
-    right = [orders.Effect(name, f"run {at > 1}", 10 * at) for at, name in enumerate(names)]
+    right = [orders.Effect(name, f"run {at > 1}", at, 10 * at) for at, name in enumerate(names)]
     assert sale.is_complete(right)
     assert not any(sale.is_complete(right[:count]) for count in range(len(right)))
     wrong = [[*right[: at + 1], *right[at:]] for at in range(6)]
     wrong += [right[:at] + right[at + 1 :] for at in range(4)]
     wrong += [[*right[:at], right[at + 1], right[at], *right[at + 2 :]] for at in range(4)]
-    wrong += [right[:2] + right, [each._replace(at=0) for each in right]]
+    wrong += [right[:2] + right, [each._replace(wall_time=0) for each in right]]
     wrong.append([*right[:4], right[4]._replace(what="closed after [0, 2, 1, 3]")])
     for effects in wrong:
         with pytest.raises(ValueError, match=sale.id):
