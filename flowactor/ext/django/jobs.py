@@ -144,12 +144,12 @@ def call_of(job: Job, task: "Task[..., Any]") -> fa.Call:
 
 
 def current_job(job: Job, workflow_id: str, *, checks_arguments: bool) -> Job:
-    """Return the job, or its schedule's present call if a deploy has made the stored one unusable.
+    """Return a scheduled run's job, or its schedule's present call if the stored one is unusable.
 
     A time can fall due before the cluster has applied the edited schedule. That run would wait
     forever for the old code, and its schedule would skip all later times.
     """
-    if "@" not in workflow_id or not (schedule := schedule_of_run(conf.load(), workflow_id)):
+    if not (schedule := schedule_of_run(conf.load(), workflow_id)):
         return job
     with suppress(LookupError):
         task = find_task(job.task)
@@ -236,6 +236,9 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
     info = fa.step_info()
     checks_arguments = fitted_at_enqueue(job.task)
     if fa.current_context().get(OUTDATED_KEY) == info.workflow_id:
+        fa.logger.warning(
+            "the stored call of %s no longer fits, so it is taken from the settings", job.task
+        )
         job = current_job(job, info.workflow_id, checks_arguments=checks_arguments)
     try:
         task = callable_task(job, checks_arguments=checks_arguments)

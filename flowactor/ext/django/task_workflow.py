@@ -56,9 +56,12 @@ def task_workflow(config: conf.Config) -> object:
     async def django_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         workflow_id = fa.workflow_info().workflow_id
         checks_arguments = fitted_at_enqueue(job.task)
+        is_scheduled = fa.scheduled_time() is not None
 
         def find() -> tuple[fa.Step[[Job], Any], bool]:
-            current = current_job(job, workflow_id, checks_arguments=checks_arguments)
+            current = job
+            if is_scheduled:
+                current = current_job(job, workflow_id, checks_arguments=checks_arguments)
             return step_for(current, checks_arguments=checks_arguments), current is not job
 
         # If ``find`` fails, the run is parked. Only the replay of an older run continues, and it
@@ -68,9 +71,6 @@ def task_workflow(config: conf.Config) -> object:
             job = _with_times(job)
         if not is_outdated:
             return await step(job)
-        fa.logger.warning(
-            "the stored call of %s no longer fits, so it is taken from the settings", job.task
-        )
         # The step still gets the stored job, so that a replay does not depend on the settings.
         with fa.context({OUTDATED_KEY: workflow_id}):
             return await step(job)

@@ -223,7 +223,19 @@ def test_an_outdated_call_does_not_block_its_schedule(stack, monkeypatch, change
     assert [node.client.get_handle(run.workflow_id).result() for run in runs] == [expected] * 2
 
 
-def test_only_the_node_decides_that_a_call_is_outdated(stack, tmp_path, monkeypatch):
+@pytest.mark.parametrize("run_id", ["hourly@acme", "hourly@2027-01-01T00:00:00Z"])
+def test_only_a_scheduled_run_gets_the_call_from_the_settings(stack, monkeypatch, run_id):
+    """A run whose id only resembles those of a schedule waits for its code."""
+    schedule = {"name": "hourly", "every": 10**9, "args": ["bob"]}
+    node = node_with(stack, {old_greet.module_path: {"schedule": schedule}})
+    call = fa.call(greet, "ann")
+    monkeypatch.delitem(globals(), "greet")
+    run = node.client.start(call, id=run_id)
+    node.run(5)
+    assert "cannot be imported" in run.describe().reason
+
+
+def test_only_the_node_decides_that_a_call_is_outdated(stack, tmp_path, monkeypatch, caplog):
     """A worker's other code may be the older one, so it waits until the node has that code too."""
     path = greet.module_path
     stored = {"schedule": {"every": 10**9, "args": ["ann"]}, "on": "heavy"}
@@ -240,6 +252,7 @@ def test_only_the_node_decides_that_a_call_is_outdated(stack, tmp_path, monkeypa
     node, app = real_node_with(stack, tmp_path, {path: edited})
     stack.enter_context(fa.sync.Worker(app, node.address))
     assert node.client.get_handle(run.id).result(timeout=60) == ["bob", "French"]
+    assert "taken from the settings" in caplog.text
 
 
 def test_a_wrong_call_fails_but_a_newer_call_waits(stack, monkeypatch):
