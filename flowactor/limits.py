@@ -56,8 +56,6 @@ OWNER_LEASE_SECONDS: Final = 1.5
 """How long the leader waits for a silent node before it gives the node's runs to another owner."""
 STALLED_SECONDS: Final = 3.0
 """A commit or a write to the log is reported as stalled after this long. It covers an election."""
-ANNOUNCE_ENTRIES_BEHIND_MAX: Final = 100
-"""A node asks for runs only once it lacks no more than this many committed log entries."""
 RESEND_SECONDS: Final = 1.0
 """A proposal without an outcome is proposed again after this long. Sessions and positions make the
 repetition harmless.

@@ -9,6 +9,7 @@ from flowactor.cluster.controller import NodeController
 from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
 from flowactor.cluster.group.ticking import Ticking
 from flowactor.cluster.peers import failure_detector
+from flowactor.cluster.runs.catching_up import CatchUp
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.identity import NodeId
 from flowactor.machine.level import Level
@@ -395,3 +396,15 @@ def founders_forget_their_levels(original: Original, founder: Membership) -> Any
     """A new cluster stays at level 1 until every founder has announced itself."""
     founding = original(founder)
     return founding and evolve(founding, greetings=())
+
+
+@mutant(
+    CatchUp.advance,
+    rule="planned_handover",
+    test="tests/cluster/test_catching_up.py::test_a_node_catches_up_before_it_announces_itself",
+)
+def announces_before_catching_up(
+    original: Original, catch_up: CatchUp, applied: int, leader_commit: int, now_ns: int
+) -> bool:
+    """A restarted node gets runs that it cannot see yet."""
+    return True

@@ -5,6 +5,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.cluster.runs.run_actor import RunActor
+from flowactor.cluster.runs.unloading import Unloader
 from flowactor.cluster.service import listing
 from flowactor.machine.dormancy.index import DormantRuns
 from flowactor.machine.dormancy.rules import Dormancy
@@ -97,3 +98,11 @@ def dormant_ancestor_is_overlooked(
     """A queue misses a deadlock, because the run that holds its slot is not in memory."""
     loaded = inspect.__self__.open
     return original(queued, run, queue, lambda run_id: inspect(run_id if run_id in loaded else ""))
+
+
+@mutant(
+    Unloader._portion, rule=_RULE, test=f"{_OF_NODES}test_an_upgrade_unloads_its_backlog_slowly"
+)
+def backlog_is_unloaded_at_once(original: Original, unloader: Unloader) -> int:
+    """After an upgrade, unloading crowds all other work out of the log."""
+    return unloader._surplus()

@@ -1,15 +1,19 @@
 """A node that returns to a busy cluster gets no runs until it has caught up."""
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 import flowactor as fa
 from flowactor.cluster.group.actor import GroupActor
+from flowactor.cluster.runs.catching_up import CatchUp
 from flowactor.codec.records import decode
-from flowactor.limits import ANNOUNCE_ENTRIES_BEHIND_MAX
 from flowactor.machine.operations import AnnounceNode
 from tests.cluster.harness import cluster
 
 pytestmark = pytest.mark.long
+
+LEASE_TICKS = 15
 
 
 @fa.workflow
@@ -18,7 +22,7 @@ async def job() -> None:
 
 
 async def test_a_node_catches_up_before_it_announces_itself(tmp_path, autojump_clock, monkeypatch):
-    """Whenever a replica proposes its announcement, it is close to the leader's state."""
+    """Whenever a replica proposes its announcement, it has the leader's state."""
     lags = []
     propose = GroupActor.propose
 
@@ -32,11 +36,32 @@ async def test_a_node_catches_up_before_it_announces_itself(tmp_path, autojump_c
         leading = c.node(leader).groups[1]
         absent = leader % 3 + 1
         await c.stop(absent)
-        far_ahead = leading.applied + ANNOUNCE_ENTRIES_BEHIND_MAX + 20
+        far_ahead = leading.applied + 30
         while leading.applied < far_ahead:
             await c.client(leader).execute(job)
         await c.until(lambda: not leading.machine.nodes[absent].alive)
         monkeypatch.setattr(GroupActor, "propose", note_lag)
         await c.start(absent)
         await c.until(lambda: leading.machine.nodes[absent].alive)
-    assert max(lags) <= ANNOUNCE_ENTRIES_BEHIND_MAX
+    assert max(lags) == 0
+
+
+@given(
+    backlog=st.integers(0, 1000),
+    load=st.integers(0, 50),
+    spare_capacity=st.integers(1, 50),
+    disk_ticks=st.integers(0, LEASE_TICKS),
+)
+def test_a_replica_that_keeps_up_is_accepted_within_a_lease_of_its_leader(
+    backlog, load, spare_capacity, disk_ticks
+):
+    """The rates are entries per tick. Under load, a slow disk keeps the replica behind for good."""
+    catch_up = CatchUp(LEASE_TICKS)
+    applied = 0
+    for tick in range(2 * (backlog + LEASE_TICKS)):
+        commit = backlog + tick * load
+        applied = min(applied + load + spare_capacity, max(commit - disk_ticks * load, 0))
+        if catch_up.advance(applied, commit, tick):
+            assert commit - applied <= LEASE_TICKS * load
+            return
+    pytest.fail("the replica was never accepted")

@@ -233,7 +233,7 @@ class GroupActor(Generic[M]):
         self.known: Final[dict[bytes, Advance]] = {}
         self.kept_logs: Final[dict[str, int]] = {}
         self.ticking: Final = Ticking(clock)
-        self._leader_commit = 0  # the commit index in the latest message of a leader
+        self.leader_commit = 0  # the commit index in the latest message of a leader
         self.stalled_ticks = self._committed_at_tick = 0
 
     # -- interface --------------------------------------------------------------------------------
@@ -247,11 +247,6 @@ class GroupActor(Generic[M]):
     def _leading_term(self) -> int:
         """The current term if this node leads in it, else 0."""
         return self.status.term if self.is_leader else 0
-
-    @property
-    def entries_behind(self) -> int:
-        """How many entries the leader is known to have committed that are not applied here."""
-        return max(self._leader_commit - self.applied, 0)
 
     @property
     def write_ticks(self) -> int:
@@ -507,7 +502,7 @@ class GroupActor(Generic[M]):
         match envelope:
             case RaftMessage():
                 if type(envelope.message) is Append:
-                    self._leader_commit = envelope.message.commit
+                    self.leader_commit = envelope.message.commit
                 # Drop an ``InstallSnapshot`` whose file has not been received completely.
                 if self._snapshots.admits(envelope.message, self._driver.core.commit_index):
                     batch.events.append(Receive(sender, envelope.message))

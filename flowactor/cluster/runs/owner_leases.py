@@ -38,6 +38,7 @@ from attrs import evolve, frozen
 
 from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.runs.catching_up import CatchUp
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.forms import with_payloads
@@ -46,7 +47,6 @@ from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import (
-    ANNOUNCE_ENTRIES_BEHIND_MAX,
     LEVEL,
     NANOSECONDS,
     RESEND_SECONDS,
@@ -159,6 +159,7 @@ class OwnerLeases:
         self._observer: Final = observer
         self._announcement: Final = AnnounceNode(node, incarnation, app.registered, disk)
         self._lease_ticks: Final = lease_seconds / TICK_SECONDS
+        self._catch_up: Final = CatchUp(round(lease_seconds * NANOSECONDS))
         self._level: Final = level
         self._level_ticks = 0  # spent waiting for the level
         self._has_queues = False  # ``applied`` has seen the level that queues need
@@ -195,15 +196,21 @@ class OwnerLeases:
                 self._report_low_level()
                 self._report_ignored()
                 self._registered.set(None)
-        elif self._group.entries_behind > ANNOUNCE_ENTRIES_BEHIND_MAX:
-            pass  # it must catch up first
-        elif (announcement := self._with_suspects()) is not None:
-            self._propose(self._node, encode(announcement))
+        else:
+            self._announce()
         if self._group.is_leader:
             if self._can_raise_level:
                 self._propose(_LEVEL_KEY, encode(RaiseLevel(self._level().number, self._version)))
             for peer in self._silent_peers():
                 self._propose(peer, encode(ReassignRuns(peer, self._group.status.term)))
+
+    def _announce(self) -> None:
+        """Ask for runs, unless this replica has yet to catch up."""
+        now_ns = self._clock.monotonic_ns()
+        if not self._catch_up.advance(self._group.applied, self._group.leader_commit, now_ns):
+            return
+        if (announcement := self._with_suspects()) is not None:
+            self._propose(self._node, encode(announcement))
 
     def _report_low_level(self) -> None:
         if self._level().may_rise:
