@@ -169,6 +169,7 @@ class GroupRuntime:
         """Subscribe to the group's changes, start delivering messages, and adopt the open runs."""
         self._courier = Courier(self.group, self.incarnation, others.watch, others)
         callbacks.notices = self._notify
+        callbacks.progressed = self.leases.progressed
         callbacks.tick = self._tick
         callbacks.is_busy = lambda: (
             self.leases.is_busy

@@ -58,7 +58,7 @@ def test_a_replica_that_keeps_up_is_accepted_within_a_lease_of_its_leader(
     """The rates are entries per tick. Under load, a slow disk keeps the replica behind for good."""
     catch_up = CatchUp(LEASE_TICKS)
     applied = 0
-    for tick in range(2 * (backlog + LEASE_TICKS)):
+    for tick in range(2 * backlog + 3 * LEASE_TICKS):
         commit = backlog + tick * load
         applied = min(applied + load + spare_capacity, max(commit - disk_ticks * load, 0))
         if catch_up.advance(applied, commit, tick):

@@ -700,6 +700,7 @@ class GroupActor(Generic[M]):
         # A new leader may still be applying entries of its predecessor, with later stamps.
         if not self.is_leader or self.clock.now_ns() < self.machine.clock_ns:
             self.clock.follow_entry(self.applied, self.machine.clock_ns)
+        self._callbacks.progressed()
         return tuple(peers_to_tell)
 
     def _applied_large(self, entry: Entry) -> None:

@@ -16,6 +16,7 @@ class GroupCallbacks:
 
     Attributes:
         notices: called with the notices of applied entries, in order.
+        progressed: called after some entries were applied, whether or not they had notices.
         tick: called after each tick was handled.
         leader: called when the known leader or its term changes; there may be no leader.
         restored: called with the old machine after a snapshot replaced it. The skipped entries
@@ -25,6 +26,7 @@ class GroupCallbacks:
     """
 
     notices: Callable[..., None] = lambda _: None
+    progressed: Callable[[], None] = lambda: None
     tick: Callable[[], None] = lambda: None
     leader: Callable[[], None] = lambda: None
     restored: Callable[..., None] = lambda _: None

@@ -329,6 +329,7 @@ class Replicas:
             confirmed_ns=lambda: context.confirmed_ns(actor.status.configuration),
             callbacks=GroupCallbacks(
                 notices=notify,
+                progressed=lambda: callbacks.progressed(),  # noqa: PLW0108
                 tick=tick,
                 leader=lambda: callbacks.leader(),  # noqa: PLW0108
                 restored=lambda before: callbacks.restored(before),  # noqa: PLW0108

@@ -23,14 +23,17 @@ class CatchUp:
         self._round_ns_max: Final = round_ns_max
         self._round: _Round | None = None
 
+    def is_round_over(self, applied: int) -> bool:
+        """True if the replica has applied all entries of the current round."""
+        return self._round is not None and applied >= self._round.last_index
+
     def advance(self, applied: int, leader_commit: int, now_ns: int) -> bool:
         """Note the replica's progress, and return True if it has caught up."""
         if self._round is None:
-            has_caught_up = applied >= leader_commit
-        elif applied < self._round.last_index:
+            self._round = _Round(leader_commit, now_ns)
+        if not self.is_round_over(applied):
             return False
-        else:
-            # After a long round, ``leader_commit`` proves nothing: newer messages may be unread.
-            has_caught_up = now_ns - self._round.began_ns <= self._round_ns_max
-        self._round = None if has_caught_up else _Round(leader_commit, now_ns)
-        return has_caught_up
+        round_ns = now_ns - self._round.began_ns
+        # Another round begins only with the next call, when the leader's newer messages are read.
+        self._round = None
+        return round_ns <= self._round_ns_max

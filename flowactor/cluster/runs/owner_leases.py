@@ -160,6 +160,7 @@ class OwnerLeases:
         self._announcement: Final = AnnounceNode(node, incarnation, app.registered, disk)
         self._lease_ticks: Final = lease_seconds / TICK_SECONDS
         self._catch_up: Final = CatchUp(round(lease_seconds * NANOSECONDS))
+        self._is_delayed = False  # it has had to catch up, and is not registered yet
         self._level: Final = level
         self._level_ticks = 0  # spent waiting for the level
         self._has_queues = False  # ``applied`` has seen the level that queues need
@@ -208,9 +209,20 @@ class OwnerLeases:
         """Ask for runs, unless this replica has yet to catch up."""
         now_ns = self._clock.monotonic_ns()
         if not self._catch_up.advance(self._group.applied, self._group.leader_commit, now_ns):
+            self._is_delayed = True
             return
         if (announcement := self._with_suspects()) is not None:
             self._propose(self._node, encode(announcement))
+
+    def progressed(self) -> None:
+        """Continue a registration that catching up has delayed. Clients are waiting, so neither
+        the announcement nor the start of serving waits for a tick.
+        """
+        if not self._is_delayed:
+            return
+        self._is_delayed = not self._is_registered
+        if self._is_registered or self._catch_up.is_round_over(self._group.applied):
+            self._group.defer(self.tick)
 
     def _report_low_level(self) -> None:
         if self._level().may_rise:

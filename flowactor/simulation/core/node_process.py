@@ -271,6 +271,7 @@ class NodeProcess:
             confirmed_ns=lambda: self.clocks.confirmed_ns(self.group.status.configuration),
             callbacks=GroupCallbacks(
                 notices=self._notified,
+                progressed=self._progressed,
                 tick=self._ticked,
                 leader=self._leader_changed,
                 restored=self._restored,
@@ -456,6 +457,9 @@ class NodeProcess:
         """
         if not self.alive:
             raise ProcessDied
+
+    def _progressed(self) -> None:
+        self.liveness.progressed()
 
     def _ticked(self) -> None:
         self.look_at_runs = True
