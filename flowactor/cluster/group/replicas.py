@@ -279,18 +279,21 @@ class Replicas:
 
         self.writer.found(group, Configuration(voters, context=encode(initial)), founded)
 
-    def _open(self, group: GroupId, generation: int) -> None:
-        context = self._context
-        is_management = group == MANAGEMENT_GROUP
-        states = StateFiles(
-            context.disk,
+    def _open_state_files(self, group: GroupId, generation: int) -> StateFiles:
+        return StateFiles(
+            self._context.disk,
             group,
-            MANAGEMENT_TABLES if is_management else EXECUTION_TABLES,
+            MANAGEMENT_TABLES if group == MANAGEMENT_GROUP else EXECUTION_TABLES,
             self._state_worker,
-            on_failure=context.on_failure,
+            on_failure=self._context.on_failure,
             generation=generation,
             read_worker=self._read_worker,
         )
+
+    def _open(self, group: GroupId, generation: int) -> None:
+        context = self._context
+        is_management = group == MANAGEMENT_GROUP
+        states = self._open_state_files(group, generation)
         cache_bytes_max = context.compaction.cache_bytes_max
         restored = self._store.recover(group, states.current.applied_index, cache_bytes_max)
         restore = (
