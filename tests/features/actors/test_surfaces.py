@@ -145,19 +145,24 @@ def test_the_dashboard_lets_only_operators_act_on_failed_messages(tmp_path):
     assert "Cart/ann message 1" in [getattr(event, "target", "") for event in events]
 
 
+COUNTS = []
+
+
 def check_counted(world):
-    assert all(counter.count > 0 for counter in world.actors.values())
-    assert (bool(world.actors), dict(world.unfinished)) == (True, {})
+    COUNTS.extend(counter.count for counter in world.actors.values())
+    assert dict(world.unfinished) == {}
 
 
 @pytest.mark.long
 def test_simulate_sends_messages_to_actors(monkeypatch):
-    """Invariants get their objects."""
+    """Invariants get their objects. A seed has none if its last message deletes the actor."""
+    COUNTS.clear()
     monkeypatch.setenv("PYTHONHASHSEED", "0")  # or the command would replace this process
     app = ("tests.features.actors.shop:app", "--workflow", "Counter")
     check = ("--invariant", "tests.features.actors.test_surfaces:check_counted")
     result = Commands("")("simulate", *app, *check, "--seeds", "3", "--jobs", "1")
     assert result.exit_code == 0, result.output
+    assert min(COUNTS, default=0) > 0
 
 
 SEEN = []
