@@ -8,12 +8,15 @@ import flowactor as fa
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.cluster.runs.catching_up import CatchUp
 from flowactor.codec.records import decode
+from flowactor.limits import NANOSECONDS, TICK_SECONDS
 from flowactor.machine.operations import AnnounceNode
 from tests.cluster.harness import cluster
 
 pytestmark = pytest.mark.long
 
 LEASE_TICKS = 15
+TICK_NS = round(TICK_SECONDS * NANOSECONDS)
+LEASE_NS = LEASE_TICKS * TICK_NS
 
 
 @fa.workflow
@@ -56,12 +59,23 @@ def test_a_replica_that_keeps_up_is_accepted_within_a_lease_of_its_leader(
     backlog, load, spare_capacity, disk_ticks
 ):
     """The rates are entries per tick. Under load, a slow disk keeps the replica behind for good."""
-    catch_up = CatchUp(LEASE_TICKS)
+    catch_up = CatchUp(LEASE_NS)
     applied = 0
     for tick in range(2 * backlog + 3 * LEASE_TICKS):
         commit = backlog + tick * load
         applied = min(applied + load + spare_capacity, max(commit - disk_ticks * load, 0))
-        if catch_up.advance(applied, commit, tick):
+        if catch_up.advance(applied, commit, tick * TICK_NS):
             assert commit - applied <= LEASE_TICKS * load
             return
     pytest.fail("the replica was never accepted")
+
+
+@given(delays_ns=st.lists(st.integers(0, TICK_NS - 1)).map(sorted))
+def test_a_commit_index_from_before_a_long_round_is_not_trusted(delays_ns):
+    """The node was too busy to read its sockets, and is asked again before it has read them."""
+    catch_up = CatchUp(LEASE_NS)
+    assert not catch_up.advance(applied=0, leader_commit=100, now_ns=0)
+    end_ns = 2 * LEASE_NS
+    for delay_ns in [0, *delays_ns]:
+        assert not catch_up.advance(applied=100, leader_commit=100, now_ns=end_ns + delay_ns)
+    assert catch_up.advance(applied=100, leader_commit=100, now_ns=end_ns + TICK_NS)

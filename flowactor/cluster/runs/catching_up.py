@@ -9,6 +9,13 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor.limits import NANOSECONDS, TICK_SECONDS
+
+_PAUSE_NS: Final = round(TICK_SECONDS * NANOSECONDS)
+"""After a long round, the node needs time to read the leader's newer messages. Until then, the
+commit index that it knows may be as old as that round.
+"""
+
 
 @frozen
 class _Round:
@@ -22,6 +29,7 @@ class CatchUp:
     def __init__(self, round_ns_max: int) -> None:
         self._round_ns_max: Final = round_ns_max
         self._round: _Round | None = None
+        self._paused_until_ns: int | None = None
 
     def is_round_over(self, applied: int) -> bool:
         """True if the replica has applied all entries of the current round."""
@@ -29,11 +37,15 @@ class CatchUp:
 
     def advance(self, applied: int, leader_commit: int, now_ns: int) -> bool:
         """Note the replica's progress, and return True if it has caught up."""
+        if self._paused_until_ns is not None and now_ns < self._paused_until_ns:
+            return False
         if self._round is None:
             self._round = _Round(leader_commit, now_ns)
         if not self.is_round_over(applied):
             return False
         round_ns = now_ns - self._round.began_ns
-        # Another round begins only with the next call, when the leader's newer messages are read.
         self._round = None
-        return round_ns <= self._round_ns_max
+        if round_ns > self._round_ns_max:
+            self._paused_until_ns = now_ns + _PAUSE_NS
+            return False
+        return True
