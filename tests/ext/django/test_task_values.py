@@ -61,7 +61,7 @@ class Meters(float):
         return f"{float(self)} m"
 """
 WEB = """
-import enum, time, django
+import contextlib, enum, time, django, flowactor
 django.setup()
 import jobs, large, views
 
@@ -71,7 +71,8 @@ class Size(enum.IntEnum):
 def show(result):
     while not result.is_finished:
         time.sleep(0.1)
-        result.refresh()
+        with contextlib.suppress(flowactor.Unavailable):  # the only node is being deployed
+            result.refresh()
     print(*result.errors or map(repr, result.return_value))
 """
 IMPORTABLE = """
