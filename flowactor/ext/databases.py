@@ -99,6 +99,13 @@ def can_use_id_index(comparison: str, given: object) -> bool:
     return comparison in ("exact", "in") and all(isinstance(x, str) and x.isascii() for x in ids)
 
 
+def subquery_hint(dialect: str, comparison: str) -> str:
+    """Return the text that follows the ``SELECT`` of a subquery. Without it, MySQL turns ``NOT IN``
+    into an antijoin, for which it reads the whole table even if an index would find the rows.
+    """
+    return "/*+ NO_SEMIJOIN() */ " if dialect == "mysql" and comparison == "not in" else ""
+
+
 def with_forced_index(statement: str, index_of_messages: str) -> str:
     """Make an UPDATE for MySQL find its rows by their ``key``."""
     found = _UPDATE.match(statement)

@@ -272,7 +272,8 @@ class _Statement:
         compared = (_BYTES if is_binary else "{}").format
         if isinstance(given, outbox.Subquery):
             rows = self.rows(given.table, given.where)
-            value = f"(SELECT {compared(self.column(given.column))} FROM {rows})"  # noqa: S608
+            hint = databases.subquery_hint(self.connection.vendor, how)
+            value = f"(SELECT {hint}{compared(self.column(given.column))} FROM {rows})"  # noqa: S608
         else:
             # The operators in ``_SIGNS`` take one value. "in" and "not in" take a list.
             values = [given] if how in _SIGNS else given

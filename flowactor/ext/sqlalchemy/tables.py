@@ -109,7 +109,7 @@ class Tables:
             if self._is_binary(name) and databases.can_use_id_index(how, value)
         ]
         return indexed + [
-            _COMPARISONS[how](self._compared(table, name), self._value(name, value))
+            _COMPARISONS[how](self._compared(table, name), self._value(name, how, value))
             for name, how, value in where
         ]
 
@@ -126,10 +126,12 @@ class Tables:
             return column
         return sql.cast(sql.cast(column, mysql.CHAR(charset="utf8mb4")), sql.LargeBinary)
 
-    def _value(self, name: str, value: Any) -> Any:
+    def _value(self, name: str, how: str, value: Any) -> Any:
         """The right side of a condition, in the form that matches ``_compared``."""
         if isinstance(value, outbox.Subquery):
             query = sql.select(self._compared(value.table, value.column))
+            if hint := databases.subquery_hint(self._connection.dialect.name, how):
+                query = query.prefix_with(hint)
             return query.where(*self._where(value.table, value.where)).correlate(None)
         if not self._is_binary(name):
             return value
