@@ -119,6 +119,7 @@ CONTROLS: Final = (
     _control("accounts", keyed.ACCOUNTS, 20),
     _control("small-pieces", keyed.SMALL_PIECES, 20),
     _control("moving-accounts", keyed.MOVING_ACCOUNTS, 4),
+    _control("lagging-accounts", keyed.LAGGING_ACCOUNTS, 4),
     _control("mailrooms", keyed.MAILROOMS, 10),
     _control("moving-mailrooms", keyed.MOVING_MAILROOMS, 2),
     _control("repairs", repairs.REPAIRS, 20),

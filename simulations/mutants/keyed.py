@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, Final
 
-from attrs import asdict, evolve
+from attrs import evolve, fields
 
 from flowactor.cluster.service import actors as actor_requests
 from flowactor.cluster.service.context import RequestContext
@@ -16,13 +16,14 @@ from flowactor.machine.actors.rows import ClearedEntries
 from flowactor.machine.interaction.updates import Updates
 from flowactor.machine.migration import rows as slot_rows
 from flowactor.machine.rows import history
-from flowactor.simulation.scenario import Depth, Scenario
-from flowactor.workflow import Interpreter
+from flowactor.simulation.faults import Fault, SlowLink
+from flowactor.simulation.scenario import Act, AskQuery, Depth, Scenario, Update
+from flowactor.workflow import App, Interpreter
 from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.keyed.state import ActorObject
 from simulations import swarm
 from simulations.continuing import check_tallies, draw_tallies
-from simulations.keyed import check_accounts, draw_accounts, draw_mailrooms
+from simulations.keyed import Account, check_accounts, draw_accounts, draw_mailrooms
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import CHANGING_CLUSTER, Workload
 from simulations.workflows import app
@@ -45,6 +46,37 @@ SMALL_PIECES: Final = Workload(lambda seed: evolve(ACCOUNTS.draw(seed), direct_m
 MOVING_ACCOUNTS: Final = Workload(
     lambda seed: _with_accounts(CHANGING_CLUSTER.draw(seed)), Depth.NODE
 )
+
+
+def _lagging_accounts(seed: int) -> Scenario:
+    """Delay the messages to each node in turn, while clients update and query an account.
+
+    The three clients connect to different nodes. When a follower lags, the other two nodes
+    acknowledge updates without it, and its client sends queries before it has applied them.
+    """
+    nodes = clients = (1, 2, 3)
+    account = "Account/1"
+    faults: list[Fault] = []
+    acts: list[Act] = []
+    for lagging in nodes:
+        at = 2.0 * lagging
+        faults += [SlowLink(node, lagging, 0.5, at, at + 1) for node in nodes if node != lagging]
+        for client in clients:
+            acts.append(Update(at + 0.1, account, "book", (1,), client=client))
+            acts += [AskQuery(at + wait, account, "statement", (), client) for wait in (0.2, 0.4)]
+    return Scenario(
+        app=App([Account]),
+        nodes=len(nodes),
+        seed=seed,
+        acts=tuple(sorted(acts, key=lambda act: act.at)),
+        faults=tuple(faults),
+        seconds=7.0,
+        sockets=False,
+        invariants=(check_accounts,),
+    )
+
+
+LAGGING_ACCOUNTS: Final = Workload(_lagging_accounts, Depth.NODE)
 
 
 def _with_mailrooms(scenario: Scenario) -> Scenario:
@@ -77,12 +109,14 @@ class _NoBarrier(RequestContext):
         pass
 
 
-@mutant(actor_requests._wait_until_current, rule=_RULE, workload=MOVING_ACCOUNTS)
+@mutant(actor_requests._wait_until_current, rule=_RULE, workload=LAGGING_ACCOUNTS)
 async def actor_query_without_barrier(
     original: Original, context: Any, request: Any, actor_id: str
 ) -> None:
     """A node answers the query of an actor from whatever it has applied."""
-    await original(_NoBarrier(**asdict(context, recurse=False)), request, actor_id)
+    # The constructor takes a private attribute under its alias, without the underscore.
+    parts = {str(field.alias): getattr(context, field.name) for field in fields(RequestContext)}
+    await original(_NoBarrier(**parts), request, actor_id)
 
 
 @mutant(KeyedActors._may_idle, rule="idle_actor_loses_nothing", workload=ACCOUNTS)
