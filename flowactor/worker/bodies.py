@@ -36,6 +36,7 @@ from typing import Final, Protocol
 
 import trio
 
+from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.errors import MalformedDataError, WorkerLost
 from flowactor.identity import RunId
 from flowactor.limits import WORKER_RESULTS_BYTES_MAX
@@ -177,6 +178,8 @@ class Bodies:
         self._lease: Final = lease
         self._client: Final = client
         self._observer: Final = observer
+        self._to_loop: Final = Crossing()
+        self._to_loop.open(trio.lowlevel.current_trio_token().run_sync_soon)
         self._bodies: Final[dict[str, WorkerBody]] = {}  # the newest running body of each key
         # An ordered set of all running bodies, including any that a newer body has replaced.
         self._running: Final[dict[WorkerBody, None]] = {}
@@ -273,7 +276,8 @@ class Bodies:
         def unsent_bytes() -> int:
             return max((claimant.unsent_bytes for claimant, _ in list(body.claims)), default=0)
 
-        return BodyReports(begin, self._tasks, partial(self._report, body), unsent_bytes)
+        on_news = partial(self._report, body)
+        return BodyReports(begin, self._tasks, on_news, unsent_bytes, self._to_loop)
 
     def _report(self, body: WorkerBody) -> None:
         """Send the body's pending reports to its newest owner.

@@ -14,13 +14,13 @@ import math
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
 import trio
 
 from flowactor._support.fork_safety import FORKS
+from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.errors import Overloaded, WorkflowMisuse
 from flowactor.limits import FRAME_BYTES_TARGET, LOG_LINES_MAX, STREAM_BUFFER_BYTES_MAX
 from flowactor.protocol.workers import (
@@ -51,6 +51,8 @@ class BodyReports:
         tasks: runs the timer for reports that come too quickly.
         on_news: called in the worker's event loop when there is something to ``take``.
         unsent_bytes: returns how much is waiting in the connections of the body's owners.
+        to_loop: leads to the worker's event loop. All bodies share it, so that a crowd of them
+            needs one wake-up. With one each, they would queue for a lock and use up their timeouts.
 
     Attributes:
         last_details: the payload of the last heartbeat of earlier attempts, or empty.
@@ -64,12 +66,14 @@ class BodyReports:
         tasks: trio.Nursery,
         on_news: Callable[[], None],
         unsent_bytes: Callable[[], int],
+        to_loop: Crossing,
     ) -> None:
         self.last_details = begin.details if isinstance(begin.details, bytes) else b""
         self.is_over = self.has_streamed = False
         self._tasks: Final = tasks
         self._on_news: Final = on_news
         self._unsent_bytes: Final = unsent_bytes
+        self._to_loop: Final = to_loop
         # In seconds, and at most a quarter of the heartbeat timeout.
         self._pause: Final = min(_PAUSE_SECONDS, (begin.heartbeat_ms or math.inf) / 4000)
         self._token: Final = trio.lowlevel.current_trio_token()
@@ -211,8 +215,8 @@ class BodyReports:
         if threading.get_ident() == self._thread:
             self._wake()
             return
-        with suppress(trio.RunFinishedError):
-            self._token.run_sync_soon(self._wake)
+        self._to_loop.put(self._wake)
+        self._to_loop.flush()
 
     # -- in the worker's event loop ---------------------------------------------------------------
 

@@ -1,10 +1,13 @@
 """What a worker tells its node about bodies that wait for CPU time."""
 
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 import trio
 
+from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.worker.reports import BodyReports
 
 
@@ -13,7 +16,7 @@ async def test_waits_stop_excusing_a_silent_body(nursery, autojump_clock, sends_
     """Each reported wait restarts the node's limits. This body loses half of its time to others."""
     begin = SimpleNamespace(details=None, heartbeat_ms=2200, timeout_ms=0)
     reported_at = []
-    reports = BodyReports(begin, nursery, lambda: None, lambda: 0)
+    reports = BodyReports(begin, nursery, lambda: None, lambda: 0, Crossing())
     reports.begin()
     for second in range(1, 10):
         await trio.sleep(1)
@@ -23,3 +26,20 @@ async def test_waits_stop_excusing_a_silent_body(nursery, autojump_clock, sends_
         if sends_heartbeats:
             reports.heartbeat(b"")
     assert reported_at == list(range(1, 10 if sends_heartbeats else 5))
+
+
+async def test_bodies_that_pause_together_wake_the_loop_once(nursery):
+    """A wake-up releases the GIL while it holds a lock, so a hundred of them take seconds."""
+    begin = SimpleNamespace(details=None, heartbeat_ms=0, timeout_ms=4000)
+    wakeups = []
+    reported = []
+    to_loop = Crossing()
+    to_loop.open(wakeups.append)
+    with ThreadPoolExecutor(1) as thread:
+        for number in range(100):
+            on_news = partial(reported.append, number)
+            reports = BodyReports(begin, nursery, on_news, lambda: 0, to_loop)
+            thread.submit(reports.set_waiting, True).result()
+    (deliver,) = wakeups
+    deliver()
+    assert reported == list(range(100))
