@@ -121,26 +121,30 @@ class BodyReports:
         self._waiting_since = now if is_waiting else None
         if since is not None:
             self._alive_at += now - since
-        self._report_wait(is_waiting=is_waiting)
+        if self._may_report(is_waiting=is_waiting):
+            self._is_preparing = is_waiting
+            self._report_wait(has_waited=is_waiting)
 
-    def _report_wait(self, *, is_waiting: bool) -> None:
+    def add_wait(self, seconds: float) -> None:
+        """Credit the body with a wait that is already over. This must not change ``_is_preparing``,
+        because the body's thread may begin another wait at any moment.
+        """
+        self._alive_at += seconds
+        if not self._is_preparing and self._may_report(is_waiting=True):
+            self._report_wait(has_waited=True)
+
+    def _may_report(self, *, is_waiting: bool) -> bool:
         """The node restarts its time limits after every wait. So once a heartbeat is overdue, waits
         are no longer reported, or a body that hangs in a busy worker would never time out.
         """
         is_overdue = self._now() - self._alive_at > self._heartbeat_seconds
-        if self._has_limits and not self.is_over and not (is_waiting and is_overdue):
-            self._is_preparing = is_waiting
-            self._must_report = True
-            self._has_waited |= is_waiting
-            if not self._has_timer:
-                self._signal()
+        return self._has_limits and not self.is_over and not (is_waiting and is_overdue)
 
-    def add_wait(self, seconds: float) -> None:
-        """Credit the body with a wait that is already over."""
-        self._alive_at += seconds
-        if not self._is_preparing:
-            self._report_wait(is_waiting=True)
-            self._report_wait(is_waiting=False)
+    def _report_wait(self, *, has_waited: bool) -> None:
+        self._has_waited |= has_waited
+        self._must_report = True
+        if not self._has_timer:
+            self._signal()
 
     def heartbeat(self, details: bytes) -> None:
         """Buffer a heartbeat. Empty ``details`` leave the previous details in place."""

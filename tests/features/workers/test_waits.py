@@ -43,3 +43,21 @@ async def test_bodies_that_pause_together_wake_the_loop_once(nursery):
     (deliver,) = wakeups
     deliver()
     assert reported == list(range(100))
+
+
+async def test_a_credit_does_not_end_a_pause(nursery, autojump_clock):
+    """The body's thread pauses just while the event loop is reporting an earlier wait."""
+    begin = SimpleNamespace(details=None, heartbeat_ms=4000, timeout_ms=0)
+    sent = []
+
+    def send_reports():
+        is_first = not sent
+        sent.extend(make(1) for make in reports.take())
+        if is_first:
+            reports.set_waiting(True)
+
+    reports = BodyReports(begin, nursery, send_reports, lambda: 0, Crossing())
+    reports.begin()
+    reports.add_wait(0.1)
+    await trio.sleep(1)
+    assert sent[-1].is_preparing
