@@ -387,14 +387,17 @@ def exit_code_of(program, **options):
     "fault",
     [
         "os.close(2)",
-        "r, w = os.pipe(); os.write(w, bytes(fcntl.fcntl(w, fcntl.F_GETPIPE_SZ))); os.dup2(w, 2)",
+        (
+            "r, w = os.pipe(); os.set_blocking(w, False); os.write(w, bytes(2**24));"
+            " os.set_blocking(w, True); os.dup2(w, 2)"
+        ),
         "old = ForcedEnd._exit; ForcedEnd._exit = lambda *_: setattr(ForcedEnd, '_exit', old) + 1",
     ],
     ids=["closed stderr", "full stderr", "bug"],
 )
 def test_a_forced_end_happens(fault):
     """The process ends in time, even if the reason cannot be printed."""
-    program = f"import fcntl, os; from flowactor.cli.forced_end import ForcedEnd; {fault}\n"
+    program = f"import os; from flowactor.cli.forced_end import ForcedEnd; {fault}\n"
     assert exit_code_of(program + "ForcedEnd().within(0.1, 7, 'late')") == 7
 
 
