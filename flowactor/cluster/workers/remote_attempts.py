@@ -387,6 +387,8 @@ class RemoteAttempt:
                     reports.heartbeat(report.details if isinstance(report.details, bytes) else b"")
         except (InvalidInput, Overloaded, Refused) as error:
             self._fail(error)
+        if report.is_preparing:  # a heartbeat from before the pause must not restart the timeout
+            reports.alive_at = math.inf
 
     async def answer(self, asked: SaveCheckpoint | LoadCheckpoints, info: StepInfo) -> None:
         """Save or load checkpoints, and answer unless the attempt ends first."""

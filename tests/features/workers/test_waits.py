@@ -2,13 +2,16 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
 import trio
 
+import flowactor as fa
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.worker.reports import BodyReports
+from tests.features.workers.remote import ONCE
 
 
 @pytest.mark.parametrize("sends_heartbeats", [True, False])
@@ -61,3 +64,36 @@ async def test_a_credit_does_not_end_a_pause(nursery, autojump_clock):
     reports.add_wait(0.1)
     await trio.sleep(1)
     assert sent[-1].is_preparing
+
+
+@fa.step(on="cpu", heartbeat=1, retry=ONCE)
+async def held_back(actions: str) -> None:
+    """Send heartbeats (h), get credits (c) and pause (p) as a paced body does. Then hang."""
+    reporter = fa.step_info().reporter
+    for action in actions:
+        if action == "h":
+            fa.heartbeat()
+        elif action == "c":
+            reporter.add_wait(0.01)
+        else:
+            reporter.set_waiting(True)
+            await trio.sleep(3)
+            reporter.set_waiting(False)
+    await trio.sleep_forever()
+
+
+async def test_pauses_delay_the_heartbeat_timeout_by_their_length(sites, autojump_clock):
+    """One report can combine several actions, so this tries every sequence of three."""
+
+    async def check(actions):
+        began = trio.current_time()
+        with pytest.raises(fa.WorkflowFailed, match="heartbeat"):
+            await site.client.execute(held_back.run, actions)
+        assert 0.99 < trio.current_time() - began - 3 * actions.count("p") < 1.5, actions
+
+    app = fa.App([held_back])
+    async with sites(app=app) as site:
+        await site.start("w", app, slots=27)
+        async with trio.open_nursery() as checks:
+            for actions in product("hcp", repeat=3):
+                checks.start_soon(check, "".join(actions))
