@@ -397,7 +397,7 @@ async def invoices() -> None:
 @fa.workflow
 async def child_for_each() -> None:
     errors = []
-    for child in [await fa.start_child(one_order, order) for order in PEOPLE[:3]]:
+    for child in await fa.gather(*(fa.start_child(one_order, order) for order in PEOPLE[:3])):
         try:
             await child.result()
         except fa.WorkflowFailed as error:
