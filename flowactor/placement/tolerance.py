@@ -24,7 +24,7 @@ USUAL_FAILURES_MAX: Final = 2
 
 
 def tolerance_of(topology: Topology) -> Tolerance:
-    """Return what the management group and all groups with hash slots survive."""
+    """Return what the cluster survives now, and will still survive once its slots have moved."""
     electorates = list(_electorates(topology))
     present = [node for node in topology.nodes.values() if not node.state.is_gone]
     zones = {topology.zone_of(node.id) for node in present}
@@ -40,11 +40,17 @@ def tolerance_of(topology: Topology) -> Tolerance:
 
 
 def _electorates(topology: Topology) -> Iterator[tuple[NodeId, ...]]:
-    """Yield the voters of the management group and of each group that has hash slots."""
+    """Yield the voters of the management group and of each group that has or expects hash slots.
+
+    While a cluster grows, an empty group may get slots before it gets its new members. If it did
+    not count, the cluster would state the higher tolerance too early, and then lose it again.
+    """
     if management := topology.reports.get(MANAGEMENT_GROUP):
         yield management.configuration.voters
-    for key in topology.groups.keys() & set(topology.slots):
-        yield topology.actual_members(topology.groups[key]).voters
+    for key, group in topology.groups.items():
+        is_managed = topology.settings.automatic and group.is_active and not group.placed
+        if is_managed or key in topology.slots or topology.arriving_slots(key):
+            yield topology.actual_members(group).voters
 
 
 def tolerated(topology: Topology, voters: Collection[NodeId]) -> int:

@@ -171,6 +171,44 @@ def test_the_tolerance_holds_after_every_step(actions, zones):
         assert stated.failures == 2, "only five replicas may put a majority into one zone"
 
 
+class Promises(Machines):
+    """Holds the cluster to every tolerance that it has stated, even in the middle of a change."""
+
+    def check_majorities(self):
+        if set(self.topology.slots) <= self.groups.keys() - {MANAGEMENT_GROUP}:
+            stated = tolerance_of(self.topology)
+            assert stated.failures >= self.failures
+            self.failures = stated.failures
+            self.survives_zones |= bool(stated.zones) and not stated.needed_zones
+            failures, survives_zones = self.measure()
+            assert failures >= self.failures
+            assert survives_zones >= self.survives_zones
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("zones", ["aaaaa", "aabc"])
+@settings(max_examples=10, deadline=None, derandomize=True)
+@given(seed=st.integers(0, 10_000), delay=st.integers(0, 6))
+def test_a_stated_tolerance_outlasts_a_split(zones, seed, delay):
+    """The last machine raises the tolerance while a new group is still waiting for its slots. The
+    groups get their new members in any order.
+    """
+    world = Promises(seed)
+    for zone in zones[:-1]:
+        world.add_machine(zone=zone)
+    world.request(SplitGroup(1))
+    for turn in range(60):
+        if turn == delay:
+            world.join(labels=((ZONE_LABEL, zones[-1]),))
+        for node in world.nodes.values():
+            world.run_node(node)
+        for group in list(world.groups.values()):
+            world.run_leader(group, chance=0.5 if group.id in {0, *world.topology.slots} else 0.2)
+        world.deliver()
+    world.rest()
+    assert world.failures == 2 or world.survives_zones
+
+
 @pytest.mark.parametrize(
     ("processes", "sizes", "failures"),
     [

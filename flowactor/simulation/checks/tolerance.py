@@ -31,8 +31,8 @@ class ToleranceChecker:
 
     def __init__(self, members: Callable[[GroupId], Configuration | None]) -> None:
         self._members: Final = members
-        # The results of the previous check: how many machines could be lost, and whether any one
-        # zone could be lost.
+        # What the cluster has reached or reported so far: how many machines can be lost, and
+        # whether any one zone can be lost.
         self._failures = 0
         self._survives_zones = False
         # Checking begins once every group has reported its planned version, and ends once
@@ -55,41 +55,46 @@ class ToleranceChecker:
         )
         if not self._has_begun:
             return
-        nodes = topology.nodes.values()
-
-        def survives(lost: Collection[NodeId]) -> bool:
-            surviving_nodes = {node.id for node in nodes if node.machine not in lost}
-            return all(
-                is_quorum(surviving_nodes, members) for members in groups if members is not None
-            )
-
-        zone_by_machine = {node.machine: topology.zone_of(node.id) for node in nodes}
-        # The largest number of machines that may fail, whichever machines they are.
-        failures = max(
-            count
-            for count in range(len(zone_by_machine))
-            if all(map(survives, combinations(zone_by_machine, count)))
-        )
-        survives_zones = all(
-            survives(
-                [
-                    machine
-                    for machine, machine_zone in zone_by_machine.items()
-                    if machine_zone == zone
-                ]
-            )
-            for zone in set(zone_by_machine.values())
-        )
-        reported_failures = tolerance_of(topology).failures
-        promised = max(self._failures, reported_failures)
+        failures, survives_zones = _survived_by(groups, topology)
+        promised = max(self._failures, tolerance_of(topology).failures)
         if failures < promised:
             yield f"the cluster tolerates {failures} failures, and no longer {promised}"
-        if any(node.liveness is Liveness.DEAD for node in nodes):
+        if any(node.liveness is Liveness.DEAD for node in topology.nodes.values()):
             self._survives_zones = False  # the other zones may replace it
         if self._survives_zones and not survives_zones:
             yield "the cluster no longer survives the loss of any one zone"
-        self._failures = failures
-        self._survives_zones = survives_zones
+        # An empty group may get slots at any time, so a gain counts once all groups have made it.
+        all_groups = [self._members(group) for group in (MANAGEMENT_GROUP, *topology.groups)]
+        failures_of_all, all_survive_zones = _survived_by(all_groups, topology)
+        self._failures = max(promised, failures_of_all)
+        self._survives_zones |= all_survive_zones
+
+
+def _survived_by(groups: Collection[Configuration | None], topology: Topology) -> tuple[int, bool]:
+    """Return how many machines these groups can lose, and whether they can lose any one zone.
+
+    A group that has not started survives nothing.
+    """
+    nodes = topology.nodes.values()
+
+    def survives(lost: Collection[NodeId]) -> bool:
+        surviving_nodes = {node.id for node in nodes if node.machine not in lost}
+        return all(
+            members is not None and is_quorum(surviving_nodes, members) for members in groups
+        )
+
+    zone_by_machine = {node.machine: topology.zone_of(node.id) for node in nodes}
+    # The numbers of machines that may fail, whichever machines they are.
+    survived_counts = (
+        count
+        for count in range(len(zone_by_machine))
+        if all(map(survives, combinations(zone_by_machine, count)))
+    )
+    machines_of_each_zone = (
+        [machine for machine, machine_zone in zone_by_machine.items() if machine_zone == zone]
+        for zone in set(zone_by_machine.values())
+    )
+    return max(survived_counts, default=0), all(map(survives, machines_of_each_zone))
 
 
 def _may_be_lower(topology: Topology) -> bool:
