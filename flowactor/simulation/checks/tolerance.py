@@ -56,18 +56,21 @@ class ToleranceChecker:
         if not self._has_begun:
             return
         failures, survives_zones = _survived_by(groups, topology)
-        promised = max(self._failures, tolerance_of(topology).failures)
+        reported = tolerance_of(topology)
+        promised = max(self._failures, reported.failures)
         if failures < promised:
             yield f"the cluster tolerates {failures} failures, and no longer {promised}"
         if any(node.liveness is Liveness.DEAD for node in topology.nodes.values()):
             self._survives_zones = False  # the other zones may replace it
         if self._survives_zones and not survives_zones:
             yield "the cluster no longer survives the loss of any one zone"
-        # An empty group may get slots at any time, so a gain counts once all groups have made it.
+        # An empty group may get slots at any time, so a higher tolerance counts only once all
+        # groups have reached it, or once the cluster reports it.
         all_groups = [self._members(group) for group in (MANAGEMENT_GROUP, *topology.groups)]
         failures_of_all, all_survive_zones = _survived_by(all_groups, topology)
         self._failures = max(promised, failures_of_all)
-        self._survives_zones |= all_survive_zones
+        reports_zones = bool(reported.zones) and not reported.needed_zones
+        self._survives_zones |= all_survive_zones or (survives_zones and reports_zones)
 
 
 def _survived_by(groups: Collection[Configuration | None], topology: Topology) -> tuple[int, bool]:
