@@ -108,6 +108,15 @@ def check_jobs(site, client):
     assert max(site.stop_seconds) < DOCKER_SECONDS
 
 
+def end_failing_jobs(site, client):
+    """Leave the nodes idle. Otherwise a retry can begin on the last node just before it loses its
+    majority. It cannot record that attempt, and rightly reports it as cut off.
+    """
+    for job in site.jobs:
+        if job.task == "call_webhook":
+            client.get_handle(job.id).terminate()
+
+
 def play_weekend(site, client):
     """Return the executions of each node's process."""
     first = len(site.jobs)
@@ -130,6 +139,7 @@ def test_a_day(site, client):
     """One deploy repeats no job. Then the idle nodes stop one by one, and cut nothing off."""
     play_workdays(site, client, deploys=1)
     check_jobs(site, client)
+    end_failing_jobs(site, client)
     for address in site.addresses:
         site.stop_node(address)
     assert "cut off" not in site.log()
