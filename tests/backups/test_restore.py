@@ -94,6 +94,7 @@ async def test_a_restored_cluster_continues_and_grows(store, backup, tmp_path, a
                     await trio.sleep(1)
 
 
+@pytest.mark.long
 async def test_an_empty_app_only_inspects(store, backup, tmp_path, autojump_clock):
     """A node without the code parks the open runs."""
     restore(store, backup, InlineDisk(tmp_path / "1"))

@@ -138,6 +138,7 @@ async def test_no_short_step_runs_twice(draining_cluster, autojump_clock, seed):
         assert not c.seen(StepsCutOff)
 
 
+@pytest.mark.long
 async def test_new_work_does_not_wait_for_a_draining_node(
     draining_cluster, autojump_clock, nursery
 ):

@@ -126,6 +126,7 @@ STOPS = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("members", "stop"), STOPS)
 async def test_a_stopped_group_holds_up_no_other_request(
     autojump_clock, tmp_path, monkeypatch, members, stop

@@ -209,6 +209,7 @@ def test_a_stated_tolerance_outlasts_a_split(zones, seed, delay):
     assert world.failures == 2 or world.survives_zones
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("processes", "sizes", "failures"),
     [
@@ -216,8 +217,8 @@ def test_a_stated_tolerance_outlasts_a_split(zones, seed, delay):
         ((2, 2), [2, 2], 0),
         ((3, 1, 1), [3, 3, 3], 1),
         ((1, 1, 1, 1), [3, 3], 1),
-        pytest.param((1,) * 6, [5, 5], 2, marks=pytest.mark.long),
-        pytest.param((4, 4, 4), [3] * 4, 1, marks=pytest.mark.long),
+        ((1,) * 6, [5, 5], 2),
+        ((4, 4, 4), [3] * 4, 1),
     ],
 )
 def test_there_are_just_enough_groups_for_all_processes(processes, sizes, failures):
@@ -248,6 +249,7 @@ def test_the_setting_changes_the_tolerance_in_both_directions():
         assert set(world.sizes()) == {size}
 
 
+@pytest.mark.long
 def test_retired_processes_leave_and_their_groups_are_merged():
     """A single machine goes from three processes to one."""
     world = cluster_of(3)
@@ -284,6 +286,7 @@ def test_a_sole_replica_is_never_replaced():
     assert [group.members for group in world.topology.groups_in_order()] == [(1,), (2,)]
 
 
+@pytest.mark.long
 def test_an_operator_cannot_give_a_machine_two_votes():
     """The refusals name the machine. A split keeps the number of replicas."""
     world = cluster_of(2, 1, 1)

@@ -154,6 +154,7 @@ def test_a_tenant_never_gets_the_outcome_of_another(execute, first, second, paid
     assert execute(second, context=context) == paid
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(40))
 def test_interleaved_jobs_pay_each_row_once_or_warn(execute, caplog, seed):
     """Three command lines have overlapping lists with equal rows, and are killed anywhere."""

@@ -202,6 +202,7 @@ def test_a_script_says_the_time_that_its_timeline_says():
     assert "I8, at 1209604.027 s: broken" in told
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("add", [with_queued, with_careless])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_script_of_the_swarm_has_its_queues(seed, add):

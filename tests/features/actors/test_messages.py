@@ -156,6 +156,7 @@ async def test_history_and_answers_do_not_grow(autojump_clock, tmp_path):
         ].detail == "add changed count"
 
 
+@pytest.mark.long
 async def test_a_quiet_actor_forgets_an_id_after_a_day(autojump_clock, tmp_path):
     """The second use counts for a whole day too, even if the first is deleted in that time."""
     async with cluster(tmp_path, app, 1) as c:

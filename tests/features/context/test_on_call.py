@@ -26,6 +26,7 @@ def _fresh():
         yield
 
 
+@pytest.mark.long
 async def test_failing_steps_are_shown_and_reported(nodes, autojump_clock):
     """This includes steps in queues and compensations. All of it ends with the fix."""
     BROKEN.add("hooli")

@@ -166,6 +166,7 @@ async def test_an_actor_forgets(tmp_path, autojump_clock, ring, compress, level)
         assert numbers(await file.update(File.touch, -1)) == numbers(version(1, 8))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("compress", [False, True])
 @pytest.mark.parametrize("ring", [None, RING], ids=["plain", "encrypted"])
 def test_shared_parts_hold_only_the_new_value(ring, compress):

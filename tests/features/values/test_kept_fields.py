@@ -45,6 +45,7 @@ def number_of(thing):
     return thing["number"] if type(thing) is dict else thing.number
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sort", [sort for sort in SORTS if sort != "open_model"])
 def test_fields_stay_with_their_objects(load, sort):
     """Older code reorders, adds and deletes objects. Newer code then finds each one unchanged."""

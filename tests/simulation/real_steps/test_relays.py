@@ -44,6 +44,7 @@ async def visitor() -> None:
     await drop_in()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("faults", [(), (Crash(1, 2.002, 3.0),)], ids=["calm", "owner crashes"])
 def test_a_step_reaches_a_run_that_its_node_does_not_follow(faults):
     """Its node relays the request to the run's owner, as a real node does."""
