@@ -46,6 +46,9 @@ class Worker(Protocol):
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Run ``job`` outside the event loop, then call ``done`` on the event loop with its result
         or with the exception that it raised. Never blocks.
+
+        ``done`` gets a copy of the context variables with which the worker was created. So a task
+        that it starts belongs to the worker's node, whoever has submitted the job.
         """
 
     def close(self) -> None:

@@ -57,7 +57,7 @@ from flowactor.concurrency.bridge import (
 )
 from flowactor.concurrency.bridge.event_loops import shielded
 from flowactor.concurrency.bridge.green_threads import refuse_starved_threads
-from flowactor.concurrency.bridge.inherited_context import InheritedContext, copying_changes_to
+from flowactor.concurrency.bridge.inherited_context import InheritedContext
 from flowactor.errors import (
     CallerError,
     ConfigurationError,
@@ -264,11 +264,9 @@ class Node:
     async def __aenter__(self) -> Self:
         with single_error():
             async with AsyncExitStack() as opening:
-                # The context variables for the node's thread, plus any that the lifespan sets.
                 context = self._inherited.for_block()
                 if self._embedded:
-                    with copying_changes_to(context):
-                        await self.open_resources(opening)
+                    await self.open_resources(opening)
                 await opening.enter_async_context(self._open(context))
                 # Pushed last, so that it runs first on exit, while the node still serves.
                 if self.config.winds_down:
@@ -291,7 +289,7 @@ class Node:
         # Otherwise the node enters the lifespan later, in the event loop of its steps.
         steps_run_here = self.app.loop == sniffio.current_async_library()
         if self.app.lifespan is not None and steps_run_here:
-            self._resources.value = await opening.enter_async_context(self.app.lifespan())
+            await opening.enter_async_context(self._resources.opened(self.app.lifespan))
             self._has_resources = True
 
     def _open(self, context: Context) -> AbstractAsyncContextManager[None]:
@@ -325,8 +323,7 @@ class Node:
         with self._serving():
             await self._check_sockets()
             self._deliver_events_to(host)
-            # Steps that are started from this context can now read the lifespan's value.
-            self._resources.share()
+            self._resources.share()  # for ``open_steps``
             if self.config.shared and not has_mock_clock():  # virtual time has only one process
                 if self.config.keys is not None:
                     read_ring(self.config.keys)  # fail now, rather than when taking over

@@ -43,6 +43,7 @@ from flowactor.steps.outcomes import Body, Outcome, StepExecutor
 from flowactor.steps.processes import Recycling, WorkerProcesses
 from flowactor.steps.slots import Slots
 from flowactor.steps.threads import WorkerThreads
+from flowactor.steps.variables import StepVariables
 from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
 
 
@@ -136,7 +137,8 @@ def open_steps(
     executors: Mapping[str, Callable[[], Executor]] = MappingProxyType({}),
     recycling: Recycling | None = None,
 ) -> Iterator[StepExecutor]:
-    """Return the executor of a node in this event loop, until the block is left.
+    """Return the executor of a node in this event loop, until the block is left. Its bodies get the
+    caller's context variables, and the resources that the caller has shared.
 
     Args:
         tasks: runs the executor's own tasks.
@@ -151,8 +153,9 @@ def open_steps(
         recycling: when worker processes are replaced.
     """
     own_slots = slots if isinstance(slots, Slots) else Slots(slots)
+    variables = StepVariables()
     if has_mock_clock():
-        yield InlineSteps(tasks.start_soon, own_slots.total, default_loop)
+        yield InlineSteps(tasks.start_soon, own_slots.total, default_loop, variables.resources)
         return
     # The queue through which other threads send calls back to the node's event loop.
     back = current_loop().inbox
@@ -165,7 +168,7 @@ def open_steps(
         def own_loops(place: type[OwnLoops], kind: type[LoopThread]) -> OwnLoops:
             """Create a pool of the class ``place``, whose threads have the class ``kind``."""
             pass_end = PassEnd()  # flushes the queues to those threads
-            loops = place(kind, pass_end, back, watch)
+            loops = place(kind, pass_end, back, watch, variables)
             trio.lowlevel.add_instrument(pass_end)
             closing.callback(loops.close)
             closing.callback(trio.lowlevel.remove_instrument, pass_end)
@@ -179,12 +182,12 @@ def open_steps(
         }
         loops: dict[LoopKind, Callable[[], BodyRunner]] = {**node_loops}
         if host is not None:
-            program_loop = host_loop(host, watch)
+            program_loop = host_loop(host, watch, variables)
             fallback = node_loops[host.kind]  # used once the program has closed its event loop
             closing.callback(program_loop.close)
             tasks.start_soon(program_loop.watch_end, name="event loop of the program")
             loops[host.kind] = lambda: fallback() if host.has_ended else program_loop
-        threads, external = WorkerThreads(back, own_slots), {}
+        threads, external = WorkerThreads(back, own_slots, variables), {}
         closing.callback(threads.close)
         for label, create in executors.items():
             external[label] = ExternalExecutor(label, create, default_loop, back)

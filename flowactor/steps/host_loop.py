@@ -16,7 +16,7 @@ without an ``await`` in between, because ``_cancel`` may run as soon as the job 
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextvars import Context, copy_context
+from contextvars import Context
 from functools import partial
 from typing import Any, Final
 
@@ -32,6 +32,7 @@ from flowactor.steps.block_watch import BlockWatch, WatchedAsyncio, WatchedLoop,
 from flowactor.steps.jobs import Job
 from flowactor.steps.loop_threads import scope_of
 from flowactor.steps.outcomes import Outcome, failure_of, perform
+from flowactor.steps.variables import StepVariables
 from flowactor.workflow import encode_failure, step_context
 from flowactor.workflow.engine.tracebacks import stopped_at
 from flowactor.workflow.steps.calls import current_step
@@ -45,8 +46,9 @@ class HostLoop(ABC):
 
     cancels = True  # tells the node that a body can be asked to end
 
-    def __init__(self, host: EventLoop, watch: BlockWatch) -> None:
+    def __init__(self, host: EventLoop, watch: BlockWatch, variables: StepVariables) -> None:
         self._host: Final = host
+        self._variables: Final = variables
         self._here: Final = current_loop()
         self._watch: Final = watch
         # None until the first job arrives. Only the program's loop uses it.
@@ -60,7 +62,7 @@ class HostLoop(ABC):
         self._jobs.add(job)
         if not self._has_jobs.is_set():
             self._has_jobs.set()
-        self._here.call(self._host, self._begin, job, copy_context())
+        self._here.call(self._host, self._begin, job, self._variables.for_step())
 
     def cancel(self, job: Job, taker: object) -> None:
         """See ``BodyRunner``."""
@@ -154,8 +156,8 @@ class _TrioHost(HostLoop):
 class _AsyncioHost(HostLoop):
     """Bodies are tasks of asyncio."""
 
-    def __init__(self, host: AsyncioLoop, watch: BlockWatch) -> None:
-        super().__init__(host, watch)
+    def __init__(self, host: AsyncioLoop, watch: BlockWatch, variables: StepVariables) -> None:
+        super().__init__(host, watch, variables)
         self._loop: Final = host.loop
         self._running: Final[dict[asyncio.Task[None], Job]] = {}
         self._cancelled: Final[set[Job]] = set()  # by the node
@@ -267,6 +269,8 @@ def _cut_off(job: Job, error: Failure | None = None) -> Failure:
     return evolve(_lost_its_task(job), cause=error, was_cut_off=True)
 
 
-def host_loop(host: EventLoop, watch: BlockWatch) -> HostLoop:
+def host_loop(host: EventLoop, watch: BlockWatch, variables: StepVariables) -> HostLoop:
     """The place for bodies in the event loop ``host``. Created in the event loop of the node."""
-    return _AsyncioHost(host, watch) if isinstance(host, AsyncioLoop) else _TrioHost(host, watch)
+    if isinstance(host, AsyncioLoop):
+        return _AsyncioHost(host, watch, variables)
+    return _TrioHost(host, watch, variables)

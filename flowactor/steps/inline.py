@@ -12,6 +12,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Final, Protocol
 
 import trio
@@ -48,6 +49,7 @@ class InlineSteps:
         start_soon: starts a task, like the method of a nursery.
         slots: how many bodies run at once.
         default_loop: the kind of event loop for async bodies that do not name one.
+        resources: shared with each body, unless ``start_soon`` does that.
     """
 
     def __init__(
@@ -55,15 +57,24 @@ class InlineSteps:
         start_soon: Callable[..., None],
         slots: int = STEPS_RUNNING_MAX,
         default_loop: LoopKind = "trio",
+        resources: Resources | None = None,
     ) -> None:
         self.slots = Slots(slots)
         self._default_loop: Final[LoopKind] = default_loop
-        self._place: Final = _ThisLoop(start_soon, default_loop)
+        self._place: Final = _ThisLoop(start_soon, default_loop, resources)
 
     async def open_resources(
         self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
     ) -> None:
         """Enter the lifespan in a task of ``tasks``, and store its value in ``resources``."""
+        await self.keep_open(partial(resources.opened, lifespan), resources, tasks)
+
+    async def keep_open(
+        self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
+    ) -> None:
+        """Enter a lifespan that records its own variables. The simulator wraps it here, so that the
+        variables of the wrapper do not reach the steps.
+        """
         if REAL_STEPS.get() is not None:
             await trio.lowlevel.checkpoint()
             return
@@ -97,7 +108,10 @@ class _ThisLoop:
 
     cancels = True  # tells the node that a body can be asked to end
 
-    def __init__(self, start_soon: Callable[..., None], default_loop: LoopKind) -> None:
+    def __init__(
+        self, start_soon: Callable[..., None], default_loop: LoopKind, resources: Resources | None
+    ) -> None:
+        self._resources: Final = resources
         self._start_soon: Final = start_soon
         self._default_loop: Final[LoopKind] = default_loop
 
@@ -111,6 +125,8 @@ class _ThisLoop:
         await trio.lowlevel.checkpoint_if_cancelled()  # a node that has stopped begins no body
         if not job.take(self):  # the node has given up the job in the meantime
             return
+        if self._resources is not None:
+            self._resources.share()
         call = job.call
         outcome = None
         in_asyncio = (call.loop or self._default_loop) == "asyncio" and not call.is_plain

@@ -11,7 +11,7 @@ shared *resources* such as clients. ``BlockWatch`` detects bodies that block a l
 
 ``job.running`` is the body's cancel scope or asyncio task. It must be set after ``job.take``
 without an ``await`` in between, because ``cancel`` may run as soon as the job is taken.
-``Resources.share`` sets a context variable, so each body's task calls it.
+``Resources.share`` sets context variables, so each body's task calls it.
 """
 
 import asyncio
@@ -20,6 +20,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
 from contextvars import Context, copy_context
+from functools import partial
 from itertools import count
 from selectors import DefaultSelector, SelectorKey
 from typing import Any, Final, Protocol
@@ -36,6 +37,7 @@ from flowactor.errors import Unavailable
 from flowactor.steps.block_watch import BlockWatch, WatchedAsyncio, WatchedLoop, WatchedTrio
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of, perform
+from flowactor.steps.variables import StepVariables
 from flowactor.workflow import Lifespan, Resources, encode_failure, step_context
 from flowactor.workflow.engine.tracebacks import stopped_at
 
@@ -53,6 +55,10 @@ class LoopOwner(Protocol):
     @property
     def lifespan(self) -> Lifespan | None:
         """Opens the resources of a loop."""
+
+    @property
+    def variables(self) -> StepVariables:
+        """The context variables of the lifespan and the bodies."""
 
     def answered(self, loop: "LoopThread") -> None:
         """A loop was asked to ``answer``, and has no bodies."""
@@ -83,7 +89,8 @@ class LoopThread(ABC):
         self._must_answer = False  # ``answer`` was called, and the owner has not been told yet
         self._was_open = False  # the lifespan has been entered successfully at least once
         name = f"flowactor steps {next(_NUMBERS)}"
-        self._thread: Final = threading.Thread(target=self._run, name=name, daemon=True)
+        run = partial(owner.variables.of_program().run, self._run)
+        self._thread: Final = threading.Thread(target=run, name=name, daemon=True)
         self._thread.start()
 
     def wait_end(self, seconds: float) -> None:
@@ -114,7 +121,7 @@ class LoopThread(ABC):
 
     def _open_resources(self) -> AbstractAsyncContextManager[object]:
         lifespan = self._owner.lifespan
-        return nullcontext() if lifespan is None else lifespan()
+        return nullcontext() if lifespan is None else self._resources.opened(lifespan)
 
     def _take_jobs(self, wake: Callable[[Callable[[], None]], object]) -> None:
         """Start serving ``inbox``. Other threads use ``wake`` to schedule a call here."""
@@ -184,9 +191,8 @@ class TrioThread(LoopThread):
         trio.lowlevel.add_instrument(PassEnd([self._back]))
         self._watch(WatchedTrio())
         self._ending = trio.Event()
-        resources = self._open_resources()
         # The nursery is inside, so all bodies end before their resources are closed.
-        async with resources as self._resources.value, trio.open_nursery() as self._bodies:
+        async with self._open_resources(), trio.open_nursery() as self._bodies:
             self._take_jobs(waker())
             await self._ending.wait()
 
@@ -329,7 +335,7 @@ class AsyncioThread(LoopThread):
         return main
 
     async def _main(self) -> None:
-        async with self._open_resources() as self._resources.value:
+        async with self._open_resources():
             self._has_resources.set()
             self._take_jobs(self._loop.call_soon_threadsafe)
             try:
@@ -364,7 +370,7 @@ class AsyncioThread(LoopThread):
                 task.cancel()
 
     def _start(self, body: Coroutine[Any, Any, None]) -> None:
-        task = self._loop.create_task(body)
+        task = self._loop.create_task(body, context=self._owner.variables.of_program())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

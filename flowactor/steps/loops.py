@@ -27,6 +27,7 @@ from flowactor.limits import EXIT_SECONDS, LOOP_BLOCKED_SECONDS, SPARE_LOOPS_MAX
 from flowactor.steps.block_watch import BlockWatch
 from flowactor.steps.jobs import Job
 from flowactor.steps.loop_threads import LoopOwner, LoopThread
+from flowactor.steps.variables import StepVariables
 from flowactor.workflow import Lifespan, Resources
 
 
@@ -49,7 +50,9 @@ class OwnLoops:
         pass_end: PassEnd,
         back: Crossing,
         block_watch: BlockWatch,
+        variables: StepVariables,
     ) -> None:
+        self.variables: Final = variables
         self._kind: Final = kind
         self.block_watch: Final = block_watch
         self._pass_end: Final = pass_end
@@ -126,7 +129,8 @@ class OwnLoops:
         """Take a spare loop, or start one. Raises ``RuntimeError`` if no thread can start."""
         if self._spares:
             return self._spares.pop()
-        return self._start(Resources())
+        # A loop of the other kind cannot enter the lifespan, so it uses the node's resources.
+        return self._start(self.variables.resources if self.lifespan is None else Resources())
 
     def _start(self, resources: Resources) -> LoopThread:
         loop = self._kind(self._back, self, resources)

@@ -5,7 +5,7 @@ pacer calls ``_launch`` to start the thread, and ``_live`` runs the step there. 
 to the node's event loop through ``back``, a thread-safe queue of calls.
 """
 
-from contextvars import Context, copy_context
+from contextvars import Context
 from functools import partial
 from typing import Final
 
@@ -18,6 +18,7 @@ from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.steps.slots import Slots
+from flowactor.steps.variables import StepVariables
 from flowactor.workflow import encode_failure, step_context
 
 
@@ -28,7 +29,8 @@ class WorkerThreads:
 
     cancels = False
 
-    def __init__(self, back: Crossing, slots: Slots) -> None:
+    def __init__(self, back: Crossing, slots: Slots, variables: StepVariables) -> None:
+        self._variables: Final = variables
         self._back: Final = back
         self._slots: Final = slots
         self._engine: EngineLoop | None = None
@@ -41,7 +43,7 @@ class WorkerThreads:
     def begin(self, job: Job) -> None:
         """See ``BodyRunner``."""
         self._engine = self._engine or EngineLoop()
-        launch = partial(self._launch, job, copy_context())
+        launch = partial(self._launch, job, self._variables.for_step())
         refuse, add_wait = partial(self._refuse, job), partial(self._add_wait, job)
         PACER.start(PacedBody(launch, refuse, job.set_waiting, add_wait))
 

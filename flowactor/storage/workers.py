@@ -5,6 +5,7 @@ from _queue import SimpleQueue  # gevent replaces the class in ``queue``
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import copy_context
 from typing import Any, Final, TypeVar
 
 import trio
@@ -33,6 +34,7 @@ class ThreadWorker:
 
     def __init__(self, name: str) -> None:
         self._wake: Final = waker()  # schedules a call on the event loop, from any thread
+        self._context: Final = copy_context()
         # None in this queue tells the thread to end.
         self._jobs: Final[SimpleQueue[Callable[[], Any] | None]] = SimpleQueue()
         # The undelivered outcomes, and the ``done`` callbacks that wait for an outcome. Both are in
@@ -103,11 +105,11 @@ class ThreadWorker:
         """Pass the available outcomes to their callbacks, on the event loop."""
         error = self._error  # read first: the thread sets it after its last outcome
         while self._outcomes:
-            self._waiting.popleft()(self._outcomes.popleft())
+            self._context.copy().run(self._waiting.popleft(), self._outcomes.popleft())
         if error:
             # The count is fixed in advance, because a callback may submit another job.
             for _ in range(len(self._waiting)):
-                self._waiting.popleft()(error)
+                self._context.copy().run(self._waiting.popleft(), error)
 
 
 class InlineWorker:
@@ -119,6 +121,7 @@ class InlineWorker:
 
     def __init__(self) -> None:
         self._jobs: Final[deque[_Job]] = deque()
+        self._context: Final = copy_context()
         self._running = False
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
@@ -130,7 +133,7 @@ class InlineWorker:
         try:
             while self._jobs:
                 job, done = self._jobs.popleft()
-                done(_outcome(job))
+                self._context.copy().run(done, _outcome(job))
         finally:
             self._running = False
 

@@ -54,7 +54,7 @@ from flowactor.concurrency.bridge import (
 )
 from flowactor.concurrency.bridge.event_loops import shielded
 from flowactor.concurrency.bridge.green_threads import refuse_starved_threads
-from flowactor.concurrency.bridge.inherited_context import InheritedContext, copying_changes_to
+from flowactor.concurrency.bridge.inherited_context import InheritedContext
 from flowactor.errors import CallerError, ConfigurationError
 from flowactor.limits import (
     CONNECT_TIMEOUT_SECONDS,
@@ -201,8 +201,7 @@ class Worker:
                 # If the steps run in the caller's event loop, their resources must be opened there.
                 if app.lifespan is not None and app.loop == sniffio.current_async_library():
                     resources = Resources()
-                    with copying_changes_to(context):
-                        resources.value = await opening.enter_async_context(app.lifespan())
+                    await opening.enter_async_context(resources.opened(app.lifespan))
                 served: AbstractAsyncContextManager[LoopPortal]
                 if has_mock_clock():  # a simulation must stay in one thread
                     served = self.serve(None, resources)
@@ -255,7 +254,7 @@ class Worker:
         self._choose_cluster()
         app = self.app
         shared = resources or Resources()
-        shared.share()  # steps that start from this context can now get the resources
+        shared.share()  # for ``open_steps``
         with single_error(), ExitStack() as closing:
             observer = self._open_sink(host, closing)
             async with trio.open_nursery() as tasks:

@@ -66,11 +66,11 @@ def test_only_the_creator_of_a_block_adds_variables():
 
 @pytest.mark.parametrize("how", ["first use", pytest.param("start", marks=pytest.mark.long)])
 def test_a_request_starts_a_sync_node(config, how):
-    """Steps in threads see the variables of the node's creator, and its own loop has none."""
+    """Its steps see the variables of the node's creator."""
     node = as_user("program", fa.sync.Node, fa.App([both]), config)
     try:
         as_user("ann", node.client.status if how == "first use" else node.start)
-        assert as_user("bob", node.client.execute, both) == ["program closed", "nobody closed"]
+        assert as_user("bob", node.client.execute, both) == ["program closed"] * 2
     finally:
         node.stop()
 

@@ -1,14 +1,12 @@
 """Decides which of the program's context variables the steps of a node or a worker see."""
 
 import inspect
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from contextvars import Context, ContextVar, copy_context
 from threading import current_thread, main_thread
 from typing import Final
 
 _MARK: Final[ContextVar[None]] = ContextVar("flowactor creator")
-_UNSET: Final = object()
 
 
 class InheritedContext:
@@ -56,13 +54,3 @@ def _is_in_request() -> bool:
             return isinstance(scope, dict) and scope.get("type") != "lifespan"
         frame = frame.f_back
     return False
-
-
-@contextmanager
-def copying_changes_to(context: Context) -> Iterator[None]:
-    """Copy the variables that the block sets, for example in a lifespan hook, to ``context``."""
-    before = copy_context()
-    yield
-    for variable, value in copy_context().items():
-        if before.get(variable, _UNSET) is not value:
-            context.run(variable.set, value)

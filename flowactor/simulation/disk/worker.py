@@ -26,6 +26,7 @@ class SimulatedWorker:
         self._name: Final = name
         self._event_queue: Final = event_queue
         self._pace: Final = pace
+        self._context: Final = copy_context()
         # The jobs that have not run, with their callbacks. The first is the job in progress.
         self._jobs: Final[deque[tuple[Callable[[], Any], Callable[[Any], None]]]] = deque()
         # The callbacks that are still to be called, each with its job's result or exception.
@@ -37,9 +38,7 @@ class SimulatedWorker:
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """See ``ports.Worker``."""
         assert not self._closed, f"the worker {self._name} is closed"
-        # ``done`` must run in the context of the caller, not in the event's context.
-        caller_context = copy_context()
-        self._jobs.append((job, lambda outcome: caller_context.run(done, outcome)))
+        self._jobs.append((job, done))
         if not self._under_way:
             self._under_way = True
             self._pace.when_moving(self._begin)
@@ -103,4 +102,4 @@ class SimulatedWorker:
 
     def _tell(self) -> None:
         done, outcome = self._outcomes.popleft()
-        done(outcome)
+        self._context.copy().run(done, outcome)

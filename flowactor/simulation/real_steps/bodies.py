@@ -62,7 +62,7 @@ from flowactor.simulation.world import StepHost, at_place
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.workflow import Cancelled, StepCall, StepInfo, encode_failure, step_context
-from flowactor.workflow.steps.lifespans import provided
+from flowactor.workflow.steps.lifespans import Resources
 
 if TYPE_CHECKING:
     from flowactor.simulation.real_steps.outside import Outside
@@ -143,7 +143,7 @@ class RealBody:
         call: StepCall,
         info: StepInfo,
         loop: RealLoop | None,
-        resources: object,
+        resources: Resources,
     ) -> None:
         self.world: Final = place.world
         self.node: Final = place.node
@@ -384,7 +384,8 @@ class RealBody:
         reporter: Any = info.reporter and _Reporter(self, info.reporter)
         client = info.client and partial(self.call_now, info.client)
         info = evolve(info, reporter=reporter, client=client)
-        with at_place(self), provided(self._resources), step_context(info):
+        self._resources.share()
+        with at_place(self), step_context(info):
             yield
 
     def _run_plain(self) -> Outcome:

@@ -39,7 +39,7 @@ from flowactor.simulation.scenario import Setup, name_of
 from flowactor.simulation.world import StepHost, current_place
 from flowactor.steps.inline import REAL_STEPS
 from flowactor.steps.outcomes import Outcome, Stops, failure_of
-from flowactor.workflow import App, Lifespan, StepCall, StepInfo, step_context
+from flowactor.workflow import App, Lifespan, Resources, StepCall, StepInfo, step_context
 
 T = TypeVar("T")
 
@@ -78,7 +78,7 @@ class Outside:
         self._app: Final = app
         self._worker_app: Final = worker_app or app
         # The value that the lifespan of each app has yielded.
-        self._resources: Final[dict[App, object]] = {}
+        self._resources: Final[dict[App, Resources]] = {}
         self._fault_seconds: Final = fault_seconds
         self._posted: Final[TimedQueue[Callable[[], None]]] = TimedQueue()
         self._bodies: Final[list[RealBody]] = []
@@ -100,7 +100,8 @@ class Outside:
         # Starting a loop needs a thread and sockets, which the sandbox would refuse.
         with lifted():
             loop = None if call.is_plain else real_loop(call.loop or app.loop)
-        body = RealBody(self, current_place(), call, info, loop, self._resources.get(app))
+        resources = self._resources.get(app) or Resources()
+        body = RealBody(self, current_place(), call, info, loop, resources)
         self._begin(body)
         try:
             # ``around`` opens the attempt's tracing span. The body does that in its own thread.
@@ -221,7 +222,8 @@ class Outside:
         is_open: Future[Callable[[], object]] = Future()
 
         async def keep() -> None:
-            async with lifespan() as self._resources[app]:
+            resources = self._resources[app] = Resources()
+            async with resources.opened(lifespan):
                 over = current_loop().reply()
                 is_open.set_result(partial(over.set, None))
                 await over.wait()

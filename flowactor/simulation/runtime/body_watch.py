@@ -122,7 +122,7 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
         on_escape: called with each escape, because user code may swallow the exception.
     """
     watch = _Watch(outside_lifespans(on_escape))
-    open_resources = InlineSteps.open_resources
+    keep_open = InlineSteps.keep_open
     invoke = StepCall.invoke
     consume = Interpreter.consume
     owners_code: dict[str, WorkflowDefinition] = {}  # by run id
@@ -133,7 +133,7 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
 
     async def watched_open(steps: InlineSteps, lifespan: Lifespan, *more: Any) -> None:
         opens = partial(opened_if_possible, lifespan, watch.body, on_escape)
-        await open_resources(steps, opens, *more)
+        await keep_open(steps, opens, *more)
 
     def watched_consume(interpreter: Interpreter, work: Any) -> None:
         run_id = interpreter.info.run_id
@@ -154,7 +154,7 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
     changes = (
         (StepCall, "invoke", watched_invoke),
         (Interpreter, "consume", watched_consume),
-        (InlineSteps, "open_resources", watched_open),
+        (InlineSteps, "keep_open", watched_open),
     )
     for owner, name, function in changes:
         setattr(owner, name, function)
@@ -162,7 +162,7 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
         yield
     finally:
         StepCall.invoke, Interpreter.consume = invoke, consume  # type: ignore[method-assign]
-        InlineSteps.open_resources = open_resources  # type: ignore[method-assign]
+        InlineSteps.keep_open = keep_open  # type: ignore[method-assign]
         watch.rest()
 
 

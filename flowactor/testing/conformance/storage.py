@@ -24,6 +24,7 @@ group is to store its first members.
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from contextvars import ContextVar
 from typing import Any
 
 import apsw
@@ -286,6 +287,25 @@ class WorkerConformance:
         worker.submit(lambda: 100, done)
         worker.close()
         assert sorted(found) == [1, 2, 3, 4, 5, 100]
+
+    async def test_done_has_the_context_of_the_creator(self, world: WorkerWorld) -> None:
+        """It sees neither the submitter's variables, nor those that an earlier callback has set."""
+        variable = ContextVar("variable", default="unset")
+        variable.set("creator")
+        worker = world.worker("test")
+        found: list[str] = []
+
+        def done(_outcome: object) -> None:
+            found.append(variable.get())
+            variable.set("callback")
+
+        variable.set("submitter")
+        worker.submit(lambda: None, done)
+        await world.until(lambda: bool(found))
+        worker.submit(lambda: None, done)
+        worker.close()
+        assert found == ["creator", "creator"]
+        assert variable.get() == "submitter"
 
     async def test_an_unused_worker_can_be_closed(self, world: WorkerWorld) -> None:
         """A worker without any job can be closed."""

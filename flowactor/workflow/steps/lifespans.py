@@ -5,9 +5,9 @@ Each additional Trio loop opens its own resources, and plain functions use the f
 Shutdown waits up to 5 s for them to close.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager
-from contextvars import ContextVar
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextvars import ContextVar, copy_context
 from typing import Any, Final, NoReturn, TypeVar
 
 from flowactor.errors import WorkflowMisuse
@@ -20,12 +20,31 @@ Lifespan = Callable[[], AbstractAsyncContextManager[object]]
 
 
 class Resources:
-    """The object that a ``Lifespan`` has yielded."""
+    """The object that a ``Lifespan`` has yielded, and the context variables that it has set."""
 
-    value: Any = None
+    def __init__(self, value: object = None) -> None:
+        self.value: Any = value
+        # Replaced rather than changed, because other threads read it.
+        self._variables: Mapping[ContextVar[Any], object] = {}
+
+    @asynccontextmanager
+    async def opened(self, lifespan: Lifespan) -> AsyncIterator[object]:
+        """Keep the lifespan open in the block, and yield its value."""
+        before = copy_context()
+        async with lifespan() as self.value:
+            changed = {
+                variable: value
+                for variable, value in copy_context().items()
+                if variable not in before or before[variable] is not value
+            }
+            # A lifespan that is entered again in the same context may set the same values.
+            self._variables = {**self._variables, **changed}
+            yield self.value
 
     def share(self) -> None:
-        """Make these resources available to the steps that are started from this context."""
+        """Make these resources and their variables available in the current context."""
+        for variable, value in self._variables.items():
+            variable.set(value)
         _SHARED.set(self)
 
 
@@ -43,12 +62,15 @@ class Unopened:
 _SHARED: Final[ContextVar[Resources]] = ContextVar("flowactor_resources")
 
 
+def shared_resources() -> Resources:
+    """Return the resources that were last shared in this context, or else empty resources."""
+    return _SHARED.get(None) or Resources()
+
+
 @contextmanager
 def provided(value: object) -> Iterator[None]:
     """Let steps that are called directly in this block find ``value``."""
-    shared = Resources()
-    shared.value = value
-    token = _SHARED.set(shared)
+    token = _SHARED.set(Resources(value))
     try:
         yield
     finally:
@@ -65,8 +87,7 @@ def resources(type: type[T]) -> T:  # noqa: A002 - the name in the public API
         WorkflowMisuse: the caller is not a step, or there is no resource of this type.
     """
     step_info()  # raises outside a step
-    shared = _SHARED.get(None)
-    value = None if shared is None else shared.value
+    value = shared_resources().value
     if isinstance(value, Unopened):
         value.refuse()
     if not isinstance(value, type):
