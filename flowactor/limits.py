@@ -818,7 +818,7 @@ MARK_SECONDS: Final = 10.0
 """How often a busy node writes a mark to its data directory. An old copy is recognized by the marks
 that it lacks.
 """
-LEVEL: Final = 10
+LEVEL: Final = 11
 """The highest group level that this version knows. Rules, records, fields and tables that the first
 release did not have name the level at which they begin (``docs/internals/levels.md``). The
 rules of released levels are fixed.

@@ -4,7 +4,7 @@ The first release is level 1. An entry of the group's own log raises the level. 
 entry is therefore defined by the level at its position, on every node and forever.
 
 Levels 1 to 10 are released, and their rules are fixed: ``tests/released`` has logs that were
-written with them. The next new or changed rule needs level 11.
+written with them. Level 11 is not released yet, so every new or changed rule uses it.
 
 ``docs/internals/levels.md`` lists the changes of each level, and ``docs/contributing.md`` shows how
 to add one.

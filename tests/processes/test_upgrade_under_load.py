@@ -19,7 +19,14 @@ from tests.processes.versions import versions
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
-RELEASED_LEVELS = {"2c508785": 5, "eeb5ec55": 6, "a28ed90b": 7, "0d47621d": 8, "e2527789": 9}
+RELEASED_LEVELS = {
+    "2c508785": 5,
+    "eeb5ec55": 6,
+    "a28ed90b": 7,
+    "0d47621d": 8,
+    "e2527789": 9,
+    "3117313b": 10,
+}
 
 
 @pytest.fixture(scope="module", params=RELEASED_LEVELS)
@@ -49,7 +56,7 @@ async def test_queues_actors_children_and_forks_survive(
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("leader_first", [False, True])
-@pytest.mark.parametrize("commit", ["eeb5ec55", "a28ed90b", "0d47621d", "e2527789"])
+@pytest.mark.parametrize("commit", ["eeb5ec55", "a28ed90b", "0d47621d", "e2527789", "3117313b"])
 async def test_the_outbox_blobs_workers_and_checkpoints_survive(
     tmp_path, starter, commit, leader_first
 ):
