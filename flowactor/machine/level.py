@@ -492,6 +492,12 @@ calls belong to other items and which are closing calls (``workflow.engine.call_
 FULL_DISKS: Final = 10
 """From this level on, nodes report when their disks are nearly full (``machine.full_disks``)."""
 
+KEPT_KEYS: Final = 11
+"""From this level on, a fork can keep the idempotency keys of the steps that it resumes."""
+
+UNRESOLVED_FAILURES: Final = 11
+"""From this level on, a search can select the failed runs that nobody has retried or replaced."""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""
