@@ -11,6 +11,7 @@ from flowactor.client.calls.histories import read_history
 from flowactor.client.calls.results import outcome, wait_for_end
 from flowactor.client.connection.request_sender import RequestSender, expect, request_span
 from flowactor.client.exports import ExportedHistory
+from flowactor.client.forks.keys import Keys
 from flowactor.client.forks.planning import (
     Before,
     Matching,
@@ -323,6 +324,7 @@ class WorkflowHandle(Generic[R]):
         version: int = 0,
         matching: Matching = "checked",
         repair: Before = None,
+        keys: Keys | None = None,
     ) -> "WorkflowHandle[R]":
         """Start a new run that reuses this run's results up to a given step.
 
@@ -343,6 +345,11 @@ class WorkflowHandle(Generic[R]):
         does not say which calls caused it, name their step as ``repair``. The fork then begins at
         the first failure of that step, and still keeps finished work.
 
+        With ``keys="keep"``, the unfinished steps that the fork resumes keep their idempotency
+        keys, so that a service can recognize a call whose answer was lost. With ``keys="new"`` they
+        get new keys, which gets past a refusal that the service has cached. The default is new
+        keys, with a warning if such a step may already have had its effect.
+
         Raises:
             AlreadyExists: the id has an open run, or now belongs to another run.
             NotFound: the run has not called the step ``before``, or ``repair`` has not failed.
@@ -350,20 +357,30 @@ class WorkflowHandle(Generic[R]):
                 point, or the fork would repeat the work of a child or of another fork. Or
                 ``repair`` is required, because the fork would only fail again.
             DeterminismViolation: the code does not match the history that the fork would keep.
+            Refused: the cluster has not finished an upgrade that an option needs.
         """
         step = step_name(before)
         failed_step = step_name(repair, "repair")
-        check_options(matching, step, failed_step)
+        check_options(matching, step, failed_step, keys)
         view = await self.describe()
         fork_id = view.workflow_id if id is None else id
-        *children, own = await self._plan_forks(view, step, fork_id, version, matching, failed_step)
+        *children, own = await self._plan_forks(
+            view, step, fork_id, version, matching, keys, failed_step
+        )
         for child in children:
             await self._sender.change(child)
         started = expect(await self._sender.change(own), Started)
         return WorkflowHandle(self._sender, fork_id, started.run_id, self._result_type)
 
     async def _plan_forks(
-        self, view: RunView, step: str, name: str, version: int, matching: str, repair: str = ""
+        self,
+        view: RunView,
+        step: str,
+        name: str,
+        version: int,
+        matching: str,
+        keys: Keys | None,
+        repair: str = "",
     ) -> list[ForkRun]:
         """The forks of the children that must be retried first, and then the run's own fork. All
         are planned before any is sent, so a plan that is refused changes nothing.
@@ -376,19 +393,21 @@ class WorkflowHandle(Generic[R]):
         # Only a retry checks its relatives. ``newest`` is the latest run in its chain of forks,
         # ``joins`` has the runs that continue its children, and ``failed`` the children to retry.
         newest, joins, failed = (
-            (None, {}, []) if step else await self._sender.run(check_retry, view, origin, name)
+            (None, {}, [])
+            if step
+            else await self._sender.run(check_retry, view, origin, name, keys)
         )
         forks: list[ForkRun] = []
         for child in failed:
             try:
-                forks += await self._plan_forks(child, "", child.workflow_id, 0, matching)
+                forks += await self._plan_forks(child, "", child.workflow_id, 0, matching, keys)
             except InvalidInput as error:
                 problem = f"the child {child.workflow_id!r} of {view.workflow_id!r}"
                 raise InvalidInput(f"{problem} cannot be retried: {error}") from None
             joins[child.workflow_id] = forks[-1].run_id
         ids = (name, RunId(self._sender.entropy.token_hex(16)))
         own = fork_request(
-            origin, step, *ids, version, view.filing, answers, joins, matching=matching
+            origin, step, *ids, version, view.filing, answers, joins, matching=matching, keys=keys
         )
         return [*forks, evolve(own, continues=newest)]
 

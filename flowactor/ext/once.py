@@ -158,8 +158,8 @@ class OnceCall:
             )
         info = self._info
         (arguments, attempt) = _HEADER.unpack_from(data)
-        # The two keys differ in a fork that resumes the step.
-        is_retry = info.original_key == info.idempotency_key and info.attempt > attempt
+        # ``original_run_id`` is set in a fork that resumes the step.
+        is_retry = not info.original_run_id and info.attempt > attempt
         if arguments != self._arguments and not is_retry:
             raise fa.NonRetryableError(
                 f"step {self.step} has already committed {self._once.name} with other arguments,"

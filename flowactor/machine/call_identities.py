@@ -87,3 +87,19 @@ def key_prefix_of(run_id: RunId, run_level: int, call: ScheduleStep) -> RunId:
     if run_level < STABLE_KEYS:
         return run_id
     return RunId(key_prefix(run_id, call.step, call.identity, call.arguments))
+
+
+def key_of_step(run_id: str, step: StepKey, prefix: str) -> str:
+    """Return a key that is the same for every attempt of this step on any node, and unique among
+    all steps of all runs.
+
+    A name may contain any character, so all parts are always present: a run id is hexadecimal and
+    ends at the first colon, a scope has no slash, and the occurrence starts after the last ``#``.
+    Since level 7, ``prefix`` replaces the run id and the scope, which a restore can change.
+
+    The format must never change, because external services compare keys across upgrades.
+    """
+    scope, name, occurrence = step
+    if prefix:
+        return f"{prefix}:/{name}#{occurrence}"
+    return f"{run_id}:{'.'.join(map(str, scope))}/{name}#{occurrence}"

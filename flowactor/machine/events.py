@@ -125,6 +125,20 @@ class Origin:
     earlier: tuple[EarlierCall, ...] = since(8, default=())
 
 
+@record(2310)
+@frozen
+class KeptKey:
+    """The idempotency key that a fork takes over from an unfinished call. Since level 11.
+
+    Attributes:
+        arguments: a digest of the arguments with which the key was first used, if they are known.
+    """
+
+    step: StepKey
+    key: str
+    arguments: NotPayload = b""
+
+
 @record(736)
 @frozen
 class Forked:
@@ -134,7 +148,8 @@ class Forked:
     ``resumed`` lists the calls of steps that the origin left unfinished and the fork resumes, each
     with the prefix of its first idempotency key. Below level 7, that is the id of the run that
     first attempted it. ``earlier`` has the origin's calls after the fork point. The origin's code
-    has already handled the first ``replayed`` events of the fork's inbox.
+    has already handled the first ``replayed`` events of the fork's inbox. ``kept_keys`` is empty
+    unless the fork was started with ``keys="keep"``.
     """
 
     workflow_id: str
@@ -144,6 +159,7 @@ class Forked:
     resumed: tuple[tuple[StepKey, RunId], ...] = since(6, default=())
     earlier: tuple[EarlierCall, ...] = since(8, default=())
     replayed: int = since(9, default=0)
+    kept_keys: tuple[KeptKey, ...] = since(11, default=())
 
 
 @record(2000)

@@ -12,7 +12,8 @@ from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
 from flowactor.identity import RunId
-from flowactor.machine.level import ACCOUNTED_RETRIES, CHECKED_RETRIES, REPAIR
+from flowactor.machine.forks.plan import KEEPING_KEYS
+from flowactor.machine.level import ACCOUNTED_RETRIES, CHECKED_RETRIES, KEPT_KEYS, REPAIR
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import (
     CONTROLS,
@@ -52,6 +53,7 @@ class StartBulk:
         version: of the forks.
         option: the matching of forks unless it is the default, or ``"remaining"`` for a decision.
         repair: the step whose failed calls the forks repeat.
+        keys: ``"keep"`` or ``"new"``, if the caller has chosen the idempotency keys of the forks.
     """
 
     needs = Role.OPERATOR
@@ -67,10 +69,13 @@ class StartBulk:
     version: int = 0
     option: str = since(CHECKED_RETRIES, default="")
     repair: str = since(ACCOUNTED_RETRIES, default="")
+    keys: str = since(KEPT_KEYS, default="")
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose nodes can all carry out the action."""
+        if self.keys == "keep":
+            return max(KEPT_KEYS, self.criteria.level)
         if self.repair or self.option == "strict":
             return max(ACCOUNTED_RETRIES, self.criteria.level)
         controls = (each.level for each in CONTROLS if each.command == self.action)
@@ -78,7 +83,11 @@ class StartBulk:
 
     @property
     def feature(self) -> str:
-        return self.criteria.feature
+        return KEEPING_KEYS if self.keys == "keep" else self.criteria.feature
+
+    def for_level(self, level: int) -> "StartBulk":
+        """The request for nodes of this level. Older nodes use new keys without being asked."""
+        return evolve(self, keys="") if self.keys == "new" and level < KEPT_KEYS else self
 
     def check(self) -> None:
         """Raise ``InvalidInput`` if no run could accept the action."""
@@ -90,6 +99,8 @@ class StartBulk:
             raise InvalidInput(f"{self.action} has no option {self.option!r}")
         if self.repair and (self.action != "fork" or self.name):
             raise InvalidInput("repair is only for a fork without before")
+        if self.keys and (self.action != "fork" or self.keys not in ("keep", "new")):
+            raise InvalidInput("keys is only for a fork, and must be 'keep' or 'new'")
         if self.action in ("signal", "update") and not self.name:
             raise InvalidInput(f"name the {self.action}")
 

@@ -478,8 +478,8 @@ class Request:
             request = evolve(self, body=evolve(body, criteria=body.criteria.by_attribute()))
         if level < HEALTH_REPORTS and isinstance(body, DescribeReplicas):
             request = evolve(self, body=DescribeReplicas())
-        if isinstance(body, ForkRun):
-            request = evolve(request, body=body.for_level(level))
+        if isinstance(request.body, ForkRun | StartBulk):
+            request = evolve(request, body=request.body.for_level(level))
         if level < UPDATE_TURNS and isinstance(body, BeginVariableUpdate | EndVariableUpdate):
             request = evolve(self, body=ReadVariable(body.name))
         if level < SEALED_VALUES:  # a cluster with such a node has no sealed values

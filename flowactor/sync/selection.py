@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVarTuple, overload
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.calls import typed as typed_calls
 from flowactor.client.connection.request_sender import expect
+from flowactor.client.forks.keys import Keys
 from flowactor.client.forks.planning import Before, Matching, check_options, step_name
 from flowactor.identity import RunId
 from flowactor.limits import COUNTED_RUNS_MAX, REQUEST_NUMBER_MAX
@@ -90,6 +91,7 @@ class Selection:
         version: int = 0,
         option: str = "",
         repair: str = "",
+        keys: Keys | None = None,
     ) -> BulkOperation:
         """Start an action and return without waiting for it to finish.
 
@@ -101,6 +103,7 @@ class Selection:
             version: the workflow version that the forks use.
             option: the ``matching`` of forks, or ``"remaining"`` for a decision.
             repair: the step whose failed calls the forks repeat.
+            keys: the idempotency keys of the steps that the forks resume.
         """
         run_id = RunId(self._sender.entropy.token_hex(16))
         ids = (f"bulk-{run_id}", run_id)
@@ -111,7 +114,17 @@ class Selection:
         payload, as_json = (arguments, "") if isinstance(arguments, bytes) else (b"", arguments)
         self._sender.change(
             StartBulk(
-                *ids, criteria, action, reason, name, payload, as_json, version, option, repair
+                *ids,
+                criteria,
+                action,
+                reason,
+                name,
+                payload,
+                as_json,
+                version,
+                option,
+                repair,
+                keys or "",
             )
         )
         return BulkOperation(WorkflowHandle(self._sender, *ids, BulkReport))
@@ -155,6 +168,7 @@ class Selection:
         version: int = 0,
         matching: Matching = "checked",
         repair: Before = None,
+        keys: Keys | None = None,
         progress: Progress | None = None,
     ) -> int:
         """Fork each run under its own workflow id. A run whose id now belongs to another run is
@@ -162,10 +176,16 @@ class Selection:
         """
         step = step_name(before)
         failed_step = step_name(repair, "repair")
-        check_options(matching, step, failed_step)
+        check_options(matching, step, failed_step, keys)
         option = "" if matching == "checked" else matching
         return self._act(
-            "fork", progress, name=step, version=version, option=option, repair=failed_step
+            "fork",
+            progress,
+            name=step,
+            version=version,
+            option=option,
+            repair=failed_step,
+            keys=keys,
         )
 
     def decide(

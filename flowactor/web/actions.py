@@ -13,13 +13,14 @@ action is applied to a whole list. Its meaning depends on the action.
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import attrs
 from attrs import frozen
 
 from flowactor.client import WorkflowHandle
 from flowactor.client.forks.attended import with_matching
+from flowactor.client.forks.keys import ABOUT_NEW_KEYS, Keys
 from flowactor.client.forks.planning import Matching
 from flowactor.errors import DeadlineExceeded, InvalidInput
 from flowactor.identity import ACTOR_VERSION
@@ -51,7 +52,8 @@ OPEN: Final = tuple(status for status in RunStatus if status.is_open)
 @frozen
 class ActionField:
     """A form field. With more than one line, it is shown as a textarea. With ``checked``, it is a
-    checkbox that sends this value.
+    checkbox that sends this value. With ``choices``, it has a radio button for each value and
+    label, and the first one is preselected.
     """
 
     name: str
@@ -61,6 +63,7 @@ class ActionField:
     is_required: bool = False
     checked: str = ""
     value: str = ""
+    choices: tuple[tuple[str, str], ...] = ()
 
 
 @frozen
@@ -146,11 +149,17 @@ def matching_in(form: Form) -> Matching | None:
     return "arguments" if form.get("option") else None
 
 
+def keys_in(form: Form) -> Keys | None:
+    """The idempotency keys that the visitor has chosen for a retry. The client validates them."""
+    return cast("Keys | None", form.get("keys"))
+
+
 async def _fork(handle: WorkflowHandle[Any], form: Form) -> bool:
     before = form.get("before", "").strip() or None
     repair = form.get("repair", "").strip() or None
     fork = await with_matching(
-        matching_in(form), lambda how: handle.fork(before, matching=how, repair=repair)
+        matching_in(form),
+        lambda how: handle.fork(before, matching=how, repair=repair, keys=keys_in(form)),
     )
     handle.run_id = fork.run_id  # so that the caller redirects to the new run
     return True
@@ -167,6 +176,12 @@ FORK: Final = Action(
     otherwise="already forked or replaced",
     fits=lambda run: not run.status.is_open and not run.repair.replaced_by,
     fields=(
+        ActionField(
+            "keys",
+            "Idempotency keys of the resumed steps",
+            ABOUT_NEW_KEYS,
+            choices=(("keep", "Keep the keys"), ("new", "Use new keys")),
+        ),
         ActionField(
             "before", "Before step", "optional, to start earlier and reuse nothing after it"
         ),

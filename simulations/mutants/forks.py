@@ -25,6 +25,7 @@ from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
 from simulations.scenarios import (
     a_retry_accounts_for_its_work,
+    a_retry_keeps_its_keys,
     a_saga_is_retried,
     two_retries_at_once,
 )
@@ -122,6 +123,15 @@ def fork_forgets_original_keys(
     original: Original, lineage: Any, fork: str, step: Any, first_run: str
 ) -> None:
     """A step that a fork resumes cannot find the write that it committed in the origin."""
+
+
+@mutant(
+    Lineage.keep_key,
+    rule="fork_keeps_original_keys",
+    workload=scripted(a_retry_keeps_its_keys.STORY),
+)
+def fork_forgets_kept_keys(original: Original, lineage: Any, fork: str, kept: Any) -> None:
+    """A retry that was asked to keep its keys pays again under a new key."""
 
 
 @mutant(Updates.inherit, rule="fork_inherits_its_start", workload=FORKED)

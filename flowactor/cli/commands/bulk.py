@@ -20,6 +20,7 @@ from flowactor.client import BulkOperation, Client
 from flowactor.client.bulk import outbox_warning
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.forks.attended import begin_forks, with_matching
+from flowactor.client.forks.keys import ABOUT_NEW_KEYS, Keys
 from flowactor.client.forks.planning import Matching
 from flowactor.errors import InvalidInput
 
@@ -149,7 +150,11 @@ def _unless_attended(context: click.Context, _: click.Parameter, matching: str) 
     the default for people, which is strict matching.
     """
     is_default = context.get_parameter_source("matching") is click.core.ParameterSource.DEFAULT
-    return None if is_default and is_terminal(sys.stdin) and is_terminal(sys.stdout) else matching
+    return None if is_default and _is_attended() else matching
+
+
+def _is_attended() -> bool:
+    return is_terminal(sys.stdin) and is_terminal(sys.stdout)
 
 
 @click.command()
@@ -181,6 +186,12 @@ def _unless_attended(context: click.Context, _: click.Parameter, matching: str) 
     help="Repeat the failed calls of this step, and keep finished work. Use it if the run's error"
     " does not say which calls caused it.",
 )
+@click.option(
+    "--keys",
+    type=click.Choice(["keep", "new"]),
+    help="The idempotency keys of the steps that the fork resumes. The default is 'keep' at a"
+    f" terminal, and otherwise 'new'. {ABOUT_NEW_KEYS}",
+)
 @client_command
 async def fork(
     client: Client,
@@ -194,6 +205,7 @@ async def fork(
     version: int,
     matching: Matching | None,
     repair: str | None,
+    keys: Keys | None,
 ) -> Exit:
     """Retry a failed run from its failed step, as a new run.
 
@@ -201,15 +213,23 @@ async def fork(
     the first compensated step. If the run is still open, use retry-now to retry a step, or resume
     if the run is paused or parked.
     """
+    if keys is None and _is_attended():
+        keys = "keep"
+        output.complain(
+            "Resumed steps keep their idempotency keys, unless you pass --keys new."
+            f" {ABOUT_NEW_KEYS}"
+        )
     if where is not None:
         if new_id is not None or run_id:
             raise InvalidInput("--id and --run are for one run, not for --where")
-        given = {"name": before or "", "version": version, "repair": repair or ""}
+        given = {"name": before or "", "version": version, "repair": repair or "", "keys": keys}
         return await act_on_all(client, output, "fork", where, yes, matching=matching, **given)
     run = client.get_handle(workflow_id, run_id)
     new = await with_matching(
         matching,
-        lambda how: run.fork(before, id=new_id, version=version, matching=how, repair=repair),
+        lambda how: run.fork(
+            before, id=new_id, version=version, matching=how, repair=repair, keys=keys
+        ),
     )
     if output.as_json:
         output.document({"id": new.id, "run_id": new.run_id})

@@ -13,13 +13,14 @@ example after repeating a refunded payment.
 
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import trio
 from attrs import evolve
 
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.exports import ExportedHistory
+from flowactor.client.forks.keys import Keys
 from flowactor.client.forks.planning import (
     check_forkable,
     children_after,
@@ -64,7 +65,8 @@ class BulkForks:
         self._sender: Final = sender
         self._now_ns: Final = now_ns
         self._restarts: Final[dict[RunId, set[str]]] = {}  # the cache of ``_restarted_by``
-        self._relatives: Final = Relatives(sender)
+        self._keys: Final = cast("Keys | None", bulk.keys or None)
+        self._relatives: Final = Relatives(sender, self._keys)
         self._reading: Final = trio.Lock()  # held while that cache is being filled
 
     async def prepare(
@@ -104,6 +106,7 @@ class BulkForks:
             view.filing,
             answers,
             matching=bulk.option or "checked",
+            keys=self._keys,
         )
         if is_forked or origin.status == "open":
             return plan()  # an earlier attempt has sent it, or it is refused
@@ -118,7 +121,12 @@ class BulkForks:
         await self._fork_children([x for x in children if x not in later], (*above, workflow_id))
         # ``joins`` has the runs that now continue the children's work, so it is read after their
         # forks. The retry claims ``newest``, the latest run of its family, against other retries.
-        joins, _ = await self._relatives.children(origin)
+        joins, keeping_keys = await self._relatives.children(origin)
+        # These children are not selected, but the fork would start them again with new keys.
+        for child in keeping_keys:
+            if not await self._start_fork(child, (*above, workflow_id)):
+                raise Refused(f"its child {child.workflow_id} would be restarted with new keys")
+            joins[child.workflow_id] = self._id_of_fork(child.run_id)
         return evolve(plan(joins), continues=newest)
 
     def _with_cause(self, origin: ExportedHistory) -> ExportedHistory:
@@ -209,8 +217,12 @@ class BulkForks:
         origin = child.repair.forked_from
         if origin is not None and child.run_id == self._id_of_fork(origin.run_id):
             raise Refused(f"the fork of that child has ended as {child.status.value}")
-        is_selected = await self._is_selected(child)
-        if is_selected and (fork := await self.prepare(workflow_id, child.run_id, above)):
+        if await self._is_selected(child):
+            await self._start_fork(child, above)
+
+    async def _start_fork(self, child: RunView, above: tuple[str, ...]) -> bool:
+        """Fork a child. Returns False if another run has replaced or continued it."""
+        if fork := await self.prepare(child.workflow_id, child.run_id, above):
             # Its sequence in the operation's session is not known here, so it gets its own session.
             session = SessionId(BULK_SESSION + fork.run_id)
             await self._sender.send_as_it_is(
@@ -224,6 +236,7 @@ class BulkForks:
                     opened_ns=self._now_ns,
                 )
             )
+        return fork is not None
 
     async def _is_selected(self, run: RunView) -> bool:
         """True if the run matches the operation's criteria now."""

@@ -71,6 +71,7 @@ from flowactor.client.forks.checkpoints import inherited_checkpoints, with_resum
 from flowactor.client.forks.compensations import Compensations, OldCompensations
 from flowactor.client.forks.effects import ForkPoint, check_repeats
 from flowactor.client.forks.finished_work import RunWork, names_of
+from flowactor.client.forks.keys import Keys, UnfinishedSteps, with_keys
 from flowactor.codec.records import encode
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import AlreadyExists, InvalidInput, NotFound
@@ -156,12 +157,14 @@ def step_name(before: object, option: str = "before") -> str:
             )
 
 
-def check_options(matching: object, before: str, repair: str) -> None:
+def check_options(matching: object, before: str, repair: str, keys: object) -> None:
     """Raise ``InvalidInput`` unless a fork can have these options."""
     if matching not in get_args(Matching):
         raise InvalidInput(
             f"matching is {matching!r:.80}, but it must be 'strict', 'checked' or 'arguments'"
         )
+    if keys not in (None, *get_args(Keys)):
+        raise InvalidInput(f"keys is {keys!r:.80}, but it must be 'keep' or 'new'")
     if before and repair:
         raise InvalidInput(
             "pass either before, to repeat all later calls, or repair, to keep finished work"
@@ -215,6 +218,7 @@ def fork_request(
     joins: Mapping[str, RunId] = MappingProxyType({}),
     *,
     matching: str = "checked",
+    keys: Keys | None = None,
 ) -> ForkRun:
     """The request for a fork with these ids. ``version`` 0 is the origin's version. ``answers``
     are the stored answers of the origin's updates. ``joins`` has the run that continues each
@@ -226,7 +230,7 @@ def fork_request(
     """
     info = origin.info
     forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
-    plan = _with_answers(_plan(origin, before, forked, joins, matching), origin, answers)
+    plan = _with_answers(_plan(origin, before, forked, joins, matching, keys), origin, answers)
     # Refuse to repeat an at-most-once call, unless ``before`` asks for that.
     check_repeats(origin.rows, plan, before)
     computed = sum(len(each.value) for each in plan.checkpoints)
@@ -323,6 +327,13 @@ def restarted_children(origin: ExportedHistory) -> list[Send]:
     waits.inbox_at(point, history, origin)  # this fills ``waits.sends``
     later = {send.key for send in _children_in(history[point.position :])}
     return [send for send in children if send.key in later or send.key in waits.sends]
+
+
+def kept_starts(origin: ExportedHistory) -> set[StepKey]:
+    """The starts of the children before a retry's fork point."""
+    history = origin.activations()
+    position = fork_point(history, origin.status, "").position
+    return {send.key for send in _children_in(history[:position])}
 
 
 def resumable_children(origin: ExportedHistory) -> set[StepKey]:
@@ -551,6 +562,7 @@ def _plan(
     forked: events.Forked,
     joins: Mapping[str, RunId],
     matching: str,
+    keys: Keys | None,
 ) -> ForkPlan:
     """Split the history into the activations that the fork keeps and the events in its inbox."""
     history = list(activations(origin.rows))
@@ -598,6 +610,7 @@ def _plan(
         until_ns=_delayed_until_ns(origin),
     )
     plan = with_resumed_steps(origin.rows, history, point, plan)
+    plan = with_keys(plan, UnfinishedSteps(origin, work), keys)
     return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
 
 

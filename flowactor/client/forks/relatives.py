@@ -11,6 +11,9 @@ does not count.
 A child that the origin left unfinished has one of four outcomes. The retry *joins* a run that has
 completed the child's work or is still doing it. Or the child is retried first, or starts from the
 beginning if it had finished nothing. In any other case the retry is refused.
+
+A child that starts from the beginning gets new idempotency keys. So a retry with ``keys="keep"``
+also retries a child that has only attempted a step.
 """
 
 from collections.abc import Collection
@@ -20,7 +23,13 @@ from flowactor.client.calls.histories import read_history
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.finished_work import RunWork, names_of
-from flowactor.client.forks.planning import era_of, restarted_children, resumable_children
+from flowactor.client.forks.keys import Keys, UnfinishedSteps, warn_of_new_keys
+from flowactor.client.forks.planning import (
+    era_of,
+    kept_starts,
+    restarted_children,
+    resumable_children,
+)
 from flowactor.errors import InvalidInput, NotFound
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.commands import Send
@@ -38,10 +47,18 @@ class _ForkIds(NamedTuple):
     run_id: str
 
 
+class _Attempted(NamedTuple):
+    """The unfinished steps of a run. Those in ``unknown`` may have had their effect."""
+
+    workflow_id: str
+    unknown: list[StepKey]
+
+
 class Relatives:
     """Reads the relatives of runs. Use it in the event loop of the sender's channel."""
 
-    def __init__(self, sender: RequestSender) -> None:
+    def __init__(self, sender: RequestSender, keys: Keys | None) -> None:
+        self._keys: Final = keys
         self._sender: Final = sender
 
     async def find(self, workflow_id: str, run_id: str = "") -> RunView | None:
@@ -99,8 +116,20 @@ class Relatives:
                 raise _continued(run, forks, "it was already retried")
             if finished := await self._finished_by(fork, set(), only_own=True):
                 raise _continued(run, forks, f"its fork has finished {finished}")
+            if self._keys == "keep" and await self._has_other_keys(fork, run):
+                raise _continued(run, forks, "its fork has used other idempotency keys")
         newest = forks[-1] if forks else run
         return ForkedFrom(newest.workflow_id, newest.run_id)
+
+    async def _has_other_keys(self, fork: RunView, origin: RunView) -> bool:
+        """True if the fork has attempted a step under a key that the origin does not have."""
+
+        async def keys_of(run: RunView) -> set[str]:
+            history = await read_history(self._sender, run.workflow_id, run.run_id, opened=True)
+            steps = UnfinishedSteps(history, RunWork(history))
+            return {kept.key for kept in steps.last_keys().values()}
+
+        return not await keys_of(fork) <= await keys_of(origin)
 
     # -- children ---------------------------------------------------------------------------------
 
@@ -110,16 +139,20 @@ class Relatives:
         """Decide what becomes of the unfinished children of a retry.
 
         Returns:
-            The runs that already continue their work, by workflow id, and the ``resumable``
-            children that the caller must retry first. The others start from the beginning.
+            The runs that already continue their work, by workflow id, and the children that the
+            caller must retry first. A child with finished work is among them only if it is
+            ``resumable``. The others start from the beginning.
 
         Raises:
-            InvalidInput: one of those others has finished work.
+            InvalidInput: one of those others has finished work, or would lose a key that it needs.
         """
         joins: dict[str, RunId] = {}
         failed: dict[str, RunView] = {}
         work = RunWork(origin)
-        for send in restarted_children(origin):
+        starts = restarted_children(origin)
+        # These children would start again at once, so retrying them first changes no order.
+        keeping_keys = kept_starts(origin) if starts and self._keys == "keep" else set()
+        for send in starts:
             assert isinstance(send.message, StartChild), "only a start has a child"
             child = await self.find(send.target)
             if child and child.workflow_type == send.message.workflow_type:
@@ -132,17 +165,51 @@ class Relatives:
                 if child.status is RunStatus.COMPLETED or (child.status.is_open and not is_ending):
                     joins[send.target] = child.run_id
                     continue
+            # An unrelated run may have taken the child's workflow id since.
+            may_retry = child and child.run_id in work.runs_of(send) and not child.status.is_open
             if finished := await self._finished_in(send, work, {origin.run_id}):
-                # An unrelated run may have taken the child's workflow id since.
-                is_own = child is not None and child.run_id in work.runs_of(send)
-                if child and is_own and not child.status.is_open and send.key in resumable:
+                if child and may_retry and send.key in resumable:
                     failed[send.target] = child
                     continue
                 raise InvalidInput(
                     f"the retry would start the child {send.target!r} from the beginning, and so"
                     f" repeat {finished}. Retry the child first, once it has ended. {_OVERRIDE}"
                 )
+            if self._keys != "new" and (attempted := await self._attempted(send, {origin.run_id})):
+                if child and may_retry and send.key in keeping_keys:
+                    failed[send.target] = child
+                else:
+                    self._check_new_keys(origin.info.workflow_id, send.target, attempted)
         return joins, list(failed.values())
+
+    async def _attempted(self, start: Send, seen: set[RunId]) -> list[_Attempted]:
+        """List the child and its descendants, as far as they have unfinished steps."""
+        assert isinstance(start.message, StartChild), "only a start has a child"
+        child = await self.find(start.target)
+        if not child or child.workflow_type != start.message.workflow_type or child.run_id in seen:
+            return []
+        seen.add(child.run_id)
+        history = await read_history(self._sender, child.workflow_id, child.run_id, opened=True)
+        work = RunWork(history)
+        steps = UnfinishedSteps(history, work)
+        found = [_Attempted(child.workflow_id, steps.with_unknown_outcome())] if steps.calls else []
+        for send in work.unfinished_children():
+            found += await self._attempted(send, seen)
+        return found
+
+    def _check_new_keys(self, parent_id: str, child_id: str, attempted: list[_Attempted]) -> None:
+        """Refuse or warn if a child that starts from the beginning may repeat an effect."""
+        run = next((each for each in attempted if each.unknown), None)
+        if run is None:
+            return
+        calls = f"{names_of(run.unknown)} in {run.workflow_id!r}"
+        if self._keys == "keep":
+            raise InvalidInput(
+                f"the retry would start the child {child_id!r} from the beginning, and so use new"
+                f" idempotency keys for {calls}, which may already have had an effect. Retry the"
+                ' child first, once it has ended, or choose new keys with keys="new"'
+            )
+        warn_of_new_keys(parent_id, calls)
 
     async def _finished_in(self, start: Send, parent: RunWork, seen: set[RunId]) -> str:
         """Describe the work that a child or its forks have finished. Empty if there is none.
@@ -190,7 +257,7 @@ class Relatives:
 
 
 async def check_retry(
-    sender: RequestSender, run: RunView, origin: ExportedHistory, fork_id: str
+    sender: RequestSender, run: RunView, origin: ExportedHistory, fork_id: str, keys: Keys | None
 ) -> tuple[ForkedFrom | None, dict[str, RunId], list[RunView]]:
     """Check the relatives of a run before a fork without ``before``. Returns the results of
     ``Relatives.check_forks`` and ``Relatives.children``.
@@ -200,7 +267,7 @@ async def check_retry(
     """
     if origin.status in ("open", RunStatus.COMPLETED.value):  # this fork is not a retry
         return None, {}, []
-    relatives = Relatives(sender)
+    relatives = Relatives(sender, keys)
     if fork_id == run.workflow_id and run.repair.replaced_by and await relatives.find(fork_id):
         return None, {}, []  # the cluster refuses an id that belongs to another run
     newest = await relatives.check_forks(run)

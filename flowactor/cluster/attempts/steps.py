@@ -57,6 +57,8 @@ from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut, UnsealError
 from flowactor.identity import GroupId, RunId, StepKey, describe_key
 from flowactor.limits import LOOK_SECONDS, NANOSECONDS, STEP_GRACE_SECONDS
+from flowactor.machine.call_identities import digest_of, key_of_step
+from flowactor.machine.events import KeptKey
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import TRACEBACKS, UPDATES
 from flowactor.machine.state import PendingStep, RunState
@@ -76,6 +78,8 @@ from flowactor.steps.outcomes import Body
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure, error_texts
 from flowactor.workflow.engine.tracebacks import attach
+from flowactor.workflow.logs import logger
+from flowactor.workflow.steps.calls import described_by
 from flowactor.workflow.steps.checkpoints import Checkpoints
 
 _LATE_SECONDS: Final = 4 * STEP_GRACE_SECONDS
@@ -339,6 +343,8 @@ class StepRunner:
             task=self._group.machine.retention.task_of(run),
             is_last_attempt=0 < pending.rule.attempts_max <= attempt,
         )
+        if kept := self._group.machine.lineage.kept_key_of(run.run_id, pending.command):
+            info = _with_kept_key(info, call, kept)
         # ``StepReports.is_waiting`` takes the presence of ``recorded`` to mean that the body has
         # begun. The unrelated ``is_recorded`` says whether the group can store reports at all.
         reports.recorded = RecordedCheckpoints(self._group, run, pending, self.run_by_size)
@@ -531,7 +537,8 @@ class StepRunner:
             run, pending = current
             step = pending.command.step
             is_once = _is_at_most_once(call, pending)
-            key = idempotency_key(run, step, call.key_prefix)
+            kept = self._group.machine.lineage.kept_key_of(run.run_id, pending.command)
+            key = kept.key if kept else idempotency_key(run, step, call.key_prefix)
             attempt = pending.attempt
             outcome = None
             holder = self._group.machine.progress.of(run.run_id, step).holder
@@ -630,19 +637,23 @@ async def _until_silent(
 
 
 def idempotency_key(run: RunState, step: StepKey, prefix: str) -> str:
-    """Return a key that is the same for every attempt of this step on any node, and unique among
-    all steps of all runs.
+    """Return the step's own key, which it uses unless its run is a fork that keeps an older one."""
+    return key_of_step(run.run_id, step, prefix)
 
-    A name may contain any character, so all parts are always present: a run id is hexadecimal and
-    ends at the first colon, a scope has no slash, and the occurrence starts after the last ``#``.
-    Since level 7, ``prefix`` replaces the run id and the scope, which a restore can change.
 
-    The format must never change, because external services compare keys across upgrades.
-    """
-    scope, name, occurrence = step
-    if prefix:
-        return f"{prefix}:/{name}#{occurrence}"
-    return f"{run.run_id}:{'.'.join(map(str, scope))}/{name}#{occurrence}"
+def _with_kept_key(info: StepInfo, call: StepCall, kept: KeptKey) -> StepInfo:
+    """Give an attempt the key of the call that it resumes. Warn if its arguments have changed."""
+    # ``original_key`` keeps its prefix, because ``once`` must find its row after the next fork too.
+    original = info.original_run_id or call.key_prefix or info.run_id
+    info = evolve(info, idempotency_key=kept.key, original_run_id=original)
+    if info.attempt == 1 and kept.arguments not in (b"", digest_of(payload=call.arguments)):
+        with described_by(info):
+            logger.warning(
+                "the retry calls %s with other arguments than before, but keeps its idempotency"
+                " key. The receiver may refuse the call, or return the result of the earlier one",
+                info.name,
+            )
+    return info
 
 
 def _nothing() -> None:

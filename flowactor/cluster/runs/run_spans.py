@@ -117,6 +117,8 @@ class RunSpans:
         if call.is_undo:
             attributes["flowactor.step.undo"] = True
         key = f"{info.idempotency_key}:{info.attempt}"
+        if info.original_run_id:  # a fork may keep the key, and counts its attempts from 1 again
+            key += f":{info.run_id}"
         name = f"step {info.task or call.name}"
         plan = SpanPlan(name, key, self._parent_of_steps(run, key), attributes)
         # The executor enters ``around`` while it runs the body. ``body_span`` creates the span

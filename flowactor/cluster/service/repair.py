@@ -211,6 +211,7 @@ async def start_bulk(context: RequestContext, request: Request, body: StartBulk)
     await context.leases.announced()
     context.check_level(body)
     body.check()
+    body = body.for_level(context.group.machine.level)
     check_selection(SelectRuns(body.criteria, limit=0, count_max=0))
     if context.group.machine.level < QUEUE_APART:  # an older node may become the run's owner
         body = evolve(body, criteria=body.criteria.by_attribute())

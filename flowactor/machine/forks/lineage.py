@@ -10,6 +10,7 @@ run, under these keys:
 - ``rerun`` and ``starter``: whose work the run repeats, and which run started it.
 - ``child RUN_ID``, ``latest ID`` and ``kept ID``: a fork's children (see ``messages.starts``).
 - ``resumed STEP``: a step that the origin left unfinished.
+- ``key STEP``: the idempotency key of such a step, if the fork keeps it.
 
 The table ``workflows`` maps each id to its current run. When a start or a fork reuses the id, the
 earlier run moves to ``past_runs``, so that it still migrates with its slot.
@@ -22,7 +23,8 @@ from attrs import evolve, frozen
 from flowactor.codec.record_layouts import record
 from flowactor.codec.records import decode
 from flowactor.identity import RunId, StepKey, slot_of
-from flowactor.machine.commands import Send
+from flowactor.machine.commands import ScheduleStep, Send
+from flowactor.machine.events import KeptKey
 from flowactor.machine.forks.plan import ForkedFrom
 from flowactor.machine.level import REPAIRED_ANCESTORS
 from flowactor.machine.messages.kinds import (
@@ -126,7 +128,15 @@ class RetryClaim:
 
 OPEN_FORKS: Final = ResidentTable[ForkedFrom | Rerun]("open_forks", order=30)
 ORIGINS: Final = StoredTable[
-    ForkedFrom | NamedChild | Rerun | KeptStarts | Starter | ResumedStep | NotedFork | RetryClaim
+    ForkedFrom
+    | NamedChild
+    | Rerun
+    | KeptStarts
+    | Starter
+    | ResumedStep
+    | NotedFork
+    | RetryClaim
+    | KeptKey
 ]("origins", order=43)
 
 
@@ -276,14 +286,25 @@ class Lineage:
 
     def resume_step(self, fork: RunId, step: StepKey, first_run: RunId) -> None:
         """Note that the fork resumes a call which ``first_run`` left unfinished."""
-        self._origins.put(fork, _resumed_key(step), ResumedStep(first_run))
+        self._origins.put(fork, _name_of("resumed", step), ResumedStep(first_run))
 
     def first_run_of(self, run_id: RunId, step: StepKey) -> str:
         """The prefix of the first key of a step of an open run. Empty unless a fork resumes it."""
         if not self.is_open_fork(run_id):
             return ""
-        resumed = self._origins.get_as(ResumedStep, run_id, _resumed_key(step))
+        resumed = self._origins.get_as(ResumedStep, run_id, _name_of("resumed", step))
         return "" if resumed is None else resumed.first_run
+
+    def keep_key(self, fork: RunId, kept: KeptKey) -> None:
+        """Store the idempotency key for the call with which the fork resumes ``kept.step``."""
+        self._origins.put(fork, _name_of("key", kept.step), kept)
+
+    def kept_key_of(self, run_id: RunId, call: ScheduleStep) -> KeptKey | None:
+        """The idempotency key that a call of an open run takes over from its origin, if any."""
+        if not self.is_open_fork(run_id):
+            return None
+        step = resumed_by(call, is_listed=bool(self.first_run_of(run_id, call.step)))
+        return step and self._origins.get_as(KeptKey, run_id, _name_of("key", step))
 
     def keep_starts(self, fork: RunId, workflow_id: str, keys: tuple[StepKey, ...]) -> None:
         """Note the starts of a workflow id that lie before the fork point."""
@@ -312,6 +333,16 @@ class Lineage:
         return starter
 
 
-def _resumed_key(step: StepKey) -> str:
+def resumed_by(call: ScheduleStep, *, is_listed: bool) -> StepKey | None:
+    """The origin's call that this call of a fork repeats, if any. ``is_listed`` means that the fork
+    resumes the call with this step key, whatever its arguments are.
+    """
+    if call.earlier is not None:  # it has equal arguments, but may have been in another task
+        return call.earlier.key
+    is_matched = call.note is not None and call.note.earlier >= 0
+    return call.step if is_listed or is_matched else None
+
+
+def _name_of(kind: str, step: StepKey) -> str:
     scope, name, occurrence = step
-    return f"resumed {'.'.join(map(str, scope))}/{name}#{occurrence}"
+    return f"{kind} {'.'.join(map(str, scope))}/{name}#{occurrence}"

@@ -15,11 +15,12 @@ alone. ``needs_decision`` makes it ask before it reuses this call. ``first_key``
 recognize an unfinished call.
 
 **What a change must preserve.** ``ForkPlan.level`` must cover every field that is in use, or older
-nodes could not read the log. It tests the highest level first: ``ACCOUNTED_RETRIES`` is 10,
-``COPIED_DELTAS`` and ``CHECKED_RETRIES`` are 9, and ``REUSED_CALLS`` is 8.
+nodes could not read the log. It tests the highest level first: ``KEPT_KEYS`` is 11,
+``ACCOUNTED_RETRIES`` is 10, ``COPIED_DELTAS`` and ``CHECKED_RETRIES`` are 9, and ``REUSED_CALLS``
+is 8.
 """
 
-from typing import Any, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from attrs import evolve, frozen
 
@@ -33,11 +34,15 @@ from flowactor.machine.level import (
     ACCOUNTED_RETRIES,
     CHECKED_RETRIES,
     COPIED_DELTAS,
+    KEPT_KEYS,
     REUSED_CALLS,
     STEP_CHECKPOINTS,
 )
 
 T = TypeVar("T")
+
+KEEPING_KEYS: Final = 'a retry that keeps its idempotency keys (instead of keys="new")'
+"""The name of this feature in the refusal of a cluster whose level is too low."""
 
 
 @record(740)
@@ -105,6 +110,8 @@ class ForkPlan:
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
+        if self.keeps_keys:
+            return KEPT_KEYS
         if any(call.role is not CallRole.NONE for call in self.earlier):
             return ACCOUNTED_RETRIES
         if self.values:
@@ -123,6 +130,11 @@ class ForkPlan:
         needs_level_6 |= any(isinstance(event, Forked) and event.resumed for event in self.events)
         command_levels = [getattr(each, "level", 1) for each in self.commands]
         return max([6 if needs_level_6 else 4, *command_levels])
+
+    @property
+    def keeps_keys(self) -> bool:
+        """True if this fork, or an earlier one in its history, takes over idempotency keys."""
+        return any(isinstance(event, Forked) and event.kept_keys for event in self.events)
 
     @property
     def earlier(self) -> list[EarlierCall]:
@@ -144,7 +156,8 @@ class ForkPlan:
         A feature stays if the fork would otherwise repeat finished work, or skip a decision that an
         operator must make. The result then still needs a higher level, and the cluster refuses it.
         """
-        if level >= ACCOUNTED_RETRIES or any(call.needs_decision for call in self.earlier):
+        needs_decision = any(call.needs_decision for call in self.earlier)
+        if level >= ACCOUNTED_RETRIES or needs_decision or self.keeps_keys:
             return self
         plan = evolve(self, inbox=tuple(map(without_roles, self.inbox)))
         is_reusing = any(call.is_reused for call in self.earlier)

@@ -16,7 +16,7 @@ from flowactor.machine.state import RunState
 
 def reuse_step(live: LiveState, run: RunState, call: ScheduleStep, earlier: EarlierCall) -> bool:
     """Complete a step with its earlier result, or return False if there is none and it has to run.
-    If it has the same step key as the earlier call, it then keeps its idempotency key.
+    If it has the same step key as the earlier call, it then keeps its ``original_key``.
     """
     if earlier.outcome is not None:
         live.enqueue(run, StepCompleted(call.step, 0, earlier.outcome.result))

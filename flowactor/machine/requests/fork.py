@@ -37,7 +37,13 @@ from flowactor.machine.commands import (
     ScheduleStep,
     Send,
 )
-from flowactor.machine.forks.plan import ForkedFrom, ForkPlan, ForkStart, KeptActivation
+from flowactor.machine.forks.plan import (
+    KEEPING_KEYS,
+    ForkedFrom,
+    ForkPlan,
+    ForkStart,
+    KeptActivation,
+)
 from flowactor.machine.forks.plan_values import PlanValues
 from flowactor.machine.history import Arrived
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS, PendingUpdate
@@ -94,7 +100,7 @@ class ForkRun:
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
         if self.is_strict:
-            return ACCOUNTED_RETRIES
+            return max(ACCOUNTED_RETRIES, self.plan.level)
         return max(CLAIMED_RETRIES if self.continues else 0, self.plan.level)
 
     @property
@@ -113,6 +119,8 @@ class ForkRun:
     @property
     def feature(self) -> str:
         """The feature that a refusal names if the level is too low."""
+        if self.plan.keeps_keys:
+            return KEEPING_KEYS
         if any(call.needs_decision for call in self.plan.earlier):
             return 'a retry with matching="strict"'
         if self.plan.values:
@@ -250,13 +258,15 @@ def _note_rerun(live: "LiveState", run: RunState, plan: ForkPlan, *, takes_over:
 
 
 def _note_resumed(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
-    """For each step that the fork resumes, remember the run that first called it. The step then
-    keeps its idempotency key.
+    """For each step that the fork resumes, remember the run that first called it, from which its
+    ``original_key`` derives. Also store the idempotency keys that the fork keeps.
     """
     for event in plan.inbox:
         if isinstance(event, events.Forked):
             for step, first_run in event.resumed:
                 live.lineage.resume_step(run.run_id, step, first_run)
+            for kept in event.kept_keys:
+                live.lineage.keep_key(run.run_id, kept)
 
 
 def _inherit_answers(live: "LiveState", run: RunState, plan: ForkPlan) -> None:

@@ -91,7 +91,9 @@ def _plan_fork(life: NodeProcess, act: Fork, new_id: RunId) -> ClientRequest:
     )
     answers = [life.keys.opened(answer) for answer in answers]
     # The 0 keeps the origin's version, and None specifies no attributes or retention.
-    fork = fork_request(origin, act.before or "", act.new_id or act.id, new_id, 0, None, answers)
+    fork = fork_request(
+        origin, act.before or "", act.new_id or act.id, new_id, 0, None, answers, keys=act.keys
+    )
     fork = fork.for_level(machine.level)
     check_level(fork, machine.level, life.group.name)
     if machine.level >= COPIED_DELTAS:

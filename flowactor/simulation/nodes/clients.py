@@ -422,7 +422,8 @@ class _Client:
             case Reimport():
                 return await calls.reimport(self._client, act)
             case Fork():
-                return f"started {(await handle.fork(act.before, id=act.new_id)).run_id}"
+                fork = await handle.fork(act.before, id=act.new_id, keys=act.keys)
+                return f"started {fork.run_id}"
             case Terminate():
                 await handle.terminate("asked by the simulation")
                 return "done"

@@ -17,7 +17,7 @@ from flowactor.errors import (
 )
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.replies import RunStatus
-from flowactor.web.actions import FORK, OPEN, Action, action_named, matching_in
+from flowactor.web.actions import FORK, OPEN, Action, action_named, keys_in, matching_in
 from flowactor.web.run_filter import RunFilter
 from flowactor.web.run_kinds import Kinds
 from flowactor.web.visit import Visit
@@ -54,7 +54,11 @@ async def act(visit: Visit) -> Response:
     form = {name: value.strip() for name, value in visit.form.items()}
     if action is FORK:
         operation = await begin_forks(
-            selection, matching_in(form), name=form.get("before", ""), repair=form.get("repair", "")
+            selection,
+            matching_in(form),
+            name=form.get("before", ""),
+            repair=form.get("repair", ""),
+            keys=keys_in(form),
         )
     else:
         operation = await selection.begin(

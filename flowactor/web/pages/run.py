@@ -172,20 +172,23 @@ def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
 
     ``repair`` is the step whose failed calls the visitor has chosen to repeat, if any.
     """
+    keys, *_, match_by_arguments = FORK.fields
     if ended.status is RunStatus.COMPLETED:
         return evolve(
             FORK,
             title="Run again from a step",
             help=f"{_KEEPS} repeats everything from the step that you name.",
-            fields=(ActionField("before", "Step", "its name in the timeline", is_required=True),),
+            fields=(
+                ActionField("before", "Step", "its name in the timeline", is_required=True),
+                keys,
+            ),
         )
     if repair:
-        match_by_arguments = FORK.fields[-1]
         return evolve(
             FORK,
             title="Retry the failed calls",
             help=f"{_KEEPS} starts at the first failure of {repair}.",
-            fields=(ActionField("repair", "Repair step", value=repair), match_by_arguments),
+            fields=(keys, ActionField("repair", "Repair step", value=repair), match_by_arguments),
         )
     # Sagas get an extra sentence at the end. The cases to which it does not apply clear this list.
     sagas_to_mention = [row for row in history.rows if row.kind == "saga"]

@@ -120,7 +120,8 @@ class Basket:
 @asynccontextmanager
 async def restorable(tmp_path, *, schedules=(), ring=None, seed=1):
     """Yield a cluster, and a function that replaces it with the restore of a backup."""
-    app, store = fa.App([Basket, Purse, Tab, parcel, purchase], schedules=schedules), MemoryStore()
+    app = fa.App([Basket, Purse, Tab, parcel, purchase, unanswered], schedules=schedules)
+    store = MemoryStore()
 
     async def restore(backup):
         await trio.sleep(1)
@@ -304,3 +305,30 @@ async def test_a_reused_id_names_another_message(tmp_path, autojump_clock, monke
         await use_id(await restore(backup), "tuesday")
     CALLS[:] = [call for call in CALLS if call[0].endswith(("update handler", "signal handler"))]
     check_calls(repeated=2, distinct=4)
+
+
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+async def bill_without_answer() -> None:
+    CALLS.append(("unanswered", fa.step_info().idempotency_key))
+    raise TimeoutError
+
+
+@fa.workflow
+async def unanswered() -> None:
+    await fa.sleep(1)
+    await bill_without_answer()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("ring", [None, KeyRing(bytes(32)).add("k", bytes(32)).use("k")])
+async def test_a_retry_that_keeps_its_keys(tmp_path, autojump_clock, ring):
+    """The restore loses the failure and the retry. Both are repeated under the same key."""
+    async with restorable(tmp_path, ring=ring) as (client, store, restore):
+        run = await client.start(unanswered, id="order")
+        backup = await client.backup(store)
+        await run.wait()
+        await (await run.fork(keys="keep")).wait()
+        run = (await restore(backup)).get_handle("order")
+        await run.wait()
+        await (await run.fork(keys="keep")).wait()
+    check_calls(repeated=3, distinct=1)

@@ -1,0 +1,185 @@
+"""Finds the idempotency keys that a fork with ``keys="keep"`` gives to the steps that it resumes.
+
+Suppose that a bank has charged a card, but its answers were lost until the step ran out of
+attempts. The bank recognizes a retry only if it comes with the same key. On the other hand, a
+service that has refused a call may repeat that refusal for as long as it gets the same key. Only
+the operator knows which is the case, so it is an option.
+
+**A kept key is the one that the call had last**, whereas ``original_key`` is its first. If a card
+was declined under one key, and a retry with a new key then timed out, the payment may exist under
+the second key.
+
+**A change must preserve** these rules (``tests/features/repair/test_kept_keys.py``):
+
+- A call that has completed, or that a saga has compensated, never passes on its key.
+- The keys depend only on the origin's history, so a retry that is repeated after a restore gets the
+  same keys.
+"""
+
+import logging
+from collections.abc import Iterator, Sequence
+from typing import Final, Literal
+
+from attrs import evolve
+
+from flowactor.client.exports import ExportedHistory
+from flowactor.client.forks.finished_work import RunWork, names_of
+from flowactor.identity import RunId, StepKey
+from flowactor.machine.call_identities import STABLE_KEYS, digest_of, key_of_step, key_prefix_of
+from flowactor.machine.commands import CancelStep, ScheduleStep
+from flowactor.machine.events import Forked, KeptKey, RunEvent, RunStarted, StepEnded
+from flowactor.machine.forks.lineage import resumed_by
+from flowactor.machine.forks.plan import ForkPlan
+from flowactor.workflow.engine.replay import unread_events
+
+Keys = Literal["keep", "new"]
+"""Which idempotency keys a fork gives to the steps that it resumes."""
+
+ABOUT_NEW_KEYS: Final = (
+    "Choose new keys only if the failed calls had no effect, and either the service would repeat"
+    " its refusal for the same key, or your fix changes what they send."
+)
+
+
+class UnfinishedSteps:
+    """The calls of steps that a run has neither completed nor compensated.
+
+    Attributes:
+        calls: their commands, in order.
+    """
+
+    def __init__(self, run: ExportedHistory, work: RunWork) -> None:
+        self._run_id: Final = run.run_id
+        self._work: Final = work
+        self._history: Final = run.activations()
+        self._events: Final = [
+            *(event for activated in self._history for event in activated.events),
+            *unread_events(run.rows),
+        ]
+        self._level: Final = next(e.level for e in self._events if isinstance(e, RunStarted))
+        self.calls: Final = {
+            effect.key: effect.command
+            for effect in work.effects
+            if isinstance(effect.command, ScheduleStep) and effect.key not in work.outcomes
+        }
+
+    def with_unknown_outcome(self) -> list[StepKey]:
+        """The calls that may have had their effect."""
+        ends = {event.step: event for event in self._events if isinstance(event, StepEnded)}
+        return [step for step, call in self.calls.items() if not _was_refused(call, ends.get(step))]
+
+    def last_keys(self) -> dict[StepKey, KeptKey]:
+        """The key that each call had last. If the run is a fork, this includes the calls that it
+        would have resumed, but has not reached.
+        """
+        forks = (event for event in self._events if isinstance(event, Forked))
+        forked = next((event for event in forks if event.run_id == self._run_id), None)
+        inherited = {kept.step: kept for kept in forked.kept_keys} if forked else {}
+        resumed = dict(forked.resumed) if forked else {}
+        ended_earlier = self._ended_before(forked) if forked else set()
+        prefixes = resumed | {
+            call.key: call.first_key
+            for call in self._work.unclaimed
+            if call.first_key and not (call.is_message or call.outcome)
+        }
+        keys = {
+            step: inherited.get(step) or KeptKey(step, self._key(step, prefix))
+            for step, prefix in prefixes.items()
+        }
+        for caller, call in self._calls_with_callers():
+            step = call.step
+            if call.earlier and call.earlier.key not in self.calls:
+                keys.pop(call.earlier.key, None)  # its key has moved to this call
+            if step not in self.calls:
+                keys.pop(step, None)
+                continue
+            source = resumed_by(call, is_listed=step in resumed or step in ended_earlier)
+            if source is not None and source in inherited:
+                keys[step] = evolve(inherited[source], step=step)
+            else:
+                run_id = caller if step in ended_earlier else self._run_id
+                key = self._key(step, key_prefix_of(run_id, self._level, call))
+                keys[step] = KeptKey(step, key, digest_of(payload=call.arguments))
+        return keys
+
+    def _key(self, step: StepKey, prefix: str) -> str:
+        if self._level < STABLE_KEYS:  # the prefix is a run id
+            return key_of_step(prefix, step, "")
+        return key_of_step(self._run_id, step, prefix)
+
+    def _calls_with_callers(self) -> Iterator[tuple[RunId, ScheduleStep]]:
+        """Yield each call of a step with the run that made it, which may be an ancestor."""
+        caller = self._run_id
+        for activated in self._history:
+            for event in activated.events:
+                if isinstance(event, Forked):
+                    caller = event.run_id
+                elif isinstance(event, RunStarted) and event.origin:
+                    caller = event.origin.run_id
+            for command in activated.commands:
+                if isinstance(command, ScheduleStep):
+                    yield caller, command
+
+    def _ended_before(self, forked: Forked) -> set[StepKey]:
+        """The calls whose failure or cancellation this fork has copied from its origin."""
+        copied = self._history[: self._work.fork_position]
+        return _ended_in(
+            self._events[: self._events.index(forked) + forked.replayed],
+            [command for activated in copied for command in activated.commands],
+        )
+
+
+def _ended_in(events: Sequence[RunEvent], commands: Sequence[object]) -> set[StepKey]:
+    """The steps that have failed or were cancelled."""
+    return {x.step for x in (*events, *commands) if isinstance(x, StepEnded | CancelStep)}
+
+
+def _was_refused(call: ScheduleStep, end: StepEnded | None) -> bool:
+    """True if the call's only attempt has raised an error that the program declares as final.
+
+    Any other error may have come after the effect. Its class does not tell, because every library
+    has its own classes for timeouts and server errors.
+    """
+    if end is None or end.attempts > 1 or end.failure.retryable:
+        return False
+    error_type = end.failure.error_type
+    if error_type.startswith("flowactor."):  # the others are timeouts and lost attempts
+        return error_type == "flowactor.errors.NonRetryableError"
+    return not (call.is_task or call.retry.at_most_once)  # any error of these may count as final
+
+
+def with_keys(plan: ForkPlan, steps: UnfinishedSteps, keys: Keys | None) -> ForkPlan:
+    """Apply the option ``keys``, and warn about new keys that the caller has not asked for."""
+    if keys == "new":
+        return plan
+    forked = next(event for event in plan.inbox if isinstance(event, Forked))
+    resumed = {step for step, _ in forked.resumed}
+    resumed |= {call.key for call in plan.own_earlier if call.first_key}
+    unknown = steps.with_unknown_outcome()
+    if keys is None:
+        if at_risk := [step for step in unknown if step in resumed]:
+            warn_of_new_keys(forked.origin_id, names_of(at_risk))
+        return plan
+    # A failure that the fork keeps passes on its key too, because a later retry may repair it.
+    passed_on = resumed | _ended_in(plan.events, plan.commands)
+    if at_risk := [step for step in unknown if step not in passed_on]:
+        logging.getLogger("flowactor").warning(
+            "the fork of %r does not resume %s, which may have had an effect. It starts these calls"
+            " from scratch, with new idempotency keys",
+            forked.origin_id,
+            names_of(at_risk),
+        )
+    kept = tuple(key for step, key in steps.last_keys().items() if step in passed_on)
+    inbox = (evolve(forked, kept_keys=kept) if event is forked else event for event in plan.inbox)
+    return evolve(plan, inbox=tuple(inbox))
+
+
+def warn_of_new_keys(workflow_id: str, calls: str) -> None:
+    """Tell a caller who has not chosen the ``keys`` that these calls may act twice."""
+    logging.getLogger("flowactor").warning(
+        "the retry of %r uses new idempotency keys for %s, which may already have had an effect."
+        ' Pass keys="keep" (--keys keep) so that the receiver can recognize a repeated call, or'
+        ' keys="new" if you want new keys',
+        workflow_id,
+        calls,
+    )

@@ -1,0 +1,47 @@
+"""A payment times out. It is retried with a new key, and then with the same key, between crashes.
+
+Protects: a fork that keeps its keys gives a resumed step the key that it had last, on every node.
+"""
+
+import trio
+
+import flowactor as fa
+from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.faults import Crash
+from flowactor.simulation.scenario import Fork, Scenario, Start
+from flowactor.simulation.world import World
+from simulations.scenario_test import ScenarioTest
+
+
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+async def pay_without_answer() -> None:
+    """Its error tells the key."""
+    await trio.sleep(0.5)
+    raise TimeoutError(fa.step_info().idempotency_key)
+
+
+@fa.workflow
+async def unanswered_payment() -> None:
+    await pay_without_answer()
+
+
+def check_keys(world: World) -> None:
+    """Only the last retry has the key of its origin."""
+    first, new, kept = (str(world.results[name]) for name in ("first", "new", "kept"))
+    if new == first or kept != new:
+        raise CheckFailed("results", f"the payment had the keys {first}, {new} and {kept}")
+
+
+STORY = ScenarioTest(
+    scenario=Scenario(
+        app=fa.App([unanswered_payment]),
+        acts=(
+            Start(0, "unanswered_payment", "first"),
+            Fork(3.0, "first", new_id="new"),
+            Fork(6.0, "new", new_id="kept", keys="keep"),
+        ),
+        faults=tuple(Crash(node, 6.3, 6.8) for node in (1, 2, 3)),
+        seconds=8.0,
+        invariants=(check_keys,),
+    ),
+)
