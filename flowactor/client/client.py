@@ -411,6 +411,7 @@ class Client:
         error_type: str | type[BaseException] | None = None,
         actors: bool | None = None,
         repaired: bool | None = None,
+        unresolved: bool | None = None,
         waiting_in: Queue | str | None = None,
         running_in: Queue | str | None = None,
         key: str | None = None,
@@ -429,6 +430,8 @@ class Client:
 
         ``actors`` selects only keyed actors if it is True, and excludes them if it is False.
         ``repaired`` does the same for the runs that did not complete, but whose retry did.
+        ``unresolved`` does it for the failures that still need someone: the runs that failed or
+        timed out, and have been neither retried nor replaced by a later run with their id.
 
         ``waiting_in`` selects the runs that wait in this queue, or have a step that does.
         ``running_in`` selects those that hold its slots. ``key`` narrows both to one key.
@@ -457,6 +460,7 @@ class Client:
             error_type=error_name(error_type),
             actors=actors,
             repaired=repaired,
+            unresolved=unresolved,
             waiting_in="" if waiting_in is None else queue_name(waiting_in),
             running_in="" if running_in is None else queue_name(running_in),
             key=None if key is None else checked_key(key),

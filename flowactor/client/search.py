@@ -37,7 +37,15 @@ _MOMENTS: Final = {
 _FLAGS: Final = ("failing", "paused")
 _MARKED: Final = {
     f"@{name}": name
-    for name in ("parent", "error_type", "repaired", "waiting_in", "running_in", "key")
+    for name in (
+        "parent",
+        "error_type",
+        "repaired",
+        "unresolved",
+        "waiting_in",
+        "running_in",
+        "key",
+    )
 }
 """New criteria begin with ``@``, because a plain name already searches for an attribute."""
 _NAMES: Final = ("type", "status", "version", "id_prefix", "queue", *_FLAGS, *_MOMENTS, *_MARKED)
@@ -181,7 +189,7 @@ def _value(name: str, text: str, now: datetime) -> object:
         if not re.fullmatch(r"[1-9][0-9]{0,17}", text):
             raise InvalidInput(f"version={text:.80}: it must be a positive integer")
         return int(text)
-    if name == "@repaired":
+    if name in ("@repaired", "@unresolved"):
         if text not in ("true", "false"):
             raise InvalidInput(f"{name}={text:.80}: write {name}=true or {name}=false")
         return text == "true"

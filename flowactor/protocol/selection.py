@@ -13,7 +13,13 @@ from typing import Final, Protocol
 from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record, since
-from flowactor.machine.level import EXPLAINED_WAITS, FAILING_STEPS, QUEUE_APART, RANGE_SEARCHES
+from flowactor.machine.level import (
+    EXPLAINED_WAITS,
+    FAILING_STEPS,
+    QUEUE_APART,
+    RANGE_SEARCHES,
+    UNRESOLVED_FAILURES,
+)
 from flowactor.machine.retention.attributes import Attributes
 from flowactor.security import Role
 
@@ -63,6 +69,8 @@ class Criteria:
         repaired: only runs whose retry has completed, or only the others.
         waiting_in, running_in: the queue in which the run or one of its steps waits, or has a slot.
         key: the key under which it does so.
+        unresolved: only runs that failed or timed out and were neither forked nor replaced, or only
+            the others.
     """
 
     types: tuple[str, ...] = ()
@@ -86,11 +94,13 @@ class Criteria:
     waiting_in: str = since(EXPLAINED_WAITS, default="")
     running_in: str = since(EXPLAINED_WAITS, default="")
     key: str | None = since(EXPLAINED_WAITS, default=None)
+    unresolved: bool | None = since(UNRESOLVED_FAILURES, default=None)
 
     @property
     def feature(self) -> str:
         """The feature that an older node would lack, if any, for an error message."""
         used = {
+            "a search that includes or excludes unresolved failures": self.unresolved is not None,
             "a search that includes or excludes repaired runs": self.repaired is not None,
             "a search by the error of a failing step": self.failing and self.error_type,
             "a search by waiting_in or running_in": self.waiting_in or self.running_in,
@@ -104,6 +114,8 @@ class Criteria:
     @property
     def level(self) -> int:
         """The lowest level of a node that understands the criteria."""
+        if self.unresolved is not None:
+            return UNRESOLVED_FAILURES
         if self.repaired is not None or (self.failing and self.error_type):
             return FAILING_STEPS
         if self.waiting_in or self.running_in:

@@ -28,6 +28,7 @@ Terms:
   type=A,B  status=failed,timed_out (or open, closed)  version=2
   id_prefix=order-  failing=true  @parent=import-7  @error_type=CardDeclined
   @repaired=false (leaves out the runs whose retry has completed)
+  @unresolved=true (the failures that nobody has retried or replaced)
   @waiting_in=mails  @running_in=mails, each with an optional @key=acme
   since=2h  before=2026-03-01  closed_since=15m  closed_before=7d
   Any other NAME=VALUE is an attribute; so is attr.NAME=VALUE.

@@ -95,6 +95,12 @@ _ERROR_OF_STEP: Final = string_at("flagged.failure", 3)
 remain that record's first field, which begins at the third byte.
 """
 _PAUSED: Final = ("FROM holds AS flagged WHERE flagged.name = 'pause'",)
+_FAILURES: Final = (RunStatus.FAILED.value, RunStatus.TIMED_OUT.value)
+_HAS_SUCCESSOR: Final = """(
+    EXISTS (SELECT 1 FROM past_runs WHERE past_runs.run_id = runs.run_id)
+    OR EXISTS (SELECT 1 FROM origins WHERE origins.run_id = runs.run_id AND name = 'fork')
+)"""
+"""A later run has taken over the run's workflow id, or the run has a fork with another id."""
 _LISTED_SLOTS: Final = "SELECT first, last FROM slots WHERE state IN ('served', 'leaving')"
 _VERSIONS: Final = f"""
     SELECT type, version, owner, count(*), sum(status = 'parked'), min(started_ns)
@@ -179,8 +185,7 @@ def _needs_attention(name: str, status: str) -> bool:
     """True for housekeeping that is listed anyway: a parked run, which ``flowactor status`` counts,
     and a failed backup, which nothing else would show.
     """
-    has_failed = status in (RunStatus.FAILED.value, RunStatus.TIMED_OUT.value)
-    return status == RunStatus.PARKED.value or (name == BACKUP_TYPE and has_failed)
+    return status == RunStatus.PARKED.value or (name == BACKUP_TYPE and status in _FAILURES)
 
 
 def _parts(criteria: Criteria, select: Select) -> list[_Part]:
@@ -272,6 +277,8 @@ class _Cells:
         flags = (criteria.failing, criteria.paused, criteria.waiting_in, criteria.running_in)
         if any(flags) and not RunStatus(status).is_open:  # only open runs have flags
             return False
+        if criteria.unresolved and status not in _FAILURES:
+            return False
         return not criteria.repaired or _may_be_repaired(status)
 
     def _require(self, flag: Sequence[str]) -> None:
@@ -339,6 +346,8 @@ class _Cells:
             conditions.append(f"NOT {_has_flag(_PAUSED)}")
         if self._criteria.repaired is not None and _may_be_repaired(status):
             conditions.append(f"{'' if self._criteria.repaired else 'NOT '}{is_repaired('runs')}")
+        if self._criteria.unresolved is not None and status in _FAILURES:
+            conditions.append(f"{'NOT ' if self._criteria.unresolved else ''}{_HAS_SUCCESSOR}")
         # Leave out deleted actors. A search for failures includes them for their failed messages.
         if status == RunStatus.RUNNING.value and not self._criteria.failing:
             sql = f"{_DELETED} AND {LISTED}" if hidden else _DELETED

@@ -68,6 +68,7 @@ async def show(visit: Visit) -> Response:
         recent=lambda: client.cluster.statistics(now - _TREND, _TREND, 1),
         status=lambda: _status(client),
         queues=client.queues.list,
+        unresolved=lambda: client.select(unresolved=True, closed_since=start).page(0),
     )
     runs, view = parts.get("runs"), parts.get("status")
     return visit.page(
@@ -80,6 +81,7 @@ async def show(visit: Visit) -> Response:
         queues=sorted(parts.get("queues", ()), key=lambda queue: -queue.waiting),
         unavailable=unavailable,
         alerts=list(_alerts(visit, view)) if view else [],
+        unresolved=parts.get("unresolved"),
         failing=view.failing if view else [],
         failing_link=partial(_failing_link, visit),
         growth=_growth(parts.get("recent")),
