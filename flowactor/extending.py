@@ -1,6 +1,7 @@
 """Tools for writing integrations, such as the modules of ``flowactor.ext``."""
 
 from collections.abc import Callable, Iterable, Iterator
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import astuple, evolve, frozen
@@ -15,10 +16,10 @@ from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.json_like import JSON_LIKE
 from flowactor.codec.payloads.ordinary_code import call_as_ordinary_code
-from flowactor.errors import FlowactorError, InvalidInput
+from flowactor.errors import FlowactorError, InvalidInput, RetryAfter, WorkflowMisuse
 from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.machine.failure_members import members_of
-from flowactor.machine.level import CHECKPOINT_POSITIONS, DELTAS, TASKS
+from flowactor.machine.level import CHECKPOINT_POSITIONS, DELTAS, KEPT_KEYS, TASKS
 from flowactor.machine.replies import Started
 from flowactor.observability.tracing import is_tracing
 from flowactor.protocol import outboxes
@@ -32,7 +33,10 @@ from flowactor.workflow.engine.readings import MISSING_CODE, park
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.starting.calls import Call, adapt_calls
 from flowactor.workflow.steps.calls import current_step, step_info
-from flowactor.workflow.steps.checkpoints import Checkpoints
+from flowactor.workflow.steps.checkpoint_positions import without_note
+from flowactor.workflow.steps.checkpoints import Checkpoints, derived_key, using_key
+from flowactor.workflow.steps.retry_advice import RetryAdvice, advice_for
+from flowactor.workflow.steps.running_calls import FinishingCalls, finishing_calls
 
 if TYPE_CHECKING:
     from flowactor import sync
@@ -41,9 +45,11 @@ if TYPE_CHECKING:
 __all__ = [
     "JSON_LIKE",
     "CheckpointScope",
+    "FinishingCalls",
     "OutboxReport",
     "RunView",
     "adapt_calls",
+    "advise_retry",
     "apply_delta",
     "as_job",
     "base_number",
@@ -51,8 +57,11 @@ __all__ = [
     "decide_retry",
     "decode_value",
     "deliver",
+    "derived_key",
     "django_surroundings",
     "encode_value",
+    "finishing_calls",
+    "handler_identity",
     "has_stopped",
     "is_retryable",
     "is_tracing",
@@ -69,6 +78,7 @@ __all__ = [
     "result_key",
     "should_finish",
     "start_all",
+    "using_key",
     "without_waiting",
 ]
 
@@ -84,7 +94,9 @@ def is_retryable(error: BaseException) -> bool:
     """In a step: True if its policy retries this error, provided that attempts are left."""
     info = step_info()
     failure = encode_failure(error, info.non_retryable, info.level)
-    return isinstance(error, Exception) and failure.retryable
+    advice = advice_for(error, info.checkpoints.advice) if info.checkpoints else []
+    is_final = any(each.is_final for each in advice)
+    return isinstance(error, Exception) and failure.retryable and not is_final
 
 
 def should_finish() -> bool:
@@ -100,6 +112,42 @@ def decide_retry(*, is_retried: bool, is_counted: bool = True) -> None:
     is not counted does not use up any of the policy's ``maximum_attempts``.
     """
     step_info().retry_decision[:] = [is_retried, is_counted]
+
+
+def advise_retry(
+    error: BaseException,
+    *,
+    is_final: bool = False,
+    is_counted: bool = True,
+    delay: float | timedelta | datetime | str | None = None,
+) -> None:
+    """In an async step: say how to retry the step if it fails with this error. The error keeps its
+    type, so the step or its workflow can still catch it.
+
+    Args:
+        error: the exception that you are about to raise.
+        is_final: do not retry, as for ``NonRetryableError``.
+        is_counted: if False, the attempt does not use up any of the policy's ``maximum_attempts``,
+            and the delay is one second by default.
+        delay: the wait before the next attempt, as for ``RetryAfter``.
+
+    Raises:
+        WorkflowMisuse: the caller is not an async step.
+    """
+    if (checkpoints := step_info().checkpoints) is None:
+        raise WorkflowMisuse("advise_retry works only in a step that can have checkpoints")
+    checkpoints.advice.append(RetryAdvice(error, is_final, is_counted, RetryAfter(delay).delay))
+
+
+def handler_identity() -> str:
+    """In an async handler: a string that identifies its run and its message. A restored cluster
+    gives the same string to a message that is sent again with the same id. It is empty in runs from
+    before level 7.
+    """
+    scheduler = current("handler_identity")
+    if (task := scheduler.task) is None:
+        raise WorkflowMisuse("handler_identity works only in an async handler")
+    return scheduler.identity_of(task, (task.path, "handler", 0)).hex()
 
 
 def require_code(find: Callable[[], T]) -> T | None:
@@ -293,6 +341,55 @@ class CheckpointScope:
     def is_legacy(self) -> bool:
         """True if the run started under the rules of flowactor 0.3.0 or an earlier version."""
         return self._checkpoints.level < CHECKPOINT_POSITIONS
+
+    @property
+    def may_replace_keys(self) -> bool:
+        """True if all nodes have ``using_key``, so that any of them can take over such a call."""
+        return step_info().level >= KEPT_KEYS
+
+    @property
+    def has_resumed(self) -> bool:
+        """True if the step has resumed from a heartbeat, so it may leave out recorded calls."""
+        return self._checkpoints.has_resumed
+
+    async def recorded(self) -> list[tuple[str, int]]:
+        """The name and number of each call that has a result, or contains a call that has one.
+        Await this before you use the methods that take a number.
+        """
+        return await self._checkpoints.recorded(step_info())
+
+    def result(self, name: str, number: int) -> Any:
+        """The recorded result of a call, or None."""
+        payload = self._checkpoints.payload(name, number)
+        return None if payload is None else decode_value(without_note(payload))
+
+    def is_pending(self, name: str, number: int) -> bool:
+        """True if this attempt has neither made a recorded call nor resumed after it."""
+        return self._checkpoints.is_pending(name, number)
+
+    def skip(self, name: str, number: int) -> None:
+        """Ignore a recorded result in this attempt. The call that would get it takes the next
+        number instead, so all later attempts must skip it too.
+        """
+        self._checkpoints.skip(name, number)
+
+    def next_number(self, name: str) -> int:
+        """The number of the next call with this name, unless the step has resumed."""
+        return self._checkpoints.next_number(name)
+
+    def last_number(self, name: str) -> int:
+        """The number of the last call with this name that has returned."""
+        return self._checkpoints.count(name) - 1
+
+    def key_for(self, outer: str, name: str) -> str:
+        """Like ``derived_key``, for a name that is unique only within this scope."""
+        return derived_key(outer, self._checkpoints.key_prefix + name)
+
+    async def last_progress(self, *, includes_this: bool) -> int:
+        """The number of the last attempt that is known to have recorded a new result, or else 1.
+        With ``includes_this``, the current attempt counts too, and later attempts will know of it.
+        """
+        return await self._checkpoints.last_progress(step_info(), includes_this=includes_this)
 
     def upcoming(self, ending: str) -> Iterator[Any]:
         """For each name with this ending, the recorded result that its next call will return, if

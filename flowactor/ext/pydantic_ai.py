@@ -12,6 +12,9 @@ The library calls each model request or tool call a *durable unit*, and passes i
 results without being executed. Tools may also change ``deps``, the user's object that they all
 receive, so ``_ToolCalls`` records and repeats these changes. The names and contents of checkpoints
 are stored in histories, and must stay compatible.
+
+``agent_answers`` keeps changed code from repeating a tool call, ``agent_keys`` gives the calls
+their idempotency keys, and ``agent_errors`` says which errors are retried.
 """
 
 from flowactor.ext.extras import require
@@ -20,6 +23,7 @@ require("pydantic-ai", "pydantic_ai")
 
 import weakref
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -61,12 +65,14 @@ from pydantic_ai.durable_exec import (
     DurableOperationId,
     EventStreamHandlerId,
     JournalCallableOperationBackend,
+    ModelRequestId,
     RoleBasedOperationConfig,
+    ToolsetCallToolId,
     conversation_id_from_run_id,
-    model_error_retry_after,
     record_durable_unit,
     replay_scope,
 )
+from pydantic_ai.exceptions import RunCancelled
 from pydantic_ai.messages import (
     AgentStreamEvent,
     ModelMessagesTypeAdapter,
@@ -75,13 +81,27 @@ from pydantic_ai.messages import (
     PartStartEvent,
     TextPart,
     TextPartDelta,
+    ToolCallPart,
     UserContent,
 )
-from pydantic_ai.models import Model
+from pydantic_ai.models import Model, ModelRequestParameters
 
 import flowactor as fa
+from flowactor.ext.agent_answers import Answers, Body
 from flowactor.ext.agent_deps import DepsSnapshot, apply_changes, changes, encode_changes, snapshot
-from flowactor.extending import checkpoint_scope, decode_value, encode_value
+from flowactor.ext.agent_errors import is_final, is_from_provider, retry_after
+from flowactor.ext.agent_records import AgentRecords, is_tool_call, read_records
+from flowactor.extending import (
+    FinishingCalls,
+    advise_retry,
+    checkpoint_scope,
+    decide_retry,
+    decode_value,
+    encode_value,
+    finishing_calls,
+    handler_identity,
+    is_retryable,
+)
 
 __all__ = [
     "TEXT",
@@ -90,6 +110,7 @@ __all__ = [
     "ChatWorkflow",
     "Durable",
     "Text",
+    "TurnStopped",
     "agent_workflow",
     "chat_workflow",
 ]
@@ -98,8 +119,10 @@ DepsT = TypeVar("DepsT")
 OutputT = TypeVar("OutputT")
 _Prompt = str | Sequence[UserContent]
 
-_RETRY_AFTER_SECONDS_MAX: Final = 3600.0
-"""The longest wait that a provider can ask for with ``Retry-After``."""
+_UNCOUNTED_ATTEMPTS_MAX: Final = 100
+"""Later attempts always count. A step with random checkpoint names always seems to advance."""
+_TURN: Final = "flowactor.turn"
+"""The name in ``fa.context`` under which a chat tells its step which message it answers."""
 _CHANGES: Final = "flowactor.deps"
 """The key in a recorded tool result that holds the changes to ``deps``."""
 
@@ -126,8 +149,24 @@ TEXT: Final = fa.Stream("text", Text)
 
 # -- agents inside a step -------------------------------------------------------------------------
 
-_STEP_LIMITS_ATTEMPTS: Final = ContextVar("step_limits_attempts", default=False)
-"""True in the step of ``agent_workflow``, whose retry policy has the limit."""
+
+@dataclass(frozen=True)
+class _WorkflowStep:
+    """What ``Durable`` must know about the step of ``agent_workflow`` or ``chat_workflow``.
+
+    Attributes:
+        runs: those in the step's outermost scope, where the workflow's agent runs once.
+        key: the idempotency key from which the keys of that agent's tool calls derive.
+        default_policy: the step's retry policy, unless the user has chosen it.
+    """
+
+    runs: "_Runs"
+    agent: str
+    key: str
+    default_policy: fa.RetryPolicy | None
+
+
+_WORKFLOW_STEP: Final = ContextVar[_WorkflowStep | None]("workflow_step", default=None)
 
 
 @dataclass
@@ -135,11 +174,13 @@ class _Runs:
     """The agent runs in one attempt of a step, or inside one call of ``fa.compute``.
 
     ``started`` counts the run ids that were generated. ``active`` and ``failed`` have agent names.
+    ``records`` has what earlier attempts have recorded, once the first run has begun.
     """
 
     started: int = 0
     active: set[str] = field(default_factory=set)
     failed: set[str] = field(default_factory=set)
+    records: dict[str, AgentRecords] | None = None
 
 
 _RUNS: Final = weakref.WeakKeyDictionary[object, _Runs]()
@@ -196,21 +237,20 @@ class _ToolCalls:
         # The calls that were unfinished when a restored change was recorded. They may have made
         # part of it, so they must not run again.
         self._involved: Final[set[str]] = set()
-        # The number of the latest record of changes, by which ``_restore`` sorts the records.
+        # The number of the latest record of changes, by which ``restore`` sorts the records.
         self._count = 0
         self._has_restored = False
 
-    def _restore(self, *results: object) -> None:
-        """Repeat all recorded changes in their original order, before any call runs again.
-        ``results`` are those that ``fa.compute`` has already returned.
-        """
+    def restore(self) -> None:
+        """Repeat all recorded changes in their original order, before any call runs again."""
         if self._has_restored or self._scope is None:
             return
         self._has_restored = True
+        results: list[object] = []
         for call_id in self._call_ids:
             # Peek at the result that an earlier attempt recorded for this call. The suffix must
             # match the name that ``_Backend.execute`` gives to its checkpoint.
-            results += tuple(self._scope.upcoming(f":{call_id}"))
+            results += self._scope.upcoming(f":{call_id}")
         records = [each[_CHANGES] for each in results if _has_changes(each)]
         for record in sorted(records, key=lambda record: record["number"]):
             # Skip the records of another response that has used the same tool call id.
@@ -225,7 +265,6 @@ class _ToolCalls:
 
     async def execute(self, name: str, body: Callable[[], Awaitable[object]]) -> object:
         """Run a call, and return its result with the changes."""
-        self._restore()
         if name in self._involved:
             raise fa.NonRetryableError(
                 f"the tool call {name} was interrupted while parallel calls changed deps, so it is"
@@ -258,11 +297,6 @@ class _ToolCalls:
         }
         return {_CHANGES: record, "result": result}
 
-    def result_in(self, recorded: Any) -> object:
-        """The result of a call, after its changes have been made."""
-        self._restore(recorded)
-        return recorded["result"] if _has_changes(recorded) else recorded
-
 
 def _has_changes(recorded: object) -> TypeGuard[dict[str, Any]]:
     return isinstance(recorded, dict) and _CHANGES in recorded
@@ -286,12 +320,44 @@ def _tool_calls(context: RunContext[Any] | None) -> _ToolCalls | None:
     return known[context.run_step]
 
 
+@dataclass(frozen=True)
+class _AgentRun:
+    """The agent run that is in progress. ``answers`` is None in runs from version 0.3.0."""
+
+    agent: str
+    calls: FinishingCalls
+    answers: Answers | None
+
+
+_AGENT_RUN: Final = ContextVar[_AgentRun | None]("agent_run", default=None)
+
+
+def _answers_of(agent: str) -> Answers | None:
+    """The answers of the agent's current run. None for a unit inside another unit."""
+    run, scope = _AGENT_RUN.get(), checkpoint_scope() if fa.in_step() else None
+    if run is None or run.agent != agent or run.answers is None:
+        return None
+    return run.answers if run.answers.scope == scope else None
+
+
+async def _record(context: RunContext[Any] | None, name: str, body: Body) -> object:
+    """Return a unit's recorded result, or execute it. Either way, ``deps`` gets its changes."""
+    calls = _tool_calls(context)
+    if calls is not None:
+        calls.restore()
+    unit = _Unit(body if calls is None else partial(calls.execute, name, body))
+    result = await fa.compute(name, unit.execute, context and context.prompt)
+    record_durable_unit(executed=unit.was_executed)
+    return result["result"] if calls is not None and _has_changes(result) else result
+
+
 class _Backend(JournalCallableOperationBackend[None]):
     """Executes each of the library's durable units as one ``fa.compute``."""
 
     def __init__(self, agent_name: str, model_id: str | None, *, records_events: bool) -> None:
         config = RoleBasedOperationConfig(model=None, event=None, capability=None, tool=None)
         super().__init__(agent_name=agent_name, default_model_id=model_id, config=config)
+        self._agent: Final = agent_name
         self._records_events: Final = records_events
 
     async def execute(
@@ -309,11 +375,15 @@ class _Backend(JournalCallableOperationBackend[None]):
         context = next((each for each in cache_key if isinstance(each, RunContext)), None)
         if context is not None:
             name = f"{name}:{context.tool_call_id or context.run_step}"
-        calls = _tool_calls(context)
-        unit = _Unit(body if calls is None else partial(calls.execute, name, body))
-        result = await fa.compute(name, unit.execute, context and context.prompt)
-        record_durable_unit(executed=unit.was_executed)
-        return result if calls is None else calls.result_in(result)
+        record = partial(_record, context)
+        if (answers := _answers_of(self._agent)) is None:
+            return await record(name, body)
+        if context is not None and isinstance(operation_id, ModelRequestId):
+            offered = next(each for each in cache_key if isinstance(each, ModelRequestParameters))
+            return await answers.request(name, body, record, context.deps, offered)
+        if context is not None and isinstance(operation_id, ToolsetCallToolId):
+            return await answers.call_tool(name, body, record, context)
+        return await answers.other_unit(name, body, record)
 
     def execution_attempt(self) -> int:
         return fa.step_info().attempt
@@ -362,8 +432,9 @@ class Durable(BaseDurabilityCapability[Any]):
 
     Args:
         stream: send the model's text to the run's stream ``TEXT`` as it arrives.
-        maximum_attempts: if the agent fails in this attempt or a later one, the step fails for
-            good, even if its retry policy has no limit. 0 leaves the limit to that policy.
+        maximum_attempts: after this many failed attempts, the step fails for good, even if its
+            retry policy has no limit. 0 leaves the limit to that policy. The count starts again if
+            an attempt has recorded a new call before the provider failed.
         models: further models by id, which a run may select.
         event_stream_handler: receives the agent's events. It is not called again for recorded work.
         name: the prefix of the recorded calls; defaults to the agent's name.
@@ -449,7 +520,8 @@ class Durable(BaseDurabilityCapability[Any]):
         token = _TOOL_CALLS.set({}) if _keeps_deps() else None
         try:
             with replay_scope():
-                return await super().wrap_run(ctx, handler=handler)
+                async with finishing_calls(is_tool_call) as calls:
+                    return await self._run(ctx, handler, runs, calls)
         except BaseException:
             runs.failed.add(self.name)
             raise
@@ -458,21 +530,92 @@ class Durable(BaseDurabilityCapability[Any]):
             if token is not None:
                 _TOOL_CALLS.reset(token)
 
+    async def _run(
+        self, ctx: RunContext[Any], handler: WrapRunHandler, runs: _Runs, calls: FinishingCalls
+    ) -> AgentRunResult[Any]:
+        step, scope = _WORKFLOW_STEP.get(), checkpoint_scope()
+        step = step if step and step.runs is runs else None
+        answers = None
+        if scope is not None and not scope.is_legacy:
+            if runs.records is None:
+                records = await read_records(scope)
+                if runs.records is None:  # another agent may have been faster
+                    runs.records = records
+            key = step.key if step else fa.step_info().original_key
+            answers = Answers(self.name, scope, runs.records, key)
+            await answers.begin(ctx)
+        token = _AGENT_RUN.set(_AgentRun(self.name, calls, answers))
+        try:
+            result = await super().wrap_run(ctx, handler=handler)
+        finally:
+            _AGENT_RUN.reset(token)
+        if answers is not None:
+            await answers.end(
+                is_deferred=isinstance(result.output, DeferredToolRequests),
+                is_only_run=step is not None and step.agent == self.name,
+            )
+        return result
+
+    async def before_tool_execute(
+        self,
+        ctx: RunContext[Any],  # noqa: ARG002
+        *,
+        call: ToolCallPart,
+        tool_def: object,  # noqa: ARG002
+        args: dict[str, Any],
+    ) -> dict[str, Any]:
+        """Notice if an approver has replaced the model's arguments."""
+        if (answers := _answers_of(self.name)) is not None:
+            answers.keys.note_arguments(call.tool_call_id, call.args)
+        return args
+
     async def on_run_error(
         self,
         ctx: RunContext[Any],  # noqa: ARG002
         *,
         error: BaseException,
     ) -> AgentRunResult[Any]:
-        """End the step if its attempts are used up."""
-        if isinstance(error, Exception) and fa.in_step() and not _STEP_LIMITS_ATTEMPTS.get():
-            attempt = fa.step_info().attempt
-            if 0 < self.maximum_attempts <= attempt:
-                raise fa.NonRetryableError(
-                    f"agent {self.name} failed in attempt {attempt}, and is not retried because of"
-                    f" Durable(maximum_attempts={self.maximum_attempts}): {error!r}"
-                ) from error
+        """Let the running tools finish, and decide whether and when the step is retried."""
+        # This cannot be done in ``wrap_run``, which is not allowed to replace the error.
+        run = _AGENT_RUN.get()
+        if run is None or not isinstance(error, Exception) or checkpoint_scope() is None:
+            raise error
+        if isinstance(error, RunCancelled):
+            await run.calls.cancel()
+        # A tool's final error must not hide behind the temporary error of a faster tool.
+        errors = [error, *await run.calls.finish()]
+        final = next((each for each in errors if is_final(each) or not is_retryable(each)), None)
+        if run.answers is not None and (final or not is_from_provider(error)):
+            await run.answers.fail(error)
+        if final is not None:
+            advise_retry(final, is_final=True)
+            raise final
+        await self._plan_retry(error)
         raise error
+
+    async def _plan_retry(self, error: Exception) -> None:
+        """Set the delay of the next attempt, or end the step if its attempts are used up."""
+        attempt, scope, step = fa.step_info().attempt, checkpoint_scope(), _WORKFLOW_STEP.get()
+        is_excusable = is_from_provider(error) and attempt <= _UNCOUNTED_ATTEMPTS_MAX
+        progress = await scope.last_progress(includes_this=is_excusable) if scope else 1
+        failures = attempt - progress + 1
+        if step is None and 0 < self.maximum_attempts <= failures:
+            raise fa.NonRetryableError(
+                f"agent {self.name} failed in attempt {attempt}, and is not retried because of"
+                f" Durable(maximum_attempts={self.maximum_attempts}): {error!r}"
+            ) from error
+        delay = retry_after(error)
+        if not is_excusable or progress == 1:
+            advise_retry(error, delay=delay)
+        elif step is None or (policy := step.default_policy) is None:
+            advise_retry(error, delay=delay, is_counted=failures > 1)
+        elif 0 < policy.maximum_attempts <= failures:
+            decide_retry(is_retried=False)
+        else:
+            # The engine cannot start its count again, so apply the policy here.
+            backoff = policy.initial_interval * policy.backoff_coefficient ** (failures - 1)
+            delay = min(backoff, policy.maximum_interval) if delay is None else delay
+            advise_retry(error, delay=delay, is_counted=False)
 
 
 # -- a workflow around an agent -------------------------------------------------------------------
@@ -492,6 +635,10 @@ class Approval:
     token: str
     tool: str
     arguments: dict[str, Any]
+
+
+class TurnStopped(Exception):
+    """The error of a chat's ``say`` whose turn was ended by ``stop``."""
 
 
 class AgentWorkflow(Generic[DepsT, OutputT]):
@@ -525,6 +672,12 @@ class ChatWorkflow(Generic[DepsT, OutputT]):
 
     async def say(self, prompt: _Prompt) -> OutputT:
         """Update: return the agent's output. If it fails, the conversation stays as it was."""
+        raise NotImplementedError
+
+    async def stop(self) -> bool:
+        """Update: cancel the current turn, whose ``say`` fails with ``TurnStopped``. The earlier
+        turns and their ``deps`` are kept. Returns False if no turn was in progress.
+        """
         raise NotImplementedError
 
     def approvals(self) -> list[Approval]:
@@ -632,9 +785,10 @@ def _build(
         prompt: _Prompt | None, deps: Any, messages: str, answers: dict[str, bool]
     ) -> tuple[Any, str, list[_Call]]:
         before = snapshot(deps) if _keeps_deps() else None
-        output, messages, calls = await _run_agent(
-            agent, usage_limits, prompt, deps, messages, answers
-        )
+        with _workflow_step(durable.name, policy if retry is None else None):
+            output, messages, calls = await _run_agent(
+                agent, usage_limits, prompt, deps, messages, answers
+            )
         # Changed deps matter only if another step follows: after approvals, or in a chat.
         if (calls or idle_seconds) and before is not None and snapshot(deps) != before:
             stored = encode_value(deps, deps_hint, "the changed deps")
@@ -662,6 +816,22 @@ def _build(
     return fa.workflow(name=name, version=version)(cls)
 
 
+@contextmanager
+def _workflow_step(agent: str, default_policy: fa.RetryPolicy | None) -> Iterator[None]:
+    """Describe the workflow's step to ``Durable``."""
+    key = fa.step_info().original_key
+    # A step's key depends on its arguments. In a chat, they contain the earlier answers, which
+    # differ after a restore. The identity of the message does not.
+    if turn := fa.current_context().get(_TURN):
+        key = f"{turn}:{key.partition(':')[2]}"
+    token = _WORKFLOW_STEP.set(_WorkflowStep(_runs_here(), agent, key, default_policy))
+    try:
+        with fa.context({_TURN: None}):
+            yield
+    finally:
+        _WORKFLOW_STEP.reset(token)
+
+
 def _workflow_class(
     turn: Callable[..., Awaitable[tuple[Any, str, list[_Call]]]],
     notify: Callable[[Approval], Awaitable[object]] | None,
@@ -681,9 +851,12 @@ def _workflow_class(
             output, _ = await self._converse(prompt, deps)
             return output
 
-        async def _converse(self, prompt: _Prompt, deps: Any) -> tuple[Any, Any]:
-            """Return the output and the new ``deps``."""
-            output, self.conversation, calls = await turn(prompt, deps, self.conversation, {})
+        async def _converse(
+            self, prompt: _Prompt, deps: Any, message: str | None = None
+        ) -> tuple[Any, Any]:
+            """Return the output and the new ``deps``. ``message`` identifies a turn of a chat."""
+            with fa.context({_TURN: message}):
+                output, self.conversation, calls = await turn(prompt, deps, self.conversation, {})
             while True:
                 # The last entry may carry changed deps instead of a call; see ``_NEW_DEPS``.
                 if calls and calls[-1][:2] == _NEW_DEPS:
@@ -727,6 +900,7 @@ def _chat_class(agent_run: Any, idle_seconds: float) -> Any:
             self.prompts = 0
             self.answers = 0
             self.one_at_a_time = fa.Lock()
+            self.turn: fa.CancelScope | None = None
 
         async def run(self, deps: Any = None, messages: str = "") -> None:
             self.deps = deps
@@ -746,13 +920,29 @@ def _chat_class(agent_run: Any, idle_seconds: float) -> Any:
                 await fa.wait_condition(lambda: self.has_begun)
                 before = self.conversation
                 try:
-                    output, self.deps = await self._converse(prompt, self.deps)
+                    output, self.deps = await self._take_turn(prompt)
                 except Exception:
                     self.conversation, self.asked = before, list[Any]()
                     raise
                 finally:
                     self.answers += 1
             return output
+
+        async def _take_turn(self, prompt: _Prompt) -> Any:
+            try:
+                with fa.CancelScope() as self.turn:
+                    return await self._converse(prompt, self.deps, handler_identity())
+            finally:
+                self.turn = None
+            raise TurnStopped("the turn was stopped")
+
+        @fa.update
+        async def stop(self) -> bool:
+            """Cancel the current turn, and keep the earlier ones."""
+            if self.turn is None:
+                return False
+            self.turn.cancel()
+            return True
 
     return Chat
 
@@ -786,16 +976,13 @@ async def _run_agent(
         deferred_tool_results=DeferredToolResults(approvals={**answers}) if answers else None,
         usage_limits=usage_limits,
     )
-    token = _STEP_LIMITS_ATTEMPTS.set(True)
     try:
         result = await _with_deferred_calls(agent, run)
     except Exception as error:
-        seconds = model_error_retry_after(error, maximum=_RETRY_AFTER_SECONDS_MAX)
-        if seconds is not None:
+        seconds = retry_after(error)
+        if seconds is not None and not isinstance(error, fa.NonRetryableError | ExceptionGroup):
             raise fa.RetryAfter(seconds, str(error)) from error
         raise
-    finally:
-        _STEP_LIMITS_ATTEMPTS.reset(token)
     output = result.output
     conversation = result.all_messages_json().decode()
     if not isinstance(output, DeferredToolRequests):

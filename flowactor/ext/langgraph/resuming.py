@@ -23,6 +23,7 @@ from langgraph.pregel import Pregel
 from langgraph.types import Command, StateSnapshot
 
 import flowactor as fa
+from flowactor.extending import finishing_calls
 
 _MARK: Final = "flowactor_call"
 """The key in a checkpoint's metadata that names the call of ``invoke`` which wrote it."""
@@ -77,11 +78,41 @@ async def invoke(
     saver = _checked_saver(graph)
     configurable = {**(config or {}).get("configurable", {}), "thread_id": thread}
     given: RunnableConfig = {**(config or {}), "configurable": configurable}
+    compared = {key: value for key, value in given.items() if key != "callbacks"}
+    call = _Call(graph, saver, given)
+    result = await fa.compute(f"langgraph {thread}", call.run, context, compared, input)
+    return saver.serde.loads_typed(result)
 
-    async def run() -> tuple[str, bytes]:
-        return saver.serde.dumps_typed(await _continue(graph, saver, input, given, context))
 
-    return saver.serde.loads_typed(await fa.compute(f"langgraph {thread}", run))
+class _Call:
+    """The functions that ``invoke`` passes to ``fa.compute``.
+
+    A graph, its checkpointer and its callbacks change as they are used. They are private attributes
+    here, so that ``fa.compute`` does not warn that a retry has other arguments.
+    """
+
+    def __init__(
+        self, graph: _Graph, saver: BaseCheckpointSaver[Any], config: RunnableConfig
+    ) -> None:
+        self._graph: Final = graph
+        self._saver: Final = saver
+        self._config: Final = config
+
+    async def run(self, context: Any, _settings: object, given: Any) -> tuple[str, bytes]:
+        """Return the encoded result. The settings are passed only so that they are compared."""
+        result = await _continue(self._graph, self._saver, given, self._config, context)
+        return self._saver.serde.dumps_typed(result)
+
+    async def progress(self) -> _Progress:
+        """The current progress of the thread."""
+        state = await self._graph.aget_state(self._config, subgraphs=True)
+        writes = await _writes_of(self._saver, state)
+        return _Progress(
+            fa.step_info().idempotency_key,
+            state.config["configurable"].get("checkpoint_id"),
+            sum(task == _NO_TASK for task, _, _ in writes),
+            await _waiting(self._saver, state),
+        )
 
 
 def _checked_saver(graph: _Graph) -> BaseCheckpointSaver[Any]:
@@ -107,17 +138,7 @@ async def _continue(
     """Run the graph with the part of the input ``given`` that earlier attempts have not passed. The
     module docstring lists the three cases.
     """
-
-    async def progress() -> _Progress:
-        state = await graph.aget_state(config, subgraphs=True)
-        writes = await _writes_of(saver, state)
-        return _Progress(
-            fa.step_info().idempotency_key,
-            state.config["configurable"].get("checkpoint_id"),
-            sum(task == _NO_TASK for task, _, _ in writes),
-            await _waiting(saver, state),
-        )
-
+    progress = _Call(graph, saver, config).progress
     # Recorded, so every attempt gets the state from before the input was first passed.
     first = await fa.compute("thread", progress)
     options = {
@@ -136,7 +157,13 @@ async def _continue(
         if isinstance(given, Command):
             given = _rest_of(given, first, await progress())
     config = config | {"metadata": {**config.get("metadata", {}), _MARK: first.mark}}
-    return await graph.ainvoke(given, config, context=context, durability="sync")
+    async with finishing_calls() as calls:  # LangGraph cancels the nodes beside one that fails
+        try:
+            return await graph.ainvoke(given, config, context=context, durability="sync")
+        except TimeoutError as error:
+            if graph.step_timeout and error.args == ("Timed out",):  # it has no class of its own
+                await calls.cancel()
+            raise
 
 
 async def _check_not_begun(graph: _Graph, latest: RunnableConfig, mark: str) -> None:

@@ -127,7 +127,12 @@ class StepCall:
         with StepBody(is_plain=False):  # raises if the body calls a step without awaiting it
             result = self._call()
             if inspect.isawaitable(result):
-                result = await _awaited(result)
+                try:
+                    result = await _awaited(result)
+                except Exception:
+                    if (info := current_step()) is not None and info.checkpoints is not None:
+                        await info.checkpoints.finish()
+                    raise
         return self._encoded(result)
 
     def invoke_plainly(self) -> bytes:

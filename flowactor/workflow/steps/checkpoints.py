@@ -34,9 +34,11 @@ call's result. ``test_checkpoints.py`` and ``test_checkpoint_positions.py`` in
 import inspect
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
+from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, Protocol, cast
+from urllib.parse import unquote
 
 from attrs import evolve
 
@@ -48,13 +50,15 @@ from flowactor.limits import (
     LEVEL,
     PAYLOAD_BYTES_MAX,
 )
-from flowactor.machine.level import CHECKPOINT_DATA, CHECKPOINT_POSITIONS
+from flowactor.machine.level import CHECKPOINT_DATA, CHECKPOINT_POSITIONS, KEPT_KEYS
 from flowactor.workflow.engine.signatures import signature_of
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.steps import checkpoint_positions as positions
 from flowactor.workflow.steps.call_data import data_digest, has_old_digest, inputs_of
 from flowactor.workflow.steps.calls import StepInfo, current_step, described_by, outside_a_step
-from flowactor.workflow.steps.graph_tasks import graph_task
+from flowactor.workflow.steps.graph_tasks import GraphTask, graph_task
+from flowactor.workflow.steps.retry_advice import RetryAdvice
+from flowactor.workflow.steps.running_calls import RunningCalls, run_call
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _ESCAPES: Final = str.maketrans({"%": "%25", "/": "%2F", "#": "%23"})
@@ -91,6 +95,7 @@ class _Results:
     def __init__(self, store: CheckpointStore, values: dict[str, bytes]) -> None:
         self.values: Final = values
         self.uncommitted: Final[set[str]] = set()
+        self.has_grown = False  # this attempt has added a result
         self._store: Final = store
         self._size = sum(checkpoint_bytes(*item) for item in values.items())
 
@@ -103,6 +108,7 @@ class _Results:
                 " the step, or store large results with fa.Blobs and return the reference"
             )
         self._size = size
+        self.has_grown = True
         self.values[key] = value
         self.uncommitted.add(key)
 
@@ -143,6 +149,8 @@ class _Attempt:
             decides which calls are skipped. New heartbeats advance only ``_position``.
         beat: the number of the latest heartbeat.
         recent: the names that the next position may need, with the keys of their enclosing calls.
+        skipped: the keys of recorded results that no call shall receive.
+        advice: how integrations want their errors to be retried.
     """
 
     def __init__(self) -> None:
@@ -151,6 +159,9 @@ class _Attempt:
         self.saved: positions.Position | None = None
         self.beat = 0
         self.recent: Final[dict[str, _Name]] = {}
+        self.running: Final = RunningCalls()
+        self.skipped: Final[set[str]] = set()
+        self.advice: Final[list[RetryAdvice]] = []
         # The position and the details of the latest heartbeat, which may be an earlier attempt's.
         self._position: positions.Position | None = None
         self._details = b""
@@ -241,6 +252,22 @@ class _Attempt:
         return positions.Position(self.beat, dict(reversed(fitting.items())))
 
 
+class _GraphTasks:
+    """The scopes of the graph tasks inside one scope.
+
+    Attributes:
+        latest: the scope that each name has now. A graph without a checkpointer has the same names
+            whenever it is invoked, and its tasks then continue the counts.
+        starts: the counts with which each task began. A retry of the task goes back to them.
+        executions: the scope of each execution, which may outlive its retry.
+    """
+
+    def __init__(self) -> None:
+        self.latest: Final[dict[str, Checkpoints]] = {}
+        self.starts: Final[dict[tuple[str, object], dict[str, int]]] = {}
+        self.executions: Final[dict[GraphTask, Checkpoints]] = {}
+
+
 class Checkpoints:
     """Numbers the calls of ``fa.compute`` in one attempt of a step, inside one such call, or in one
     task of a graph.
@@ -250,21 +277,33 @@ class Checkpoints:
 
     Attributes:
         prefix: what the keys of these calls begin with.
+        key_prefix: takes the place of ``prefix`` in their idempotency keys. The two differ only
+            inside ``using_key``.
     """
 
-    __slots__ = ("__weakref__", "_names", "_shared", "_task", "_tasks", "level", "prefix")
+    __slots__ = (
+        "__weakref__",
+        "_names",
+        "_shared",
+        "_task",
+        "_tasks",
+        "key_prefix",
+        "level",
+        "prefix",
+    )
 
     def __init__(
         self, level: int = LEVEL, prefix: str = "", attempt: _Attempt | None = None, task: str = ""
     ) -> None:
         self.level: Final = level
         self.prefix: Final = prefix
+        self.key_prefix = prefix
         self._shared = attempt
         self._names: Final[dict[str, _Name]] = {}
         # The graph task whose calls this object numbers (empty outside graphs), and the objects
         # that ``here`` has created for the tasks inside it.
         self._task: Final = task
-        self._tasks: dict[str, Checkpoints] | None = None
+        self._tasks: _GraphTasks | None = None
 
     @property
     def _attempt(self) -> _Attempt:
@@ -274,15 +313,38 @@ class Checkpoints:
 
     def here(self) -> "Checkpoints":
         """The object that numbers the caller's calls: ``self``, or its graph task's object."""
-        task = graph_task() if self.level >= CHECKPOINT_POSITIONS else ""
-        if not task or task == self._task:
+        task = graph_task() if self.level >= CHECKPOINT_POSITIONS else None
+        if task is None or task.name == self._task:
             return self
         if self._tasks is None:
-            self._tasks = {}
-        if task not in self._tasks:
-            prefix = f"{self.prefix}{task.translate(_ESCAPES)}/"
-            self._tasks[task] = Checkpoints(self.level, prefix, self._attempt, task)
-        return self._tasks[task]
+            self._tasks = _GraphTasks()
+        if task not in self._tasks.executions:
+            self._tasks.executions[task] = self._scope_for(task, self._tasks)
+        return self._tasks.executions[task]
+
+    def _scope_for(self, task: GraphTask, tasks: _GraphTasks) -> "Checkpoints":
+        """The scope for an execution of a graph task that has not made any call yet."""
+        name = task.name if self.level >= KEPT_KEYS else task.old_name
+        start = tasks.starts.get((task.name, task.task_id))  # only a retry has one
+        if start is not None and self.level < KEPT_KEYS:
+            start = None
+            _LOGGER.warning(
+                "LangGraph executes the node %s again, and its calls of fa.compute are repeated"
+                " with new idempotency keys, because this run began before flowactor 0.8.0",
+                name.rpartition("@")[0],
+            )
+        if start is not None or name not in tasks.latest:
+            tasks.latest[name] = self._inner(name.translate(_ESCAPES), task.name)
+        names = tasks.latest[name]._names  # noqa: SLF001  # the same class
+        for each, count in (start or {}).items():
+            names.setdefault(each, _Name()).count = count
+        tasks.starts[task.name, task.task_id] = {each: x.count for each, x in names.items()}
+        return tasks.latest[name]
+
+    def _inner(self, part: str, task: str) -> "Checkpoints":
+        inner = Checkpoints(self.level, f"{self.prefix}{part}/", self._attempt, task)
+        inner.key_prefix = f"{self.key_prefix}{part}/"
+        return inner
 
     async def compute(
         self,
@@ -299,19 +361,24 @@ class Checkpoints:
         calls = self._begin(name, function, args)
         attempt = self._attempt
         full_name = self.prefix + name.translate(_ESCAPES)
+        running_key = ""
         try:
-            results = attempt.results or await attempt.load(cast("CheckpointStore", info.reporter))
+            results = await self._results(info)
             resume_digest = (
                 positions.digest_of(_inputs(function, args)) if attempt.uses_heartbeats else b""
             )
             if attempt.saved is not None:
                 _skip(calls, full_name, resume_digest, attempt.saved, results)
+            if attempt.skipped:
+                calls.count = self.next_number(name)
             key = _key(full_name, calls.count)
+            await attempt.running.begin(key, (info.checkpoints or self).prefix.removesuffix("/"))
+            running_key = key
             where = f"result of compute {key}"
             warning_digest = data_digest(function, args) if self.level >= CHECKPOINT_DATA else b""
             if key not in results.values:
-                inner = Checkpoints(self.level, f"{key}/", attempt, self._task)
-                own_key = _idempotency_key(info.idempotency_key, key)
+                inner = self._inner(key.removeprefix(self.prefix), self._task)
+                own_key = derived_key(info.idempotency_key, inner.key_prefix.removesuffix("/"))
                 with described_by(evolve(info, idempotency_key=own_key, checkpoints=inner)):
                     value = function(*args)
                     if inspect.isawaitable(value):
@@ -333,10 +400,83 @@ class Checkpoints:
             raise
         finally:
             calls.is_running = False
+            attempt.running.end(running_key)
         attempt.returned(full_name, calls)
         return payloads.decode_payload(
             positions.without_note(results.values[key]), returns, where, keeps_type=True
         )
+
+    async def finish(self) -> None:
+        """The body has failed. Wait for the calls that it has left running, and begin no others."""
+        await self._attempt.running.finish()
+
+    @property
+    def advice(self) -> list[RetryAdvice]:
+        """How integrations want the errors of this attempt to be retried."""
+        return self._attempt.advice
+
+    @property
+    def has_resumed(self) -> bool:
+        """See ``extending.CheckpointScope``, which also describes the following methods."""
+        return self._attempt.saved is not None
+
+    async def recorded(self, info: StepInfo) -> list[tuple[str, int]]:
+        """The names and numbers of the calls in this scope that have recorded something."""
+        keys = (key for key in (await self._results(info)).values if key.startswith(self.prefix))
+        parts = {key.removeprefix(self.prefix).partition("/")[0] for key in keys}
+        split = (part.partition("#") for part in parts)
+        return sorted((unquote(name), int(number or 0)) for name, _, number in split)
+
+    def payload(self, name: str, number: int) -> bytes | None:
+        """The recorded result of a call, with its note."""
+        results = self._attempt.results
+        return None if results is None else results.values.get(self._key_of(name, number))
+
+    def count(self, name: str) -> int:
+        """How many calls with this name have returned or were skipped."""
+        return self._names[name].count if name in self._names else 0
+
+    def next_number(self, name: str) -> int:
+        """The number of the next call with this name, unless it resumes from a heartbeat."""
+        number = self.count(name)
+        while self._key_of(name, number) in self._attempt.skipped:
+            number += 1
+        return number
+
+    def is_pending(self, name: str, number: int) -> bool:
+        """True if this attempt has yet to make a recorded call."""
+        if calls := self._names.get(name):
+            has_begun = calls.is_running or calls.failed is not None
+            if number < calls.count + has_begun:
+                return False
+        if (saved := self._attempt.saved) is None:
+            return True
+        return positions.origin_in(self.payload(name, number) or b"").beat >= saved.beat
+
+    def skip(self, name: str, number: int) -> None:
+        """Let no call of this attempt have this number."""
+        self._attempt.skipped.add(self._key_of(name, number))
+
+    async def last_progress(self, info: StepInfo, *, includes_this: bool) -> int:
+        """The last attempt that had recorded a new result when it called this, or else 1."""
+        if info.attempt == 1:
+            return 1
+        results = await self._results(info)
+        # A fork counts its attempts from 1 again. No call's key begins with a slash.
+        prefix = f"/progress of run {info.run_id} in attempt "
+        key = f"{prefix}{info.attempt}"
+        if includes_this and results.has_grown and key not in results.values:
+            results.add(key, payloads.encode_payload(None, None, key))
+            await results.commit(key)
+        attempts = (int(x.removeprefix(prefix)) for x in results.values if x.startswith(prefix))
+        return max(attempts, default=1)
+
+    async def _results(self, info: StepInfo) -> _Results:
+        attempt = self._attempt
+        return attempt.results or await attempt.load(cast("CheckpointStore", info.reporter))
+
+    def _key_of(self, name: str, number: int) -> str:
+        return _key(self.prefix + name.translate(_ESCAPES), number)
 
     def upcoming(self, ending: str) -> Iterator[bytes]:
         """For each name with this ending, the payload that its next call will receive, if any.
@@ -346,13 +486,12 @@ class Checkpoints:
         """
         values = {} if self._attempt.results is None else self._attempt.results.values
         ending = ending.translate(_ESCAPES)
-        counts = {name.translate(_ESCAPES): calls.count for name, calls in self._names.items()}
         # The key of a name's first call has no number, so it equals the full name.
         for full_name in values:
             if full_name.endswith(ending) and full_name.startswith(self.prefix):
                 name = full_name.removeprefix(self.prefix)
                 if "/" not in name and (
-                    payload := values.get(_key(full_name, counts.get(name, 0)))
+                    payload := values.get(_key(full_name, self.next_number(unquote(name))))
                 ):
                     yield positions.without_note(payload)
 
@@ -444,12 +583,30 @@ async def compute_in_step(name: str, function: object, args: tuple[Any, ...], re
         )
     signature = signature_of(function, f"arguments of {where}", len(args))
     returns = signature and signature.returns
-    return await info.checkpoints.here().compute(info, name, function, args, returns)
+    scope = info.checkpoints.here()
+    return await run_call(scope, name, partial(scope.compute, info, name, function, args, returns))
 
 
-def _idempotency_key(outer: str, key: str) -> str:
-    """The step's key with a digest, because APIs limit the length of idempotency keys. The key of
-    a step ends with ``#`` and a number, so the two kinds never collide.
+def using_key(key: str) -> AbstractContextManager[None]:
+    """Inside a call of ``fa.compute``: give the call this idempotency key, also in a fork. The keys
+    of the calls inside it then derive from that key, and no longer from the call's name.
+
+    Raises:
+        WorkflowMisuse: the caller is not inside ``fa.compute``.
+    """
+    info = current_step()
+    if info is None or info.checkpoints is None or not info.checkpoints.prefix:
+        raise WorkflowMisuse("using_key works only in a function that a step passes to fa.compute")
+    info.checkpoints.key_prefix = f"{key}/"
+    return described_by(evolve(info, idempotency_key=key, original_run_id=""))
+
+
+def derived_key(outer: str, key: str) -> str:
+    """The idempotency key for a part of a step. ``outer`` is the idempotency key of the step or of
+    any call in it, and ``key`` must be unique within the step.
+
+    The result has a digest of ``key``, because APIs limit the length of idempotency keys. The key
+    of a step ends with ``#`` and a number, so the two kinds never collide.
     """
     step, _, rest = outer.rpartition("#")
     digest = blake2b(key.encode(), digest_size=12).hexdigest()

@@ -7,7 +7,7 @@ A resumed graph skips its finished tasks, and parallel tasks run in any order. T
 import re
 import sys
 from hashlib import blake2b
-from typing import Final
+from typing import Final, NamedTuple
 
 _INVOKE_MARK: Final = "flowactor_call"
 """The key in a graph's metadata that names the call of ``flowactor.ext.langgraph.invoke``."""
@@ -15,15 +15,31 @@ _INVOKE_MARK: Final = "flowactor_call"
 _TASK_ID: Final = re.compile(r":[0-9a-f-]{36}")
 
 
-def graph_task() -> str:
-    """A name for the calling task that is the same in every attempt. Empty outside a graph."""
+class GraphTask(NamedTuple):
+    """One execution of a task. LangGraph's own retries execute a task again.
+
+    Attributes:
+        name: the same in all executions of the task, and in every attempt of the step.
+        old_name: the name in runs from version 0.7.0 and earlier, which differs in each retry.
+        task_id: LangGraph's id, which may differ between the attempts of a step.
+        execution: tells the executions of the task apart.
+    """
+
+    name: str
+    old_name: str
+    task_id: object
+    execution: tuple[object, ...]
+
+
+def graph_task() -> GraphTask | None:
+    """The calling task, or None outside a graph."""
     module = sys.modules.get("langchain_core.runnables.config")
     variable = getattr(module, "var_child_runnable_config", None)  # it may be half imported
     config = (variable and variable.get()) or {}
     metadata = config.get("metadata") or {}
     options = config.get("configurable") or {}
     if "langgraph_checkpoint_ns" not in metadata:
-        return ""
+        return None
     # The namespace has a ``node:task id`` for each level of nested graphs. Drop the last one.
     parents = metadata["langgraph_checkpoint_ns"].rpartition("|")[0]
     saver, thread = options.get("__pregel_checkpointer"), options.get("thread_id")
@@ -32,12 +48,13 @@ def graph_task() -> str:
         parents = _TASK_ID.sub("", parents)
         thread = None
     execution = getattr(options.get("__pregel_runtime"), "execution_info", None)
-    place = (
-        str(thread),
-        parents,
-        metadata.get("langgraph_step"),
-        metadata.get("langgraph_path"),
-        getattr(execution, "node_attempt", 1),  # LangGraph's own retries run the node again
-    )
-    digest = blake2b(repr(place).encode(), digest_size=6).hexdigest()
-    return f"{metadata.get('langgraph_node')}@{digest}"
+    place = (str(thread), parents, metadata.get("langgraph_step"), metadata.get("langgraph_path"))
+
+    def name(node_attempt: int) -> str:
+        digest = blake2b(repr((*place, node_attempt)).encode(), digest_size=6).hexdigest()
+        return f"{metadata.get('langgraph_node')}@{digest}"
+
+    attempt = getattr(execution, "node_attempt", 1)
+    # The tasks of a subgraph are at their first attempt again when the node around them is retried.
+    began = getattr(execution, "node_first_attempt_time", None)
+    return GraphTask(name(1), name(attempt), getattr(execution, "task_id", None), (attempt, began))

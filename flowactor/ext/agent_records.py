@@ -1,0 +1,151 @@
+"""An index of the model answers and tool calls that earlier attempts of a step have recorded.
+
+pydantic-ai derives the name of a checkpoint from things that a deploy or a fallback can change: the
+model, streaming, and the toolset. This index finds a record regardless of them, and knows which
+records are *pending*, which means that this attempt has not reached them yet.
+
+**Refused answers.** An agent that fails on answers that no tool has acted on lists them in a
+checkpoint. Later attempts of the same run still get these answers, but a fork skips them, and so
+asks the model again. A run withdraws its list before it makes use of the answers after all.
+"""
+
+import asyncio
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+from datetime import datetime
+from functools import cached_property
+from typing import Any, Final
+
+import flowactor as fa
+from flowactor.extending import CheckpointScope
+
+NOTE: Final = "flowactor"
+"""The key of our note in an answer's metadata. Notes are stored, and must stay readable."""
+
+Place = tuple[str, int]
+"""The name of a checkpoint, and its number among the checkpoints with that name."""
+
+_ANSWER: Final = re.compile(r"(.+?)__model\.request(?:_stream)?(?:\..*)?:(\d+)", re.DOTALL)
+_TOOL: Final = re.compile(r"(.+?)__(?:[a-z]+_toolset|mcp_server)__.*?\.call_tool:(.*)", re.DOTALL)
+_REFUSED: Final = re.compile(r"(.+)__refused_answers:(\d+)", re.DOTALL)
+
+
+class Answer:
+    """The JSON of a model's response. The result of a streamed request may be wrapped."""
+
+    def __init__(self, payload: Any) -> None:
+        self.data: Final[dict[str, Any]] = payload.get("response", payload)
+
+    @property
+    def note(self) -> dict[str, Any]:
+        """Our note. It is empty if version 0.7.0 or an earlier one has recorded the answer."""
+        return (self.data.get("metadata") or {}).get(NOTE) or {}
+
+    @cached_property
+    def calls(self) -> list[dict[str, Any]]:
+        """The parts that ask for a tool."""
+        return [part for part in self.data["parts"] if part["part_kind"] == "tool-call"]
+
+
+class AgentRecords:
+    """The records of one agent in one scope of checkpoints.
+
+    The methods take the scope as an argument, because a reference to it would keep it alive.
+
+    Attributes:
+        has_started: set when the agent begins its first run in this attempt.
+        bases: the bases of idempotency keys that the agent's runs have used.
+        refused: the answers that this run has listed as refused, with their rejected calls.
+    """
+
+    def __init__(self, agent: str) -> None:
+        self.agent: Final = agent
+        self.has_started: Final = asyncio.Event()
+        self.bases: Final[set[str]] = set()
+        self.refused: list[Place] = []
+        self.answers: Final[dict[Place, Answer]] = {}
+        # The names of the answers, by the number of the request within its run.
+        self._requests: Final = defaultdict[str, set[str]](set)
+        # The tool calls, by the end of their names: the tool and the id, or only the id for MCP.
+        self._calls: Final = defaultdict[str, list[Place]](list)
+        self._lists = 0  # how many lists of refused answers are recorded
+
+    def request_name(self, scope: CheckpointScope, name: str) -> str:
+        """The name under which the answer to this request is recorded, or else ``name``."""
+        if scope.has_resumed:  # only the call itself finds out which records it skips
+            return name
+        names = sorted(self._requests[name.rpartition(":")[2]], key=lambda x: (x != name, x))
+        times = {
+            each: datetime.fromisoformat(answer.data["timestamp"]).timestamp()
+            for each in names
+            if (answer := self.answers.get((each, scope.next_number(each))))
+        }
+        return min(times, key=times.__getitem__, default=name)
+
+    def call_name(self, name: str, tool: str, call_id: str) -> str:
+        """The name for a tool call's checkpoint. The tool may have moved to another toolset."""
+        names = {each for each, _ in self.calls_with(tool, call_id)}
+        return name if name in names else min(names, default=name)
+
+    def calls_with(self, tool: str, call_id: str) -> list[Place]:
+        """The records of this call. Some models use the same id in several answers."""
+        return [*self._calls.get(f"{tool}:{call_id}", ()), *self._calls.get(call_id, ())]
+
+    def pending_answers(self, scope: CheckpointScope) -> Iterator[Answer]:
+        """The answers that this attempt has not reached."""
+        return (answer for place, answer in self.answers.items() if scope.is_pending(*place))
+
+    def pending_calls(self, scope: CheckpointScope) -> Iterator[str]:
+        """The tool calls that this attempt has not reached, as ``tool:id``."""
+        for call, places in self._calls.items():
+            if any(scope.is_pending(*place) for place in places):
+                yield call
+
+    async def refuse(self, places: list[Place]) -> None:
+        """Replace this run's list of refused answers."""
+        if places != self.refused:
+            name = f"{self.agent}__refused_answers:{self._lists}"
+            self._lists += 1
+            await fa.compute(name, lambda: {"run": fa.step_info().run_id, "calls": places})
+            self.refused = places
+
+    def read(self, scope: CheckpointScope, places: list[Place]) -> None:
+        """Index the agent's checkpoints, and skip those that an earlier run has refused."""
+        lists = {int(x[2]): name for name, _ in places if (x := _REFUSED.fullmatch(name))}
+        self._lists = max(lists, default=-1) + 1
+        latest = {}
+        for number in sorted(lists):
+            listed = scope.result(lists[number], 0)
+            latest[listed["run"]] = [(name, count) for name, count in listed["calls"]]
+        self.refused = latest.pop(fa.step_info().run_id, [])
+        skipped = {place for listed in latest.values() for place in listed}
+        for place in places:
+            if place in skipped:
+                continue
+            if found := _TOOL.fullmatch(place[0]):
+                self._calls[found[2]].append(place)
+            elif (found := _ANSWER.fullmatch(place[0])) and (payload := scope.result(*place)):
+                answer = self.answers[place] = Answer(payload)
+                self._requests[found[2]].add(place[0])
+                if answer.note:
+                    self.bases.add(answer.note["base"])
+        for place in skipped:
+            scope.skip(*place)
+
+
+def is_tool_call(name: str) -> bool:
+    """True if this is the name of a tool call's checkpoint."""
+    return _TOOL.fullmatch(name) is not None
+
+
+async def read_records(scope: CheckpointScope) -> dict[str, AgentRecords]:
+    """The records in this scope, by the name of their agent."""
+    by_agent = defaultdict[str, list[Place]](list)
+    for name, number in await scope.recorded():
+        if found := _TOOL.fullmatch(name) or _ANSWER.fullmatch(name) or _REFUSED.fullmatch(name):
+            by_agent[found[1]].append((name, number))
+    records = {agent: AgentRecords(agent) for agent in by_agent}
+    for agent, places in by_agent.items():
+        records[agent].read(scope, places)
+    return records
