@@ -97,10 +97,12 @@ class Recorder(Protocol):
         real_code: the names of supposed stand-ins that have turned out to have effects inside.
         answers_reads: repeated reads get their earlier answers, even from live stand-ins.
         real_savepoints: the calls whose savepoints have turned out to be followed by a commit.
+        store_notes: what observers remember about each store, for all trials of the test.
     """
 
     real_code: set[str]
     real_savepoints: set[Hashable]
+    store_notes: dict[Hashable, Any]
     answers_reads: bool
 
     def earlier_calls(self, attempt: "ObservedAttempt") -> Sequence[Any]:

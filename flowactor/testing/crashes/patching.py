@@ -200,10 +200,19 @@ def observe(target: str, describe: Callable[..., Effect | None]) -> None:
         InvalidInput: there is no such function. This is raised when its module is imported.
     """
 
+    def without_attempt(_attempt: ObservedAttempt, /, *args: Any, **kwargs: Any) -> Effect | None:
+        return describe(*args, **kwargs)
+
+    observe_with_attempt(target, without_attempt)
+
+
+def observe_with_attempt(target: str, describe: Callable[..., Effect | None]) -> None:
+    """Like ``observe``, but ``describe`` gets the attempt before the arguments of the call."""
+
     @contextmanager
     def manager(attempt: ObservedAttempt, /, *args: Any, **kwargs: Any) -> Iterator[None]:
         with covered():
-            effect = describe(*args, **kwargs)
+            effect = describe(attempt, *args, **kwargs)
         if effect is not None:
             attempt.before_write(effect.what)
         with covered() if effect is None else attempt.happening(effect):

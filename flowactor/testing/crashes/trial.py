@@ -26,8 +26,8 @@ A change must preserve these rules (see ``tests/ext/crashes/test_crash_test.py``
 - A ``FaultPoint`` must be equal in every trial, or its target is never struck. So it cannot contain
   a run id, a time, or a counter that concurrent attempts share.
 - ``_reach_point`` counts and records a point, so it must come last in a condition.
-- ``real_code``, ``real_savepoints`` and ``_threaded`` are shared with the clean trial, not copied,
-  because later trials depend on what earlier ones have found out.
+- ``real_code``, ``real_savepoints``, ``store_notes`` and ``_threaded`` are shared with the clean
+  trial, not copied, because later trials depend on what earlier ones have found out.
 """
 
 import inspect
@@ -198,6 +198,7 @@ class Trial:
         left_lock: the kind of lock that dead attempts still held at the end, or "" for none.
         real_code: the names of supposed stand-ins that have turned out to have effects inside.
         real_savepoints: the calls in which releasing an SQL savepoint does not count as a commit.
+        store_notes: what observers remember about each store, by its identity.
         answers_reads: a retry's reads get their earlier answers, even from a *live* stand-in, which
             runs code instead of giving prepared answers.
     """
@@ -220,6 +221,7 @@ class Trial:
         self.has_timed_out = self.answers_reads = False
         self.left_lock: LockKind = ""
         self.real_savepoints: set[Hashable] = clean.real_savepoints if clean else set()
+        self.store_notes: dict[Hashable, Any] = clean.store_notes if clean else {}
         self.tables_read: Final[list[set[str]]] = []
         self.writes: Final[dict[tuple[str, ...], None]] = {}
         self.in_fixtures: Final[set[AttemptKey]] = set()

@@ -89,7 +89,7 @@ def test_redis(crash_test, redis_port):
     result = crash_test("--crash-test", "-n1", app="caches", **options)
     assert check(result) == []
     assert "visits=2" in result.failed["test_count[bug-async]"]
-    assert "16 crash points tested in 2 steps" in result.output
+    assert "20 crash points tested in 3 steps" in result.output
 
 
 def test_files_and_limits(crash_test):

@@ -1,6 +1,8 @@
 """With each kind of Redis client, a step counts a visit, or adds it to a set."""
 
 import os
+import uuid
+from collections import Counter
 
 import pytest
 import redis
@@ -34,7 +36,27 @@ def lock(bug: bool) -> None:
             cache.expire("lock", 600)
 
 
-WORKFLOWS = [count, lock]
+@fa.step
+def log_out(session: str, bug: bool) -> None:
+    with redis.Redis(host="127.0.0.1", port=PORT) as cache:
+        if cache.sadd("logged out", "ann") or not bug:
+            cache.delete(session)
+
+
+WORKFLOWS = [count, lock, log_out]
+TRIALS = Counter()
+
+
+def test_other_keys(client, bug):
+    """Other keys change and expire meanwhile. The bug leaves a key that its trial never names."""
+    session = f"session:{uuid.uuid4()}"
+    TRIALS[bug] += 1
+    with redis.Redis(host="127.0.0.1", port=PORT) as cache:
+        cache.flushdb()
+        cache.set(session, "ann")
+        if not bug and TRIALS[bug] < 3:
+            cache.mset({"weather": TRIALS[bug], "session:7": "bob"})
+    client.execute(log_out.run, session, bug)
 
 
 def test_expiry(client, bug):
