@@ -37,8 +37,10 @@ from flowactor.identity import ClusterId, GroupId
 from flowactor.placement.state import MANAGEMENT_GROUP
 from flowactor.raft import Entry, Snapshot
 from flowactor.storage import Image
+from flowactor.storage.reserve import check_reserve
 from flowactor.storage.snapshots import DIGEST_BYTES
 from flowactor.stores import Store, off_loop
+from flowactor.stores.directory import DirectoryStore
 
 T = TypeVar("T")
 
@@ -299,4 +301,7 @@ class _PartWriter:
         if not self.may_have_envelopes:
             self.may_have_envelopes = any(half in data for half in _ENVELOPE_HALVES)
         key = f"{self._stem}-{len(self._parts):06}"
-        self._parts.append(parts.write_part(self._folder.store, self._folder.name, key, data))
+        store = self._folder.store
+        if isinstance(store, DirectoryStore):  # it may share its disk with a node
+            check_reserve(store.where, store.space(), len(data))
+        self._parts.append(parts.write_part(store, self._folder.name, key, data))

@@ -6,11 +6,10 @@ from attrs import frozen
 
 from flowactor.codec.record_layouts import record
 from flowactor.limits import (
-    DISK_RESERVE_BYTES_MAX,
-    DISK_RESERVE_PERCENT,
     DISK_WARNING_BYTES_MAX,
     DISK_WARNING_PERCENT,
 )
+from flowactor.storage.reserve import reserve_of
 
 FREE_SPACE: Final = (
     "Delete finished runs, for example with `flowactor delete --where status=completed`, or enlarge"
@@ -29,7 +28,7 @@ class DiskSpace:
     @property
     def reserve_bytes(self) -> int:
         """The space that is kept free for deleting runs."""
-        return min(self.total_bytes * DISK_RESERVE_PERCENT // 100, DISK_RESERVE_BYTES_MAX)
+        return reserve_of(self.total_bytes)
 
     @property
     def is_full(self) -> bool:

@@ -30,6 +30,7 @@ from flowactor.ports import Disk, File, Worker
 from flowactor.storage.background_jobs import Slices, Work, ask
 from flowactor.storage.faults import KEEP, translated
 from flowactor.storage.file_names import remove_database
+from flowactor.storage.reserve import check_reserve
 
 STEP_PAGES: Final = 256
 """The pages copied in one step (1 MiB). It takes about 1 ms, during which no flush can begin."""
@@ -113,10 +114,10 @@ class SnapshotFile:
 
 
 def copy_state(
-    disk: Disk, name: str, source: apsw.Connection, worker: Worker
+    disk: Disk, name: str, source: apsw.Connection, worker: Worker, *, keeps_reserve: bool
 ) -> Work[SnapshotFile]:
     """Copy the state from the connection that writes it, ``source``, to a new file ``name``. The
-    file is deleted after an error.
+    file is deleted after an error. With ``keeps_reserve``, it must not use the disk's reserve.
 
     Raises:
         StorageFull: there is no space for a copy.
@@ -135,7 +136,12 @@ def copy_state(
                     target.execute(f"PRAGMA {pragma}").fetchall()
                 with target.backup("main", source, "main") as backup:
                     steps = count(1)
+                    page_bytes = source.pragma("page_size")
+                    if keeps_reserve:
+                        check_reserve(where, disk.space(), source.pragma("page_count") * page_bytes)
                     while not backup.step(STEP_PAGES):
+                        if keeps_reserve:  # the node and other copies use up space too
+                            check_reserve(where, disk.space(), backup.remaining * page_bytes)
                         if next(steps) % STEPS_PER_SYNC == 0:
                             file = file or disk.open(name)
                             file.sync()

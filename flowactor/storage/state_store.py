@@ -352,13 +352,15 @@ class StateStore:
         """Whether a ``snapshot`` is being made."""
         return bool(self._copying)
 
-    def snapshot(self, done: Callable[[SnapshotFile | WorldError], None]) -> Callable[[], None]:
+    def snapshot(
+        self, done: Callable[[SnapshotFile | WorldError], None], *, keeps_reserve: bool = False
+    ) -> Callable[[], None]:
         """Copy the flushed state, in small steps between writes. ``done`` is called on the event
         loop with the copy. Its index is between ``applied_index`` at the start and at the end.
 
         Several copies can be in progress. Errors (``StorageFull``, ``StorageCorrupt``,
         ``StoragePoisoned``) affect only the copy. It is as large as the state, so the caller must
-        ``discard`` it.
+        ``discard`` it. With ``keeps_reserve``, the copy fails rather than use the disk's reserve.
 
         Returns: a function that cancels this copy, unless ``done`` has been called already.
         """
@@ -372,7 +374,8 @@ class StateStore:
                 self._copying.remove(copying)
                 copying.cancel()
 
-        work = copy_state(self._disk, next(self._copy_names), self._writer, self._worker)
+        name = next(self._copy_names)
+        work = copy_state(self._disk, name, self._writer, self._worker, keeps_reserve=keeps_reserve)
         copying = Slices(self._worker, work, finished, SnapshotFile.discard)
         self._copying.append(copying)
         copying.begin()

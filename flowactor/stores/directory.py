@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from io import BufferedWriter
@@ -81,6 +82,14 @@ class DirectoryStore:
         """Delete an object if it exists, and the folders that become empty."""
         with self._translated("delete", key), suppress(FileNotFoundError):
             self._remove(self._root / checked_key(key))
+
+    def space(self) -> tuple[int, int]:
+        """Return the free and the total bytes of the disk, or zeros if they are unknown."""
+        try:
+            usage = shutil.disk_usage(self._root)
+        except OSError:
+            return 0, 0
+        return usage.free, usage.total
 
     def _below(self, folder: Path) -> Iterator[StoredObject]:
         with suppress(FileNotFoundError):  # it was never created, or has just been deleted

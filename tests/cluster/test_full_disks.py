@@ -8,6 +8,8 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.runs.pending_proposals import PendingProposals
+from flowactor.errors import StorageFull
+from flowactor.stores.directory import DirectoryStore
 from tests.cluster.harness import InlineDisk, cluster
 from tests.features.problems import found, restart
 
@@ -109,3 +111,18 @@ async def test_a_majority_with_space_keeps_working(tmp_path, autojump_clock, fre
             await c.client(3).variable("count", int).set(1)
         free[1] = 50 * GIB
         await c.client(3).execute(write_lines, 1)
+
+
+@pytest.mark.long
+async def test_a_backup_leaves_the_reserve_free(tmp_path, autojump_clock, free, monkeypatch):
+    """That applies to the node's temporary copy, and to the backup's own directory."""
+    almost_full = GIB // 4 + 1000
+    async with cluster(tmp_path, fa.App([write_lines]), 1, seconds=1000) as c:
+        free[1] = almost_full
+        with pytest.raises(StorageFull, match="256 MiB must stay free"):
+            await c.client(1).backup(tmp_path / "backups")
+        free[1] = GIB
+        await c.client(1).backup(tmp_path / "backups")
+        monkeypatch.setattr(DirectoryStore, "space", lambda _: (almost_full, 100 * GIB))
+        with pytest.raises(StorageFull, match="backups, but that disk"):
+            await c.client(1).backup(tmp_path / "backups")

@@ -207,6 +207,25 @@ def test_copies_are_independent(disk):
         worker.close()
 
 
+def test_a_backup_stops_when_other_files_take_its_space(disk, monkeypatch):
+    """Its partial copy is deleted. A copy for another replica may still use the reserve."""
+    worker, copies = StallingWorker(), []
+    with closing_state(disk, worker=worker) as store:
+        fill(store, 1500)
+        worker.close()
+        before = disk.names()
+        store.snapshot(copies.append, keeps_reserve=True)
+        worker.run_job()
+        worker.deliver()
+        monkeypatch.setattr(type(disk), "space", lambda _: (2**28, 2**40))
+        worker.close()
+        assert (type(copies[0]), disk.names()) == (StorageFull, before)
+        store.snapshot(copies.append)
+        worker.close()
+        copies[1].discard()
+        worker.close()
+
+
 def test_cancelled_copy_is_deleted(disk):
     """``done`` is not called, no file is left, and the next copy succeeds."""
     worker, copies = StallingWorker(), []

@@ -169,7 +169,7 @@ class _Copy:
                 self._file = outcome
             made.set(outcome)
 
-        cancel = store.snapshot(done)
+        cancel = store.snapshot(done, keeps_reserve=True)
         try:
             while not made.done:
                 if self._states.current is not store:  # ``done`` will never be called
