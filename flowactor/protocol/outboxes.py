@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.record_layouts import record
@@ -58,3 +58,16 @@ def outboxes_in(value: bytes, now_ns: int) -> Iterator[OutboxView]:
         if now - at < FORGET_SECONDS:
             waited_ms = int((now - oldest) * 1000) if waiting and 0 < oldest < now else 0
             yield OutboxView(name, waiting, waited_ms, refused, example, trouble, advice)
+
+
+def without_error_messages(view: OutboxView) -> OutboxView:
+    """Return the view for a caller who must not see encrypted values, which any error may quote.
+
+    A relay puts a colon before each error. The workflow id or the summary before it stays visible.
+    """
+
+    def hidden(text: str) -> str:
+        summary, colon, _ = text.partition(": ")
+        return f"{summary}: (the error is shown only to operators)" if colon else text
+
+    return evolve(view, example=hidden(view.example), trouble=hidden(view.trouble))

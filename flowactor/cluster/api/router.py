@@ -80,6 +80,7 @@ from flowactor.placement.state import MANAGEMENT_GROUP, Topology
 from flowactor.protocol import calls, requests, validation
 from flowactor.protocol.backups import BackupRequest
 from flowactor.protocol.inspection import Inspection, ReadLogs
+from flowactor.protocol.outboxes import without_error_messages
 from flowactor.protocol.peers import Peers
 from flowactor.protocol.requests import Answer, ClusterRequest, Request, name_of
 from flowactor.protocol.run_views import RunView
@@ -375,11 +376,17 @@ class Router:
                 await self._founded.wait()
         return await self._backups.answer(request, body, self._relay)
 
-    async def _describe(self, _request: Request, body: requests.DescribeCluster) -> Answer:
+    async def _describe(self, request: Request, body: requests.DescribeCluster) -> Answer:
         """Describe the cluster, with the reports of other nodes if the client wants them."""
-        if not body.everywhere:
-            return self._overview.cluster()
-        return self._overview.cluster(await self._reports(self._informed_nodes()))
+        others = await self._reports(self._informed_nodes()) if body.everywhere else None
+        view = self._overview.cluster(others)
+        if not (request.hides_values and self._has_keys):
+            return view
+        groups = (
+            evolve(group, outboxes=tuple(map(without_error_messages, group.outboxes)))
+            for group in view.groups
+        )
+        return evolve(view, groups=tuple(groups))
 
     async def _reports(self, nodes: Iterable[NodeId]) -> list[ReplicasView]:
         reports: list[ReplicasView] = []

@@ -8,6 +8,7 @@ import trio
 import flowactor as fa
 from flowactor.cluster.user_code import inline
 from flowactor.codec.sealing import Sealer
+from flowactor.extending import OutboxReport, report_outbox
 from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.protocol.requests import GetHistory
 from flowactor.security import Role
@@ -301,3 +302,15 @@ async def test_sealing_needs_level_6(nodes, tmp_path, autojump_clock):
         await c.until(lambda: c.members[1].failure)
         assert "knows only level 5" in str(c.members[1].failure)
         assert await c.client(2).execute(SealedChild.run, "text") == "text"
+
+
+@pytest.mark.long
+async def test_a_reader_sees_the_problems_of_an_outbox_without_errors(nodes, autojump_clock):
+    """Both a refusal and an error of the database can quote a value."""
+    report = OutboxReport(1, 0, 1, f"pay-1: {SECRET}", f"its relay fails with DataError: {SECRET}")
+    async with nodes(app=APP, ring=K1) as c:
+        await report_outbox(c.client(1), "shop", report, c.node(1).group.clock.now_ns() / 1e9)
+        reader = client_with(Role.READER, c.node(1))
+        for shown in map(repr, [await reader.status(), await reader.cluster.view()]):
+            assert [x in shown for x in ("pay-1", "DataError", SECRET)] == [True, True, False]
+        assert SECRET in repr(await client_with(Role.OPERATOR, c.node(1)).status())
