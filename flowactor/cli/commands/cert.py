@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from flowactor._support.shell_words import last_argument
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import call_to_exit, json_option
 from flowactor.cli.output import Output
@@ -195,7 +196,8 @@ def client(
 def _refuse_overwriting(directory: Path) -> None:
     if (directory / "tls.crt").exists():
         raise ConfigurationError(
-            f"{directory} already has a certificate: use `flowactor cert renew {directory}`, or"
+            f"{directory} already has a certificate: use"
+            f" `flowactor cert renew {last_argument(str(directory))}`, or"
             " another directory"
         )
 

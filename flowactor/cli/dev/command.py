@@ -12,6 +12,7 @@ for example because the edited code no longer matches its history.
 
 import json
 import os
+import shlex
 import signal
 import socket
 import sys
@@ -220,7 +221,7 @@ class DevSupervisor:
         if (os.environ.get("FLOWACTOR_CONNECT") or DEFAULT_ADDRESS) != self.listen:
             self._say(f"  export FLOWACTOR_CONNECT={self.listen}")
         name = workflows if len(ready["workflows"]) == 1 else "WORKFLOW"
-        self._say(f"  flowactor start {name} [JSON]... --wait")
+        self._say(f"  flowactor start {shlex.quote(name)} [JSON]... --wait")
         self._say("Watching for changes. Press Ctrl-C to stop.")
 
     async def _report_parked_runs(self, ready: trio.Event) -> None:

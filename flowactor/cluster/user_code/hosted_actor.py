@@ -7,6 +7,7 @@ pages are read when the code needs them. A query needs only the rows (``query_ro
 
 from collections.abc import Generator
 
+from flowactor._support.shell_words import last_argument
 from flowactor.cluster.user_code.hosted_run import HostedRun, opened_rows, sendable_error
 from flowactor.cluster.user_code.interface import (
     Activate,
@@ -89,7 +90,7 @@ class _HostedActor(HostedRun):
         try:
             return super().handle(ticket, request)
         except (DeterminismViolation, UnreadableState) as error:
-            actor = self._source.info.workflow_id
+            actor = last_argument(self._source.info.workflow_id)
             return self._diverge(
                 error, f"\nDeploy code that fits, or drop the message with `flowactor skip {actor}`"
             )
