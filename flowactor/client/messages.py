@@ -44,6 +44,7 @@ class Message:
     def signal(id: str, signal: Any, /, *args: Any) -> "Message":  # noqa: A002 - the public name
         """A signal for the run with this workflow id, given as ``Order.approve`` or by name."""
         call = typed_calls.handler_call(HandlerKind.SIGNAL, signal, args)
+        payloads.check_collections(call.arguments, f"arguments of signal {call.name}")
         return Message(SignalRun(_checked_id(id), "", call.name, call.arguments))
 
     @overload
@@ -70,6 +71,7 @@ class Message:
         """An answer to the promise with this token. Only the first answer counts."""
         workflow_id, key = parse_token(token)
         payload = payloads.for_request(payloads.encode_payload, value, None, "value of the promise")
+        payloads.check_collections(payload, "value of the promise")
         return Message(SettlePromise(_checked_id(workflow_id), "", key, payload))
 
     @staticmethod

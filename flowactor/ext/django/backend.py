@@ -1,4 +1,4 @@
-"""The backend for ``django.tasks``. The id of a task's result is the workflow id of its run.
+"""The backend for ``django.tasks``. Each task is a run, and ``result_ids`` relates their ids.
 
 A task that is enqueued in a transaction first becomes a row in the *outbox*, a table in the
 project's database. The *relay*, which runs on a node, then starts its run.
@@ -41,6 +41,7 @@ from flowactor.ext.django.jobs import (
     result_of,
     run_task,
 )
+from flowactor.ext.django.result_ids import workflow_id_of
 from flowactor.ext.django.starts import start_row
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.django.task_signals import signals_named
@@ -118,7 +119,7 @@ class Backend(BaseTaskBackend):
         if not _RESULT_ID.fullmatch(result_id):
             raise TaskResultDoesNotExist(result_id)
         try:
-            job, progress = _in_outbox(result_id) or _in_cluster(result_id)
+            job, progress = _in_outbox(result_id) or _in_cluster(workflow_id_of(result_id))
             return result_of(job, result_id, progress)
         except (fa.NotFound, fa.InvalidInput, LookupError) as error:
             raise TaskResultDoesNotExist(result_id) from error
@@ -138,14 +139,14 @@ def _in_outbox(result_id: str) -> tuple[Job, JobProgress] | None:
     return None
 
 
-def _in_cluster(result_id: str) -> tuple[Job, JobProgress]:
+def _in_cluster(workflow_id: str) -> tuple[Job, JobProgress]:
     """Reconstruct a task's call and its progress from the history of its run."""
-    view = conf.get_client().get_handle(result_id).describe()
+    view = conf.get_client().get_handle(workflow_id).describe()
     if view.workflow_type != run_task.name:
-        raise fa.NotFound(f"{result_id} is a run of {view.workflow_type}")
+        raise fa.NotFound(f"{workflow_id} is a run of {view.workflow_type}")
     # A run that waits in its queue answers no query, so the job is read from its history.
     result_type: Any = ReturnValue
-    run = conf.get_client().get_handle(result_id, view.run_id, result_type=result_type)
+    run = conf.get_client().get_handle(workflow_id, view.run_id, result_type=result_type)
     events = run.history()
     inputs = [event.value_as(_ARGUMENTS)[0] for event in events if event.kind == "input"]
     job = inputs[-1]  # a debounce replaces the input

@@ -36,6 +36,7 @@ from flowactor.ext.django.framework import (
     TaskResult,
     TaskResultStatus,
 )
+from flowactor.ext.django.result_ids import result_id_of
 from flowactor.ext.django.schedule_settings import schedule_of_run
 from flowactor.ext.django.task_arguments import (
     fitted_at_enqueue,
@@ -46,7 +47,7 @@ from flowactor.ext.django.task_arguments import (
 )
 from flowactor.ext.django.task_options import TaskOptions
 from flowactor.ext.django.task_signals import signals_named
-from flowactor.ext.django.task_values import ReturnValue, portable
+from flowactor.ext.django.task_values import ReturnValue, portable, portable_time
 from flowactor.extending import JSON_LIKE, decide_retry, encode_value, is_retryable
 
 NOT_ENQUEUED: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -122,7 +123,7 @@ def job_of(
         str.__str__(task.backend),  # either may be a member of an enum
         str.__str__(queue),
         int(task.priority),
-        task.run_after,
+        task.run_after and portable_time(task.run_after),
         enqueued_at,
     )
 
@@ -249,7 +250,8 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
     # Django counts the attempts by the length of ``worker_ids``.
     attempts = [socket.gethostname()] * info.attempt
     progress = JobProgress(TaskResultStatus.RUNNING, now, now, worker_ids=attempts)
-    running = result_of(job, info.workflow_id, progress)
+    result_id = result_id_of(info.workflow_id)
+    running = result_of(job, result_id, progress)
     sender = type(running.task.get_backend())
 
     def finish(status: TaskResultStatus) -> None:
@@ -257,7 +259,7 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         if getattr(info.reporter, "is_over", False):
             return  # the task was terminated or will be repeated, so this outcome is not stored
         progress.status, progress.finished_at = status, timezone.now()
-        finished = result_of(job, info.workflow_id, progress)
+        finished = result_of(job, result_id, progress)
         for signal in signals_named("task_finished"):
             signal.send_robust(sender, task_result=finished)
 

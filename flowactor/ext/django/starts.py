@@ -180,7 +180,12 @@ def _keeps_order(client: fa.sync.Client, call: fa.Call) -> bool:
     """True if the order of the call's line matters. See ``outbox.ordering``."""
     # ``place`` is the call's queue and queue key. Only a call with a queue has a line.
     assert call.place is not None
-    return bool(call.place.key) or client.queues.describe(call.place.queue).queue.concurrency == 1
+    if call.place.key:
+        return True
+    try:
+        return client.queues.describe(call.place.queue).queue.concurrency == 1
+    except fa.Forbidden:  # an account with only some types cannot see queues, so the relay decides
+        return True
 
 
 def _start(client: fa.sync.Client, row: outbox.Start) -> fa.AlreadyExists | None:

@@ -8,14 +8,16 @@ from fnmatch import fnmatchcase
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
-from typing import Final
+from typing import Any, Final
 
 from django.apps import apps
+from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 
 import flowactor as fa
 from flowactor.ext.django import conf
+from flowactor.ext.django.backend import Backend
 from flowactor.ext.django.framework import Task
 from flowactor.ext.django.jobs import find_task
 from flowactor.ext.django.task_options import is_pattern
@@ -26,8 +28,8 @@ _TASK_DECORATOR: Final = re.compile(rb"^@[\w.]*task\b", re.MULTILINE)
 
 
 def check_tasks(config: conf.Config) -> Iterator[checks.CheckMessage]:
-    """Report invalid exception classes, worker labels (``on``) and schedules in the settings, and
-    the entries of the option ``tasks`` that match no task.
+    """Report invalid exception classes, worker labels (``on``) and schedules in the settings, the
+    entries of the option ``tasks`` that match no task, and queues that an absent worker can block.
     """
     try:
         # These calls are made only for their validation.
@@ -44,6 +46,39 @@ def check_tasks(config: conf.Config) -> Iterator[checks.CheckMessage]:
                 f"The entry {name!r} of the option 'tasks' matches no task: {problem}.",
                 hint="A task's path is the module that defines it, followed by its name.",
                 id="flowactor.W010",
+            )
+    if config.tasks.values_of("on"):
+        yield from _check_shared_queues(config)
+
+
+def _check_shared_queues(config: conf.Config) -> Iterator[checks.CheckMessage]:
+    """Warn about each queue whose tasks do not all have the same label."""
+    for app in apps.get_app_configs():
+        with suppress(Exception):  # the module is missing, or has no task that could run
+            import_module(f"{app.name}.tasks")
+    # For each queue, an example of a task with each label. Nodes have the empty label.
+    examples: dict[str, dict[str, str]] = {queue.name: {} for queue in config.queues}
+    for module in list(sys.modules.values()):
+        for task in _tasks_in(module):
+            if task.backend in settings.TASKS and isinstance(task.get_backend(), Backend):
+                path = task.module_path
+                queue = config.tasks.of(path, task.queue_name).queue or task.queue_name
+                labels = examples.setdefault(queue if queue in examples else "default", {})
+                labels.setdefault(config.tasks.of(path, queue).on or "", path)
+    # Django has no registry of tasks, so assume that there are more in the default queue.
+    if labels := examples.get("default", {}):
+        others = config.tasks.of("", "default")
+        if others.queue in (None, "default"):
+            labels.setdefault(others.on or "", "any task without options")
+    for queue, labels in examples.items():
+        if len(labels) > 1:
+            label = max(labels)
+            yield checks.Warning(
+                f"The task {labels[label]} runs on workers with the label {label!r}, but shares the"
+                f" queue {queue!r} with {labels[min(labels)]}, which does not. While those workers"
+                " are absent or busy, their waiting tasks can block the whole queue.",
+                hint="Add a queue for that label to QUEUES, and set the option 'queue' with 'on'.",
+                id="flowactor.W011",
             )
 
 
@@ -70,11 +105,14 @@ def _problem_of_pattern(pattern: str) -> str:
 
 
 def _has_match(module: object, pattern: str) -> bool:
+    return any(fnmatchcase(task.module_path, pattern) for task in _tasks_in(module))
+
+
+def _tasks_in(module: object) -> "list[Task[..., Any]]":
     if type(module) is not ModuleType:  # a lazy module would be loaded
-        return False
+        return []
     # ``isinstance`` would evaluate lazy objects.
-    tasks = [each for each in list(vars(module).values()) if issubclass(type(each), Task)]
-    return any(fnmatchcase(task.module_path, pattern) for task in tasks)
+    return [each for each in list(vars(module).values()) if issubclass(type(each), Task)]
 
 
 def _likely_modules(pattern: str) -> Iterator[str]:

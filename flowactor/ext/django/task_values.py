@@ -6,6 +6,7 @@ A value whose class cannot be stored at all becomes plain here, as it does in JS
 """
 
 import sys
+from datetime import datetime, timezone
 from functools import reduce
 from typing import Annotated, Any, Final
 
@@ -21,6 +22,17 @@ _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 def portable(value: object) -> Any:
     """Return an equal value that any process can read. Raises like ``normalize_json``."""
     return _storable(normalize_json(value))
+
+
+def portable_time(time: datetime) -> datetime:
+    """Return the same moment as a plain ``datetime``. A zone that cannot be stored, such as one of
+    dateutil, is replaced by its offset.
+    """
+    plain = datetime.combine(time.date(), datetime.timetz(time))
+    if _is_encodable(plain):
+        return plain
+    offset = time.utcoffset()
+    return plain.replace(tzinfo=None if offset is None else timezone(offset))
 
 
 def _storable(value: Any) -> Any:

@@ -14,6 +14,7 @@ from attrs import evolve, field, frozen
 from flowactor.codec import records
 from flowactor.codec.changes.envelope import HEAD, split_description, without_descriptions
 from flowactor.codec.old_wording import worded
+from flowactor.codec.payloads.api import check_collections
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.context_envelope import context_of, with_context, without_context
 from flowactor.errors import InvalidInput
@@ -142,9 +143,11 @@ class Call:
 
     def to_shared_bytes(self) -> bytes:
         """Like ``to_bytes(described=True)``, but version 0.3.0 can start the call too. It ignores
-        the field that holds the description.
+        the field that holds the description. Raises ``InvalidInput`` if the arguments have more
+        collections than a node accepts.
         """
         start = self.as_child()
+        check_collections(start.arguments, f"arguments of {self.name}")
         _, description = split_description(without_context(start.arguments))
         arguments = without_descriptions(start.arguments)
         return records.encode(evolve(start, arguments=arguments, digest=description))

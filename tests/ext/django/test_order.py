@@ -1,6 +1,8 @@
 """A start outside a transaction does not overtake the rows in the outbox."""
 
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -68,3 +70,21 @@ def test_the_manual_purges_only_the_mistaken_rows(alias, rows):
     with connections[alias].cursor() as cursor:
         cursor.execute(statement)
     assert list(rows) == ["invoice"]
+
+
+def test_a_token_for_one_type_can_start_behind_a_row(databases, tmp_path):
+    """It cannot ask whether the queue is ordered, so its start joins the outbox."""
+    words = ["cert", "token", "web", "--role", "operator", "--type", "book", "--file", "tokens"]
+    output = subprocess.check_output([sys.executable, "-m", "flowactor", *words], cwd=tmp_path)
+    token = re.search(r"flowactor_\w+", output.decode())[0]
+    config = fa.NodeConfig(
+        data=tmp_path / "data", listen=f"{HOST}:0", bootstrap=True, tokens=tmp_path / "tokens"
+    )
+    with (
+        fa.sync.Node(fa.App([book], queues=[fa.Queue("serial", concurrency=1)]), config) as node,
+        override_settings(FLOWACTOR={"connect": node.address, "token": token}),
+    ):
+        with transaction.atomic():
+            start(fa.call(book, queue="serial"), id="inside")
+        start(fa.call(book, queue="serial"), id="after")
+    assert models.Start.objects.filter(workflow_id__in=["inside", "after"]).delete()[0] == 2

@@ -3,7 +3,7 @@
 import functools
 import threading
 from contextlib import ExitStack, contextmanager
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
 
 import pytest
 from django.apps import apps
@@ -352,3 +352,66 @@ def test_a_failing_hook_does_not_repeat_a_finished_task(stack):
     node.run(10)
     assert EVENTS == ["began", "ended"]
     assert outcome(result) is ConnectionError
+
+
+@pytest.mark.parametrize(
+    ("entries", "is_shared"),
+    [
+        ({FLAKY: {"on": "heavy", "queue": "default"}}, True),
+        ({"*": {"on": "light", "queue": "single"}, FLAKY: {"on": "heavy"}}, True),
+        ({"*": {"on": "heavy"}}, False),
+        ({"*": {"queue": "default"}, FLAKY: {"on": "heavy", "queue": "single"}}, False),
+    ],
+)
+def test_the_system_check_finds_a_queue_that_a_worker_can_block(entries, is_shared):
+    """A queue is safe if all its tasks need the same workers."""
+    with with_tasks(entries):
+        found = [x.msg for x in checks.run_checks(databases=[]) if x.id == "flowactor.W011"]
+    assert [FLAKY in message for message in found] == [True] * is_shared
+
+
+@task(takes_context=True)
+def note_id(context):
+    EVENTS.append(context.task_result.id)
+    return context.task_result.id
+
+
+def test_the_result_of_a_periodic_task_has_a_short_id(stack):
+    """Schedules keep their names, and an id still works once its schedule has been removed."""
+    names = ["n" * length for length in (42, 43, 64)]
+    schedules = [{"name": name, "every": 3600} for name in names]
+    node = node_with(stack, {note_id.module_path: {"schedule": schedules}})
+    node.run(hours=1)
+    triggered = node.client.schedules.trigger(names[-1])
+    node.run(5)
+    assert len(set(EVENTS)) == len(EVENTS) >= 4
+    assert max(map(len, EVENTS)) == 63
+    assert note_id.get_result(triggered.id).return_value in EVENTS
+    assert [note_id.get_result(each).return_value for each in EVENTS] == EVENTS
+    with with_tasks({}):
+        assert [note_id.get_result(each).return_value for each in EVENTS] == EVENTS
+
+
+def test_run_after_may_have_any_class_and_zone(stack):
+    """Libraries such as dateutil and pendulum have their own."""
+
+    class Zone(tzinfo):
+        def utcoffset(self, time):
+            return timedelta(hours=2 - time.fold)
+
+    class Time(datetime):
+        pass
+
+    node = node_with(stack, {})
+    result = note_id.using(run_after=Time(2020, 10, 25, 2, tzinfo=Zone(), fold=1)).enqueue()
+    node.run(5)
+    assert outcome(result) == result.id
+    assert note_id.get_result(result.id).task.run_after == datetime(2020, 10, 25, 1, tzinfo=UTC)
+
+
+def test_the_outbox_takes_no_more_collections_than_a_node(stack):
+    """Such a task or message could never be delivered."""
+    rows = [{}] * 340_000
+    for send in (greet.enqueue, functools.partial(fa.Message.signal, "order", "add")):
+        with pytest.raises(fa.InvalidInput, match="lists, maps and objects"), transaction.atomic():
+            send(rows)
