@@ -16,6 +16,7 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor._support.python_exit import at_start_of_exit
 from flowactor._support.thread_errors import keep_running
 from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.cli.exit_codes import Exit
@@ -92,9 +93,7 @@ class ForcedEnd:
         """
         self.within(None, code)
         # An ``atexit`` handler would run only after Python has waited for all threads.
-        threading._register_atexit(  # type: ignore[attr-defined]  # noqa: SLF001
-            partial(self.within, self._exit_seconds, code)
-        )
+        at_start_of_exit(partial(self.within, self._exit_seconds, code))
 
     def _watch(self) -> None:
         """Wait for the current order to expire. Each call of ``within`` restarts the wait."""

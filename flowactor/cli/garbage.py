@@ -12,19 +12,14 @@ no additional pauses. ``benchmarks/bench_garbage.py`` measures them.
 Only the commands do this. An embedded node leaves its program's collector alone.
 """
 
-import ctypes
 import gc
-import mmap
-import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.garbage import GrowthCollector
 from flowactor._support.thread_errors import keep_running
 
 THRESHOLDS: Final = (10_000, 5, 10)
@@ -32,30 +27,7 @@ THRESHOLDS: Final = (10_000, 5, 10)
 threshold is reached. Scanning 100,000 objects takes 40 ms, so it must not be much higher. The last
 number is Python's default.
 """
-_GROWTH_FACTOR: Final = 1.5
 _CHECK_SECONDS: Final = 0.25
-
-
-@frozen
-class _Size:
-    """The size of the process, in two measures. Each is 0 where it is not available.
-
-    Attributes:
-        resident_bytes: includes large buffers, but also memory that is free and fragmented.
-        blocks: the number of allocations of Python objects, which fragmentation does not affect.
-    """
-
-    resident_bytes: int
-    blocks: int
-
-    def has_outgrown(self, earlier: "_Size") -> bool:
-        return (
-            self.resident_bytes > earlier.resident_bytes * _GROWTH_FACTOR
-            or self.blocks > earlier.blocks * _GROWTH_FACTOR
-        )
-
-    def at_most(self, other: "_Size") -> "_Size":
-        return _Size(min(self.resident_bytes, other.resident_bytes), min(self.blocks, other.blocks))
 
 
 @contextmanager
@@ -78,25 +50,6 @@ def managed_garbage_collector() -> Iterator[None]:
 
 
 def _collect_after_growth(stop: threading.Event) -> None:
-    smallest = _measure()
+    collector = GrowthCollector()
     while not stop.wait(_CHECK_SECONDS):
-        size = _measure()
-        if size.has_outgrown(smallest) and gc.isenabled():
-            gc.collect()
-            _return_free_memory()
-            smallest = _measure()
-        else:
-            smallest = smallest.at_most(size)
-
-
-def _measure() -> _Size:
-    pages = 0
-    with suppress(OSError):  # only Linux has this file
-        pages = int(Path("/proc/self/statm").read_bytes().split()[1])
-    return _Size(pages * mmap.PAGESIZE, sys.getallocatedblocks())
-
-
-def _return_free_memory() -> None:
-    """The GNU C library keeps freed memory. It would look live, and raise the next limit."""
-    with suppress(AttributeError, OSError):  # another C library
-        ctypes.CDLL(None).malloc_trim(0)
+        collector.collect_if_grown()

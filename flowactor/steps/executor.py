@@ -29,6 +29,7 @@ import trio
 
 from flowactor.concurrency.bridge import EventLoop, PassEnd, current_loop, has_mock_clock
 from flowactor.concurrency.gil import GIL_WATCH
+from flowactor.machine.failures import Failure
 from flowactor.observability.events import Observer
 from flowactor.ports import Clock
 from flowactor.steps.block_watch import BlockWatch
@@ -36,12 +37,13 @@ from flowactor.steps.django_connections import close_spare_connections, limit_co
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.host_loop import host_loop
 from flowactor.steps.inline import InlineSteps
-from flowactor.steps.jobs import BegunJob, BodyRunner, Job, attend
+from flowactor.steps.jobs import BodyRunner, Job, ReviewedJob, attend
 from flowactor.steps.loop_threads import AsyncioThread, LoopThread, TrioThread
 from flowactor.steps.loops import OneLoop, OwnLoops
 from flowactor.steps.outcomes import Body, Outcome, StepExecutor
 from flowactor.steps.processes import Recycling, WorkerProcesses
 from flowactor.steps.slots import Slots
+from flowactor.steps.stopping import Disturbances, Disturbed, StopReview
 from flowactor.steps.threads import WorkerThreads
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
@@ -59,6 +61,8 @@ class IsolatedSteps:
         threads: for plain functions.
         processes: for those that ask for one.
         executors: for the bodies with these labels.
+        stop: finds the failures that a stop has caused.
+        tasks: runs its reviews.
     """
 
     def __init__(
@@ -72,6 +76,8 @@ class IsolatedSteps:
         threads: BodyRunner,
         processes: WorkerProcesses,
         executors: Mapping[str, BodyRunner],
+        stop: StopReview,
+        tasks: trio.Nursery,
     ) -> None:
         self.slots = slots
         self._watch: Final = watch
@@ -81,6 +87,8 @@ class IsolatedSteps:
         self._threads: Final = threads
         self._processes: Final = processes
         self._executors: Final = executors
+        self._stop: Final = stop
+        self._tasks: Final = tasks
 
     async def open_resources(
         self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
@@ -93,15 +101,23 @@ class IsolatedSteps:
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:
         """See ``StepExecutor``."""
+        disturbances = Disturbances(self._stop.is_stopping)
         if call.in_process and call.on not in self._executors:
-            return await self._processes.run(call, info, seconds, ended)
-        job = Job(call, info, seconds, ended)
-        return await attend(job, self._place_for(job))
+            reported = await self._processes.run(call, info, seconds, ended)
+            if not isinstance(reported, Disturbed):
+                return reported  # nothing in this process can have disturbed it
+            outcome = disturbances.unwrap(reported)
+        else:
+            job = Job(call, info, seconds, ended, disturbances)
+            outcome = await attend(job, self._place_for(job))
+        if isinstance(outcome, Failure) and self._stop.is_needed(call, info, outcome, disturbances):
+            return await self._stop.review(info, outcome)
+        return outcome
 
     def begin(self, call: StepCall, info: StepInfo, ended: Callable[[], None]) -> Body:
         """See ``StepExecutor``."""
-        job = Job(call, info, None, ended)
-        return BegunJob(job, self._place_for(job))
+        job = Job(call, info, None, ended, Disturbances(self._stop.is_stopping))
+        return ReviewedJob(job, self._place_for(job), self._stop, self._tasks)
 
     def is_on_executor(self, call: StepCall) -> bool:
         """True if the body runs on one of the app's executors."""
@@ -120,6 +136,7 @@ class IsolatedSteps:
         if call.on and self.is_on_executor(call):
             return self._executors[call.on]
         if call.is_plain:
+            self._processes.note_thread(call, job.info)
             return self._threads
         self._watch.stir()
         return self._loops[call.loop or self._default_loop]()
@@ -136,6 +153,7 @@ def open_steps(
     processes: int | None = None,
     executors: Mapping[str, Callable[[], Executor]] = MappingProxyType({}),
     recycling: Recycling | None = None,
+    is_stopping: Callable[[], bool] | None = None,
 ) -> Iterator[StepExecutor]:
     """Return the executor of a node in this event loop, until the block is left. Its bodies get the
     caller's context variables, and the resources that the caller has shared.
@@ -151,6 +169,7 @@ def open_steps(
         processes: how many worker processes there are at most. None means one for each usable CPU.
         executors: see ``App``.
         recycling: when worker processes are replaced.
+        is_stopping: returns whether a drain has begun. By default, the slots know that.
     """
     own_slots = slots if isinstance(slots, Slots) else Slots(slots)
     variables = StepVariables()
@@ -201,4 +220,6 @@ def open_steps(
             threads=threads,
             processes=WorkerProcesses(tasks, processes, recycling or Recycling()),
             executors=external,
+            stop=StopReview(is_stopping or (lambda: own_slots.is_draining)),
+            tasks=tasks,
         )

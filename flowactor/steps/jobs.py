@@ -21,7 +21,9 @@ from attrs import define, field
 
 from flowactor.concurrency import Promise
 from flowactor.limits import LOOK_SECONDS, STEP_GRACE_SECONDS
+from flowactor.machine.failures import Failure
 from flowactor.steps.outcomes import Outcome
+from flowactor.steps.stopping import Disturbances, StopReview
 from flowactor.workflow import StepCall, StepInfo, encode_failure
 
 
@@ -32,6 +34,7 @@ class Job:
     Attributes:
         seconds: the time limit, or None.
         ended: called once the body has really ended or can no longer begin, to return its slots.
+        disturbances: tells whether a stop may have made the body fail. None in simulations.
         begun: when the body began, by the clock of the node's event loop; infinite until then.
         waited: the seconds for which the body has been held back since it began. They do not
             count toward its time limit.
@@ -43,6 +46,7 @@ class Job:
     info: StepInfo
     seconds: float | None
     ended: Callable[[], None]
+    disturbances: Disturbances | None = None
     outcome: Promise[Outcome | None] = field(factory=Promise)
     running: Any = None
     begun: float = math.inf
@@ -175,6 +179,42 @@ class BegunJob:
     async def wait_for_cleanup(self) -> None:
         """See ``Body``."""
         await _wait_for_cleanup(self._job, self._place)
+
+
+class ReviewedJob(BegunJob):
+    """A ``BegunJob`` whose failure may have to wait for a ``StopReview`` in ``tasks``."""
+
+    __slots__ = ("_stop", "_tasks")
+
+    def __init__(self, job: Job, place: BodyRunner, stop: StopReview, tasks: trio.Nursery) -> None:
+        super().__init__(job, place)
+        self._stop = stop
+        self._tasks = tasks
+        self.outcome = Promise()
+        if job.outcome.done:
+            self._ended()
+        else:
+            job.outcome.then(self._ended)
+
+    def _ended(self) -> None:
+        job = self._job
+        assert job.disturbances is not None, "only simulated jobs have none"
+        try:
+            outcome = job.outcome.result()
+        except BaseException as error:  # noqa: BLE001  # ``result`` raises it again
+            self.outcome.fail(error)
+            return
+        if (
+            isinstance(outcome, Failure)
+            and not job.is_given_up
+            and self._stop.is_needed(job.call, job.info, outcome, job.disturbances)
+        ):
+            self._tasks.start_soon(self._review, outcome)
+        else:
+            self.outcome.set(outcome)
+
+    async def _review(self, failure: Failure) -> None:
+        self.outcome.set(await self._stop.review(self._job.info, failure))
 
 
 async def attend(job: Job, place: BodyRunner) -> Outcome | None:

@@ -8,15 +8,22 @@ with a filter on it, which also gets lines that are below the level for handlers
 """
 
 import logging
+import os
 import pickle
+import sys
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
+from pathlib import Path
 from typing import Any, Final
 
 from attrs import evolve, frozen
 
+from flowactor.errors import StepFailed
+from flowactor.limits import LEVEL
+from flowactor.machine.failures import Failure, Frame
 from flowactor.workflow import logger, step_context
+from flowactor.workflow.engine.failures import decode_failure, encode_failure
 from flowactor.workflow.steps.calls import Reporter, current_step
 
 _PLAIN: Final = (str, int, float, bool, bytes, type(None))
@@ -51,6 +58,10 @@ def handle_records(records: Iterable[bytes], reporter: Reporter | None = None) -
             info, fields, is_for_handlers = pickle.loads(data)  # noqa: S301  # from our own worker
             record = logging.makeLogRecord({})
             vars(record).update({name: _unpacked(value) for name, value in fields.items()})
+            failure: object = record.exc_info
+            if isinstance(failure, Failure):
+                error = _rebuilt(failure)
+                record.exc_info = type(error), error, error.__traceback__
             with nullcontext() if info is None else step_context(evolve(info, reporter=reporter)):
                 target = logging.getLogger(record.name)
                 if is_for_handlers and not target.disabled:
@@ -60,6 +71,27 @@ def handle_records(records: Iterable[bytes], reporter: Reporter | None = None) -
         except BaseException:  # noqa: BLE001  # not logged: logging is what failed
             with suppress(OSError, ValueError):
                 traceback.print_exc()
+
+
+def _rebuilt(failure: Failure) -> Exception:
+    """Return the logged exception, for handlers that ignore ``exc_text``, such as Django's mails.
+    If this process has not imported its class, it gets a stand-in with the same name.
+    """
+    error = decode_failure(failure, _source_file)
+    if not isinstance(error, StepFailed) or error.error_type != failure.error_type:
+        return error
+    module, _, name = failure.error_type.rpartition(".")
+    stand_in: Exception = type(name, (Exception,), {"__module__": module})(failure.message)
+    stand_in.__context__ = error.__context__
+    if error.__cause__ is not None:
+        stand_in.__cause__ = error.__cause__
+    return stand_in.with_traceback(error.__traceback__)
+
+
+def _source_file(frame: Frame) -> str:
+    """A recorded frame names its file relative to the import path."""
+    paths = (Path(folder, frame.file) for folder in sys.path)
+    return str(next(filter(os.path.isfile, paths), frame.file))
 
 
 def _unpacked(value: Any) -> Any:
@@ -148,8 +180,13 @@ class LogForwarder(logging.Handler):
 
 
 def _fields_of(record: logging.LogRecord) -> dict[str, Any]:
-    """Return the attributes of a record. A traceback cannot be pickled, so it becomes a string."""
-    fields = vars(record) | {"exc_info": None}
+    """Return the attributes of a record. A traceback cannot be pickled, so the exception is sent
+    both as a ``Failure`` and as a string.
+    """
+    error = record.exc_info[1] if record.exc_info else None
+    fields = vars(record) | {
+        "exc_info": None if error is None else encode_failure(error, level=LEVEL)
+    }
     if record.exc_info and not record.exc_text:
         fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
     is_template = type(record.msg) is str and type(record.args) is tuple

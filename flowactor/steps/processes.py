@@ -22,6 +22,7 @@ Python version. If a spared program starts a daemon during a later attempt of th
 daemon counts as part of that attempt.
 """
 
+import logging
 import math
 import os
 import pickle
@@ -49,9 +50,11 @@ from flowactor.steps.interpreter_path import choose_interpreter
 from flowactor.steps.outcomes import Outcome
 from flowactor.steps.process_logs import handle_records
 from flowactor.steps.process_reports import ReportKind, ReportReader
+from flowactor.steps.stopping import Disturbed
 from flowactor.steps.worker import WorkerJob, preparation
 from flowactor.workflow import Cancelled, Reporter, StepCall, StepInfo, encode_failure
 
+_LOGGER: Final = logging.getLogger("flowactor")
 _GUARD: Final = Path(__file__).with_name("worker_guard.py")
 _READ_BYTES: Final = 16 * 1024
 _AT_START: Final = (
@@ -88,6 +91,18 @@ class WorkerProcesses:
         self._tasks: Final = tasks
         self._size: Final = size
         self._idle: list[_Worker] = []
+        self._may_warn = recycling != Recycling()
+
+    def note_thread(self, call: StepCall, info: StepInfo) -> None:
+        """Warn once if a body runs in a thread, while there has been no process to recycle."""
+        if self._may_warn and not call.name.startswith("flowactor."):
+            self._may_warn = False
+            _LOGGER.warning(
+                "--recycle-after and --recycle-above have no effect on %s, because it runs in a"
+                " thread. To have its memory released, give it %s",
+                f"the task {info.task}" if info.task else f"step {call.name}",
+                'the option "process": True' if info.task else "process=True",
+            )
 
     @cached_property
     def _limiter(self) -> trio.CapacityLimiter:
@@ -95,10 +110,11 @@ class WorkerProcesses:
 
     async def run(
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
-    ) -> Outcome | None:
+    ) -> Outcome | Disturbed | None:
         """Run one attempt, and return its outcome, or None after a timeout. The time limit begins
         when a process has imported the function. ``ended`` is called in any case.
         """
+        self._may_warn = False
         try:
             async with self._limiter:
                 try:
@@ -175,7 +191,9 @@ class _Worker:
         self._reporter: Reporter | None = None  # if None, heartbeats and stream values are dropped
         self._ready = trio.Event()  # the worker has imported the step, or never will
         # None here means that the worker has died, which ``perform`` turns into a failure.
-        self._answer: Promise[Outcome | None] = Promise()  # only the first ``set`` counts
+        self._answer: Promise[Outcome | Disturbed | None] = (
+            Promise()
+        )  # only the first ``set`` counts
 
     @staticmethod
     def _own(ours: ExitStack, our_end: _End, theirs: ExitStack, their_end: _End) -> None:
@@ -195,7 +213,7 @@ class _Worker:
 
     async def perform(
         self, call: StepCall, info: StepInfo, seconds: float | None
-    ) -> Outcome | None:
+    ) -> Outcome | Disturbed | None:
         """Run one attempt. If it times out, crashes or is cancelled, its processes have ended by
         the time this returns. The result is None only after a timeout.
         """
@@ -225,7 +243,8 @@ class _Worker:
         if self._trouble is not None:
             return _not_started(info, self._trouble)
         text = f"the process of step {info.name} ended with code {self._exit_code}"
-        return encode_failure(Unavailable(text if self._has_imported else text + _AT_START))
+        error = Unavailable(text if self._has_imported else text + _AT_START)
+        return Disturbed(encode_failure(error))
 
     async def _send(self, call: StepCall, info: StepInfo) -> None:
         job = WorkerJob.of(call, info)

@@ -18,6 +18,8 @@ from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.steps.slots import Slots
+from flowactor.steps.stopping import CUT_OFF_CHECK, may_be_cut_off
+from flowactor.steps.task_modules import import_task, needs_import
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import encode_failure, step_context
 
@@ -84,11 +86,21 @@ class WorkerThreads:
 def _perform(job: Job, paced: PacedBody) -> Outcome:
     """Call the step's function in this thread, and return its encoded result or its failure."""
     name = getattr(job.call.function, "__qualname__", "")
+    CUT_OFF_CHECK.set(partial(_is_cut_off, job))
     try:
         with step_context(job.info), Enrolled(partial(PACER.is_busy, paced), name) as thread:
             paced.enter(thread)
+            if needs_import(job.info):
+                job.set_waiting(True)
+                import_task(job.info)
+                job.set_waiting(False)
             result = invoke_like_a_request(job.call)
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
         return failure_of(error, job.info, ())
     exit_if_forked(job.info)
     return result
+
+
+def _is_cut_off(job: Job) -> bool:
+    assert job.disturbances is not None, "threads are not simulated"
+    return may_be_cut_off(job.call, job.info) and job.disturbances.is_cut_off(job.set_waiting)

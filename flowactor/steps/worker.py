@@ -15,7 +15,7 @@ import pickle
 import resource
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
 from importlib import import_module
@@ -26,6 +26,7 @@ from typing import Any, Final, NoReturn, Self
 
 from attrs import evolve, frozen
 
+from flowactor._support.garbage import GrowthCollector
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError
 from flowactor.steps.django_connections import invoke_like_a_request
@@ -33,6 +34,9 @@ from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.steps.process_logs import LogForwarder, LogLevels, current_levels
 from flowactor.steps.process_reports import PipeReporter, ReportKind, ReportWriter
+from flowactor.steps.process_signals import StopSignals
+from flowactor.steps.stopping import CUT_OFF_CHECK, Disturbances, Disturbed
+from flowactor.steps.task_modules import import_task, needs_import, task_module
 from flowactor.workflow import (
     Hook,
     LoopKind,
@@ -61,6 +65,7 @@ class WorkerJob:
         run_level: the version of the replicated rules at which the run started.
         context: the ``fa.context`` of the code that called the step.
         hooks: the result of ``pickled_hooks``.
+        shares_task_module: the sender has imported the module of the Django task too.
     """
 
     module: str
@@ -72,6 +77,7 @@ class WorkerJob:
     run_level: int
     context: dict[str, str]
     hooks: bytes
+    shares_task_module: bool
 
     @classmethod
     def of(cls, call: StepCall, info: StepInfo) -> Self:
@@ -86,6 +92,7 @@ class WorkerJob:
             call.run_level,
             dict(call.context),
             pickled_hooks(call),
+            task_module(info) in sys.modules,
         )
 
     def load(self) -> tuple[Callable[..., Any], tuple[Hook, ...]]:
@@ -139,6 +146,7 @@ def serve(
         os.set_inheritable(descriptor, False)
     # As in a spawned process, shared memory and semaphores are cleaned up when the node ends.
     resource_tracker._resource_tracker._fd = tracker_descriptor  # type: ignore[attr-defined]  # noqa: SLF001
+    signals = StopSignals()
     reports = ReportWriter(reports_descriptor)
     logs = LogForwarder(partial(reports.write, ReportKind.LOG))
     with open(jobs_descriptor, "rb") as jobs, suppress(EOFError, BrokenPipeError):
@@ -146,16 +154,19 @@ def serve(
         descendants = _Descendants(tell_guard)
         with logs.importing(), descendants.importing():
             _prepare(receive())
+        collector = GrowthCollector()
         while True:
             job = receive()
             with descendants.attempt():
-                outcome = _perform(job, reports, logs, descendants)
+                outcome = _perform(job, reports, logs, descendants, signals)
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):  # closed by the body
                     stream.flush()
             # The size goes first, because the node decides on recycling when it has the outcome.
             reports.write(ReportKind.SIZE, b"%d" % _resident_bytes())
             reports.write(ReportKind.OUTCOME, pickle.dumps(outcome))
+            # Here it counts toward no time limit. A thread for it would make forking unsafe.
+            collector.collect_if_grown()
 
 
 def _resident_bytes() -> int:
@@ -241,14 +252,24 @@ class _Descendants:
 
 
 def _perform(
-    job: WorkerJob, reports: ReportWriter, logs: LogForwarder, descendants: _Descendants
-) -> Outcome:
+    job: WorkerJob,
+    reports: ReportWriter,
+    logs: LogForwarder,
+    descendants: _Descendants,
+    signals: StopSignals,
+) -> Outcome | Disturbed:
     try:
         with ExitStack() as stack:
             if job.module not in sys.modules:
                 stack.enter_context(logs.importing())
                 stack.enter_context(descendants.importing())
             function, hooks = job.load()
+        if needs_import(job.info):
+            with (
+                logs.importing() if job.shares_task_module else nullcontext(),
+                descendants.importing(),
+            ):
+                import_task(job.info)
     except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
         return encode_failure(error, level=job.info.level)
     logs.adopt(job.levels)
@@ -257,7 +278,9 @@ def _perform(
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
     try:
         with logs.forwarding_run_logs():
-            return copy_context().run(call_body, function, hooks, job, info)
+            return copy_context().run(
+                call_body, function, hooks, job, info, signals.begin_attempt()
+            )
     finally:
         reporter.is_over = True
 
@@ -283,11 +306,13 @@ def call_body(
     hooks: tuple[Hook, ...],
     job: WorkerJob,
     info: StepInfo,
+    disturbances: Disturbances,
     loop: LoopKind | None = None,
-) -> Outcome:
+) -> Outcome | Disturbed:
     """Run a body in this thread. An async body gets a new event loop of the kind ``loop``."""
     # Unlike other context variables, the context of decimal is changed in place.
     decimal.setcontext(decimal.getcontext().copy())
+    CUT_OFF_CHECK.set(disturbances.is_cut_off)
     step_name = info.step[1]
     where = f"step {step_name}"
     try:
@@ -310,6 +335,9 @@ def call_body(
                 result = run_trio(call.invoke) if loop == "trio" else asyncio.run(call.invoke())
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
         # The empty tuple means that no error ends the worker, not even ``SystemExit``.
-        return failure_of(error, info, ())
+        failure = failure_of(error, info, ())
+        if isinstance(error, KeyboardInterrupt | SystemExit):  # as raised by signal handlers
+            disturbances.mark()
+        return Disturbed(failure) if disturbances.may_explain(failure) else failure
     exit_if_forked(info)  # a process that the body has forked must not report an outcome too
     return result

@@ -28,7 +28,6 @@ from typing import Final, NoReturn
 __all__: list[str] = []
 
 _PR_SET_CHILD_SUBREAPER: Final = 36
-_SIGNALS: Final = (signal.SIGCHLD, signal.SIGTERM)
 _NOTICE_BYTES: Final = 1024 * 1024
 """Room for over 100,000 process ids. Only the pages that are written use memory."""
 
@@ -86,8 +85,7 @@ def _wait(worker: int, lifeline: int) -> int | None:
     woken, wake = os.pipe()
     os.set_blocking(wake, False)
     signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
-    for number in _SIGNALS:
-        signal.signal(number, lambda *_: None)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
     poll = select.poll()
     poll.register(lifeline, select.POLLIN)
     poll.register(woken, select.POLLIN)
@@ -100,9 +98,7 @@ def _wait(worker: int, lifeline: int) -> int | None:
         ready_descriptors = dict(poll.poll())
         if lifeline in ready_descriptors:
             return None  # the node has closed the lifeline, or has died
-        received_signals = os.read(woken, 256)  # one byte for each signal
-        if signal.SIGTERM in received_signals:
-            return None
+        os.read(woken, 256)  # one byte for each signal
 
 
 def _children() -> set[int]:
@@ -134,8 +130,9 @@ def _main() -> None:
     lifeline, *worker_descriptors = map(int, sys.argv[1:5])
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    # The node decides what SIGINT means. Programs would inherit SIG_IGN, but not a handler.
-    signal.signal(signal.SIGINT, lambda *_: None)
+    # The node decides what these mean. Programs would inherit SIG_IGN, but not a handler.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda *_: None)
     _adopt_orphans()
     notice = _Notice()
     if worker := os.fork():

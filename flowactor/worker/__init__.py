@@ -268,6 +268,7 @@ class Worker:
                     self._processes,
                     app.executors,
                     self._recycling,
+                    self._is_draining,
                 )
                 executor = closing.enter_context(opened)
                 if app.lifespan is not None and resources is None:
@@ -317,6 +318,10 @@ class Worker:
         if (redirected := CLIENT_REDIRECTION.instead_of(transport)) is not None:
             self._options = evolve(options, addresses=options.addresses[:1], token="")
             self._transport = redirected
+
+    def _is_draining(self) -> bool:
+        links = self._links
+        return links is not None and links.is_draining
 
     def _forget(self) -> None:
         self._links = self._portal = None

@@ -273,7 +273,7 @@ class Links:
         self._errors: Final[dict[str, FlowactorError]] = {}  # the latest failure of each address
         self._changed = trio.Event()  # set and replaced when a link ends or reports other nodes
         self._tried: Final[Promise[None]] = Promise()  # ``open`` waits for it
-        self._is_draining = False
+        self.is_draining = False
         bodies.on_unclaimed = self._beat_soon
 
     @property
@@ -296,7 +296,7 @@ class Links:
         """Take nothing new, and wait until the nodes have the outcomes of all bodies. Return False
         if that took longer than ``seconds``.
         """
-        self._is_draining = True
+        self.is_draining = True
         for link in self._links.values():
             link.is_draining = True
             link.beat()
@@ -380,7 +380,7 @@ class Links:
                 reason = "the worker is already connected"
                 return
             link = self._links[hello.node] = Link(hello, self._join, self._bodies)
-            link.is_draining = self._is_draining
+            link.is_draining = self.is_draining
             try:
                 await link.run(connection, on_nodes)
             finally:

@@ -529,7 +529,7 @@ def test_the_line_of_a_running_thread_can_always_be_read():
 @covers("cli/garbage.py")
 def test_the_watch_on_garbage_continues(monkeypatch):
     """It measures the process again after an error."""
-    calls, measure = [], garbage._measure
+    calls, measure = [], garbage.GrowthCollector
 
     def fail_at_first():
         calls.append(None)
@@ -537,7 +537,7 @@ def test_the_watch_on_garbage_continues(monkeypatch):
             raise Bug
         return measure()
 
-    monkeypatch.setattr(garbage, "_measure", fail_at_first)
+    monkeypatch.setattr(garbage, "GrowthCollector", fail_at_first)
     monkeypatch.setattr(garbage, "THRESHOLDS", gc.get_threshold())
     with garbage.managed_garbage_collector():
         until(lambda: len(calls) > 1)

@@ -136,10 +136,39 @@ async def test_a_pool_that_attempts_share_ends_with_an_interrupted_one(node_of, 
 
 
 @pytest.mark.long
-async def test_sigint_is_left_to_the_node(node_of):
-    """A service manager may send it to every process, and the node may still want to drain."""
+async def test_stop_signals_are_left_to_the_node(node_of):
+    """A service manager may send them to every process, and the node may still want to drain.
+    A step can still terminate its own children.
+    """
     async with node_of(with_helper.app, embedded=True) as node:
-        assert await node.client.execute(with_helper.is_interrupted.run) == "finished"
+        for number in (signal.SIGINT, signal.SIGTERM):
+            assert (
+                await node.client.execute(with_helper.is_interrupted.run, int(number)) == "finished"
+            )
+        assert await node.client.execute(with_helper.terminates_children.run) == [-15, -15]
+
+
+@pytest.mark.long
+async def test_a_process_collects_its_garbage(node_of):
+    """Python itself would not, because each attempt leaves only one cycle."""
+    async with node_of(with_helper.app, embedded=True) as node:
+        counts = [await node.client.execute(with_helper.leaves_garbage.run) for _ in range(3)]
+    assert counts == [1, 1, 1]
+
+
+@fa.step
+def in_thread() -> None:
+    pass
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("limit", [None, 100])
+async def test_recycling_warns_of_a_thread(node_of, caplog, limit):
+    """It does so once."""
+    async with node_of(fa.App([in_thread]), embedded=True, recycle_after=limit) as node:
+        for _ in range(2):
+            await node.client.execute(in_thread.run)
+    assert caplog.text.count("have no effect on step in_thread") == bool(limit)
 
 
 @pytest.mark.long
@@ -182,6 +211,7 @@ async def test_log_records_reach_the_handlers_of_the_node(node_of, caplog, capfd
     assert long.getMessage() == "x" * 100_000
     assert (failed.workflow_id, failed.step, failed.attempt) == ("w", "logs", 1)
     assert logging.Formatter().format(failed).endswith("LookupError: not there")
+    assert repr(failed.exc_info[1]) == "LookupError('not there')"
     assert "3 items" not in capfd.readouterr().out
 
 

@@ -2,9 +2,9 @@
 
 import multiprocessing
 import os
-import signal
 import subprocess
 import time
+import weakref
 from concurrent.futures import ProcessPoolExecutor
 from functools import cache
 
@@ -38,10 +38,34 @@ def uses_kept_pool(method: str, crashes: bool) -> int:
 
 
 @fa.step(process=True, retry=ONCE)
-def is_interrupted() -> str:
-    os.killpg(0, signal.SIGINT)  # the session of this worker and its guard
+def is_interrupted(number: int) -> str:
+    os.killpg(0, number)  # the session of this worker and its guard
     time.sleep(0.2)
     return "finished"
 
 
-app = fa.App([helper_id, is_interrupted, uses_kept_pool])
+@fa.step(process=True, retry=ONCE)
+def terminates_children() -> list[int | None]:
+    fork = multiprocessing.get_context("fork").Process(target=time.sleep, args=(60,))
+    fork.start()
+    fork.terminate()
+    fork.join()
+    with subprocess.Popen(SLEEPS) as program:
+        program.terminate()
+    return [fork.exitcode, program.returncode]
+
+
+class Document:
+    def __init__(self):
+        self.root, self.data = self, b"x" * 100_000_000
+
+
+@fa.step(process=True, retry=ONCE)
+def leaves_garbage() -> int:
+    document = Document()
+    DOCUMENTS.add(document)
+    return len(DOCUMENTS)
+
+
+DOCUMENTS = weakref.WeakSet()
+app = fa.App([leaves_garbage, terminates_children, helper_id, is_interrupted, uses_kept_pool])

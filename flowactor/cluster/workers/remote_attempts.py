@@ -75,6 +75,7 @@ from flowactor.protocol.workers import (
 )
 from flowactor.steps import Outcome
 from flowactor.steps.reports import AttemptReports
+from flowactor.steps.stopping import may_be_cut_off
 from flowactor.workflow import Cancelled, StepCall, StepInfo, encode_failure
 from flowactor.workflow.steps.checkpoint_positions import for_level, without_note
 from flowactor.workflow.steps.checkpoints import checkpoint_bytes
@@ -139,6 +140,7 @@ class RemoteAttempt:
         count: CountAttempt,
         on_begun: "Callable[[RemoteAttempt], None]",
     ) -> None:
+        self._call: Final = call
         self._on_begun: Final = on_begun
         self.holder: str | None = None
         self._count: Final = count
@@ -454,11 +456,16 @@ class RemoteAttempt:
 
     def on_lost(self, reason: str) -> None:
         """Fail the attempt because its connection has ended. If it had not begun, it can wait for
-        another worker instead, unless the step is at-most-once.
+        another worker instead, unless the step is at-most-once. The attempt does not count if
+        the worker or this node was being stopped.
         """
+        is_stopping = self._link is not None and self._link.taker.is_draining
         self._detach()
         if self.info is None and self.may_adopt:
             self._answer.fail(NotHeld())
         else:
             text = f"worker {self.worker} was lost while it ran step {self.kind.step}: {reason}"
-            self._answer.set(encode_failure(WorkerLost(text)))
+            was_cut_off = (
+                is_stopping and self.info is not None and may_be_cut_off(self._call, self.info)
+            )
+            self._answer.set(evolve(encode_failure(WorkerLost(text)), was_cut_off=was_cut_off))

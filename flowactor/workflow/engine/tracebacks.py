@@ -148,9 +148,10 @@ def attach(
     following: TracebackType | None = None
     for frame in reversed([*frames]):
         named = _named(frame)
-        rebuilt = _rebuilt(frame, named.function, file_of(named) if frame.file else named.file)
-        # Without an instruction, Python shows the given line and marks no part of it.
-        following = TracebackType(following, rebuilt, -1, named.line)
+        rebuilt = _rebuilt(frame, named, file_of(named) if frame.file else named.file)
+        # The first instruction has no columns, so Python marks no part of the line. Django's error
+        # reports fail without a valid instruction.
+        following = TracebackType(following, rebuilt, 0, named.line)
     BaseException.with_traceback(error, following)  # it may be frozen
 
 
@@ -175,9 +176,14 @@ def _template() -> Iterator[None]:
 _CODE: Final[CodeType] = _template.__code__
 
 
-def _rebuilt(frame: Frame, function: str, file: str) -> FrameType:
+def _rebuilt(frame: Frame, named: Frame, file: str) -> FrameType:
     """A frame that never runs. It belongs to a generator, so it does not refer to its callers."""
-    code = _CODE.replace(co_filename=file, co_name=function, co_qualname=function)
+    code = _CODE.replace(
+        co_filename=file,
+        co_name=named.function,
+        co_qualname=named.function,
+        co_firstlineno=max(0, named.line),
+    )
     names = {"__name__": __name__, _RECORDED: frame}
     generator: Any = FunctionType(code, names)()
     rebuilt: FrameType = generator.gi_frame

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.processes.addresses import free_addresses
+from tests.processes.services import descendants, signal_each
 
 PROJECT = Path(__file__).with_name("project")
 PATIENCE_SECONDS = 120
@@ -63,6 +64,8 @@ class Deployment:
     def deploy(self, choose):
         """Roll out a new release, to the nodes and the web process in a random order. The first
         deploy begins with the web process, whose new tasks no node can call yet.
+
+        Every other deploy, including the first, signals all processes of a node, as systemd does.
         """
         self._write_release()
         order = choose.sample([*self.addresses, "web"], 4)
@@ -73,13 +76,14 @@ class Deployment:
                 self._replace_web()
             else:
                 self._wait_until(address, "--safe-to-stop")
-                self.stop_node(address)
+                self.stop_node(address, signals_all=self.release % 2 == 0)
                 self._start_node(address)
                 self._wait_until(address, "--ready")
 
-    def stop_node(self, address):
+    def stop_node(self, address, *, signals_all=False):
         began = time.monotonic()
-        self._nodes[address].terminate()
+        pid = self._nodes[address].pid
+        signal_each([pid, *descendants(pid)] if signals_all else [pid])
         assert self._nodes[address].wait(PATIENCE_SECONDS) == 0, self.log()[-3000:]
         self.stop_seconds.append(time.monotonic() - began)
 

@@ -1,8 +1,8 @@
 """An ordinary week of a Django site, played in minutes with real processes and default settings.
 
 Nothing crashes. On workdays, the site is deployed again and again under a generated load. Each
-deploy adds a task and a parameter, and renames a queue. On the weekend, the same processes keep
-running, so that a leak can show. This must hold:
+deploy adds a task and a parameter, and renames a queue. Half of the deploys signal every process of
+a node. On the weekend, the same processes keep running, so that a leak can show. This must hold:
 
 - Every short job runs exactly once.
 - Every job that hangs runs once, and ends with its timeout.
@@ -59,6 +59,8 @@ def under_load(site, choose):
             elif kind < 0.5:
                 newest = {f"option_{site.web_release}": True}
                 site.enqueue("tag", in_transaction=in_transaction, **newest)
+            elif kind < 0.65:
+                site.enqueue("make_report", in_transaction=in_transaction)
             else:
                 site.enqueue("send_receipt", choose.uniform(0, 2), in_transaction=in_transaction)
 

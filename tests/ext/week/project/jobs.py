@@ -40,6 +40,13 @@ def send_receipt(job, seconds):
 
 
 @task()
+def make_report(job):
+    """Runs in a process."""
+    note(job)
+    time.sleep(1)
+
+
+@task()
 def import_feed(job):
     """Leaves over 10 MB of cyclic garbage, which includes an open file."""
     note(job)

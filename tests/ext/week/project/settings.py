@@ -19,6 +19,7 @@ TASKS = {
             "connect": os.environ["WEEK_NODES"],
             "retry": {"webhooks": fa.RetryPolicy()},
             "start_to_close": {"uploads": 1},
+            "tasks": {"jobs.make_report": {"start_to_close": 300, "process": True}},
         },
     }
 }
