@@ -132,11 +132,14 @@ class KeptKey:
 
     Attributes:
         arguments: a digest of the arguments with which the key was first used, if they are known.
+        first_key: that of the ``EarlierCall``, if the origin is a fork that has not reached the
+            call. Another call may have the same ``step`` then.
     """
 
     step: StepKey
     key: str
     arguments: NotPayload = b""
+    first_key: str = ""
 
 
 @record(736)

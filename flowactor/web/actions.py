@@ -178,7 +178,7 @@ FORK: Final = Action(
     fields=(
         ActionField(
             "keys",
-            "Idempotency keys of the resumed steps",
+            "Idempotency keys of the unfinished steps",
             ABOUT_NEW_KEYS,
             choices=(("keep", "Keep the keys"), ("new", "Use new keys")),
         ),

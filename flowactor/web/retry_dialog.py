@@ -16,6 +16,7 @@ from attrs import frozen
 
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.attended import preview
+from flowactor.client.forks.keys import about_look_alikes
 from flowactor.errors import FlowactorError
 from flowactor.web.panels import RunPageData
 from flowactor.web.visit import Visit
@@ -46,7 +47,7 @@ class RetryDialog:
     Attributes:
         unexplained: the failed steps that the visitor can choose to repair.
         is_deferred: the history is long, so the dialog only has a link to the lists.
-        problem: why there are no lists.
+        problem: why there are no lists, or a warning about them.
     """
 
     lists: tuple[CallList, ...] = ()
@@ -86,4 +87,5 @@ def _planned(origin: ExportedHistory, repair: str) -> RetryDialog:
         for name, title, calls in groups
         if calls
     )
-    return RetryDialog(tuple(lists), tuple(plan.unexplained))
+    warning = about_look_alikes(plan.look_alikes) if plan.look_alikes else ""
+    return RetryDialog(tuple(lists), tuple(plan.unexplained), problem=warning)

@@ -17,6 +17,7 @@ from attrs import frozen
 from flowactor.client.bulk import BulkOperation
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.finished_work import RunWork
+from flowactor.client.forks.keys import UnfinishedSteps
 from flowactor.client.forks.planning import (
     Matching,
     later_calls,
@@ -26,6 +27,7 @@ from flowactor.client.forks.planning import (
 )
 from flowactor.client.selection import Selection
 from flowactor.errors import Refused
+from flowactor.identity import StepKey
 from flowactor.machine.events import CallRole, EarlierCall
 from flowactor.machine.level import ACCOUNTED_RETRIES
 
@@ -69,6 +71,7 @@ class RetryPreview:
         reused: the later calls whose results the retry takes.
         closing: the later calls that ran without the failed work.
         unexplained: the steps whose failed calls are only repeated with ``repair``.
+        look_alikes: the calls that may get new idempotency keys even if the retry keeps its keys.
     """
 
     kept: list[EarlierCall]
@@ -77,6 +80,7 @@ class RetryPreview:
     reused: list[EarlierCall]
     closing: list[EarlierCall]
     unexplained: list[str]
+    look_alikes: list[StepKey]
 
 
 def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
@@ -87,7 +91,8 @@ def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
     history = origin.activations()
     work = RunWork(origin)
     point = retry_point(history, origin.status, work)
-    finished = [call for call in later_calls(history, work, point, {}, "checked") if call.outcome]
+    later = later_calls(history, work, point, {}, "checked")
+    finished = [call for call in later if call.outcome]
     # These calls need not run again: they ended before the fork point and are not to be redone, or
     # they finished after it.
     settled = work.settled_before(point) - set(point.redo) | {call.key for call in finished}
@@ -111,4 +116,5 @@ def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
         unexplained=list(
             dict.fromkeys(name for _, name, _ in unexplained_failures(history, point))
         ),
+        look_alikes=UnfinishedSteps(origin, work).look_alikes(later),
     )

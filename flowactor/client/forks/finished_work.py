@@ -133,8 +133,11 @@ class RunWork:
         notes = (e.command.note for e in every if e.position >= self.fork_position)
         claimed |= {note.earlier for note in notes if note}
         given = _given(run.run_id, events)
-        # True if this run is a retry that has used checked or strict matching.
-        self._is_checked: Final = any(call.is_checked for call in given)
+        # True if this run or an ancestor is a retry that has used checked or strict matching.
+        forks = (e.origin if isinstance(e, RunStarted) else e for e in events)
+        self._is_checked: Final = any(
+            call.is_checked for fork in forks for call in getattr(fork, "earlier", ())
+        )
         self.unclaimed: Final = [c for c in given if c.number not in claimed and not c.is_kept]
 
     def _outcomes(
@@ -202,7 +205,7 @@ class RunWork:
         ]
 
     def has_moved(self, keys: Collection[StepKey]) -> bool:
-        """True if this run is a retry that has numbered one of these steps out of sequence.
+        """True if a retry in this run's history has numbered one of these steps out of sequence.
 
         The calls of a step are normally numbered 0, 1, 2 and so on within their task. A fork can
         reproduce any other numbering only with the list from ``checked_calls``.

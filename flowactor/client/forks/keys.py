@@ -17,6 +17,7 @@ the second key.
 """
 
 import logging
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, Literal
 
@@ -27,8 +28,8 @@ from flowactor.client.forks.finished_work import RunWork, names_of
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.call_identities import STABLE_KEYS, digest_of, key_of_step, key_prefix_of
 from flowactor.machine.commands import CancelStep, ScheduleStep
-from flowactor.machine.events import Forked, KeptKey, RunEvent, RunStarted, StepEnded
-from flowactor.machine.forks.lineage import resumed_by
+from flowactor.machine.events import EarlierCall, Forked, KeptKey, RunEvent, RunStarted, StepEnded
+from flowactor.machine.forks.lineage import key_sources
 from flowactor.machine.forks.plan import ForkPlan
 from flowactor.workflow.engine.replay import unread_events
 
@@ -68,39 +69,46 @@ class UnfinishedSteps:
         ends = {event.step: event for event in self._events if isinstance(event, StepEnded)}
         return [step for step, call in self.calls.items() if not _was_refused(call, ends.get(step))]
 
-    def last_keys(self) -> dict[StepKey, KeptKey]:
+    def last_keys(self) -> list[KeptKey]:
         """The key that each call had last. If the run is a fork, this includes the calls that it
         would have resumed, but has not reached.
         """
         forks = (event for event in self._events if isinstance(event, Forked))
         forked = next((event for event in forks if event.run_id == self._run_id), None)
-        inherited = {kept.step: kept for kept in forked.kept_keys} if forked else {}
+        inherited = {(x.step, x.first_key): x for x in forked.kept_keys} if forked else {}
         resumed = dict(forked.resumed) if forked else {}
         ended_earlier = self._ended_before(forked) if forked else set()
-        prefixes = resumed | {
-            call.key: call.first_key
-            for call in self._work.unclaimed
-            if call.first_key and not (call.is_message or call.outcome)
-        }
-        keys = {
-            step: inherited.get(step) or KeptKey(step, self._key(step, prefix))
-            for step, prefix in prefixes.items()
-        }
+        keys = []
+        used = set[StepKey]()  # the step keys of its calls, and of the calls that these repeat
         for caller, call in self._calls_with_callers():
             step = call.step
-            if call.earlier and call.earlier.key not in self.calls:
-                keys.pop(call.earlier.key, None)  # its key has moved to this call
+            used |= {step, call.earlier.key} if call.earlier else {step}
             if step not in self.calls:
-                keys.pop(step, None)
                 continue
-            source = resumed_by(call, is_listed=step in resumed or step in ended_earlier)
-            if source is not None and source in inherited:
-                keys[step] = evolve(inherited[source], step=step)
+            sources = key_sources(call, is_listed=step in resumed or step in ended_earlier)
+            if kept := next(filter(None, map(inherited.get, sources)), None):
+                keys.append(evolve(kept, step=step, first_key=""))
             else:
                 run_id = caller if step in ended_earlier else self._run_id
                 key = self._key(step, key_prefix_of(run_id, self._level, call))
-                keys[step] = KeptKey(step, key, digest_of(payload=call.arguments))
+                keys.append(KeptKey(step, key, digest_of(payload=call.arguments)))
+        unreached = [(x.key, x.first_key) for x in self._work.unclaimed if _is_resumable(x)]
+        unreached += [(step, prefix) for step, prefix in resumed.items() if step not in used]
+        for step, prefix in dict.fromkeys(unreached):
+            kept = inherited.get((step, prefix)) or inherited.get((step, ""))
+            kept = kept or KeptKey(step, self._key(step, prefix))
+            keys.append(evolve(kept, first_key=prefix if step in used else ""))
+            used.add(step)
         return keys
+
+    def look_alikes(self, later: Sequence[EarlierCall]) -> list[StepKey]:
+        """The later calls that may have had an effect, and that equal another call in their task. A
+        retry recognizes calls by their arguments, so it may take these calls for new ones.
+        """
+        unknown = set(self.with_unknown_outcome())
+        counts = Counter((call.step[:2], call.arguments) for _, call in self._calls_with_callers())
+        calls = (call for call in later if _is_resumable(call) and call.key in unknown)
+        return [call.key for call in calls if counts[call.key[:2], call.arguments] > 1]
 
     def _key(self, step: StepKey, prefix: str) -> str:
         if self._level < STABLE_KEYS:  # the prefix is a run id
@@ -127,6 +135,10 @@ class UnfinishedSteps:
             self._events[: self._events.index(forked) + forked.replayed],
             [command for activated in copied for command in activated.commands],
         )
+
+
+def _is_resumable(call: EarlierCall) -> bool:
+    return bool(call.first_key) and not (call.is_message or call.outcome)
 
 
 def _ended_in(events: Sequence[RunEvent], commands: Sequence[object]) -> set[StepKey]:
@@ -169,9 +181,19 @@ def with_keys(plan: ForkPlan, steps: UnfinishedSteps, keys: Keys | None) -> Fork
             forked.origin_id,
             names_of(at_risk),
         )
-    kept = tuple(key for step, key in steps.last_keys().items() if step in passed_on)
+    if alike := steps.look_alikes(plan.own_earlier):
+        logging.getLogger("flowactor").warning("%s: %s", forked.origin_id, about_look_alikes(alike))
+    kept = tuple(key for key in steps.last_keys() if key.step in passed_on)
     inbox = (evolve(forked, kept_keys=kept) if event is forked else event for event in plan.inbox)
     return evolve(plan, inbox=tuple(inbox))
+
+
+def about_look_alikes(calls: Sequence[StepKey]) -> str:
+    """The warning about the result of ``look_alikes``."""
+    return (
+        f"The retry may be unable to keep the idempotency keys of {names_of(calls)}, because other"
+        " calls have the same arguments. Check whether these calls have had their effect."
+    )
 
 
 def warn_of_new_keys(workflow_id: str, calls: str) -> None:

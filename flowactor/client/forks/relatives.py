@@ -127,7 +127,7 @@ class Relatives:
         async def keys_of(run: RunView) -> set[str]:
             history = await read_history(self._sender, run.workflow_id, run.run_id, opened=True)
             steps = UnfinishedSteps(history, RunWork(history))
-            return {kept.key for kept in steps.last_keys().values()}
+            return {kept.key for kept in steps.last_keys()}
 
         return not await keys_of(fork) <= await keys_of(origin)
 

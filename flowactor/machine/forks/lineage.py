@@ -10,7 +10,7 @@ run, under these keys:
 - ``rerun`` and ``starter``: whose work the run repeats, and which run started it.
 - ``child RUN_ID``, ``latest ID`` and ``kept ID``: a fork's children (see ``messages.starts``).
 - ``resumed STEP``: a step that the origin left unfinished.
-- ``key STEP``: the idempotency key of such a step, if the fork keeps it.
+- ``key FIRST_KEY STEP``: the idempotency key of such a step, if the fork keeps it.
 
 The table ``workflows`` maps each id to its current run. When a start or a fork reuses the id, the
 earlier run moves to ``past_runs``, so that it still migrates with its slot.
@@ -297,14 +297,17 @@ class Lineage:
 
     def keep_key(self, fork: RunId, kept: KeptKey) -> None:
         """Store the idempotency key for the call with which the fork resumes ``kept.step``."""
-        self._origins.put(fork, _name_of("key", kept.step), kept)
+        self._origins.put(fork, _name_of(f"key {kept.first_key}", kept.step), kept)
 
     def kept_key_of(self, run_id: RunId, call: ScheduleStep) -> KeptKey | None:
         """The idempotency key that a call of an open run takes over from its origin, if any."""
         if not self.is_open_fork(run_id):
             return None
-        step = resumed_by(call, is_listed=bool(self.first_run_of(run_id, call.step)))
-        return step and self._origins.get_as(KeptKey, run_id, _name_of("key", step))
+        is_listed = bool(self.first_run_of(run_id, call.step))
+        for step, first_key in key_sources(call, is_listed=is_listed):
+            if kept := self._origins.get_as(KeptKey, run_id, _name_of(f"key {first_key}", step)):
+                return kept
+        return None
 
     def keep_starts(self, fork: RunId, workflow_id: str, keys: tuple[StepKey, ...]) -> None:
         """Note the starts of a workflow id that lie before the fork point."""
@@ -333,14 +336,16 @@ class Lineage:
         return starter
 
 
-def resumed_by(call: ScheduleStep, *, is_listed: bool) -> StepKey | None:
-    """The origin's call that this call of a fork repeats, if any. ``is_listed`` means that the fork
-    resumes the call with this step key, whatever its arguments are.
+def key_sources(call: ScheduleStep, *, is_listed: bool) -> list[tuple[StepKey, str]]:
+    """The ``step`` and ``first_key`` of each ``KeptKey`` that may belong to a fork's call, best
+    first. ``is_listed`` means that the fork resumes this step key, whatever the arguments are.
     """
-    if call.earlier is not None:  # it has equal arguments, but may have been in another task
-        return call.earlier.key
-    is_matched = call.note is not None and call.note.earlier >= 0
-    return call.step if is_listed or is_matched else None
+    if earlier := call.earlier:  # it has equal arguments, but may have been in another task
+        if earlier.first_key:
+            return [(earlier.key, earlier.first_key), (earlier.key, "")]
+    elif call.note is not None and call.note.earlier >= 0:  # it matches despite other arguments
+        return [(call.step, "")]
+    return [(call.step, "")] if is_listed else []
 
 
 def _name_of(kind: str, step: StepKey) -> str:

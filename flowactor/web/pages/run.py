@@ -172,18 +172,15 @@ def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
 
     ``repair`` is the step whose failed calls the visitor has chosen to repeat, if any.
     """
-    keys, *_, match_by_arguments = FORK.fields
     if ended.status is RunStatus.COMPLETED:
         return evolve(
             FORK,
             title="Run again from a step",
             help=f"{_KEEPS} repeats everything from the step that you name.",
-            fields=(
-                ActionField("before", "Step", "its name in the timeline", is_required=True),
-                keys,
-            ),
+            fields=(ActionField("before", "Step", "its name in the timeline", is_required=True),),
         )
     if repair:
+        keys, *_, match_by_arguments = FORK.fields
         return evolve(
             FORK,
             title="Retry the failed calls",

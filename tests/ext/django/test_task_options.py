@@ -415,3 +415,22 @@ def test_the_outbox_takes_no_more_collections_than_a_node(stack):
     for send in (greet.enqueue, functools.partial(fa.Message.signal, "order", "add")):
         with pytest.raises(fa.InvalidInput, match="lists, maps and objects"), transaction.atomic():
             send(rows)
+
+
+@task
+def charge_without_answer(cents):
+    EVENTS.append(fa.step_info().idempotency_key)
+    raise TimeoutError(cents)
+
+
+def test_a_retried_task_keeps_its_key(stack, caplog):
+    """Without the option, it gets a new key and a warning."""
+    node = node_with(stack, {})
+    result = charge_without_answer.enqueue(450)
+    node.run(10)
+    for keys in ("keep", "keep", None):
+        assert "idempotency key" not in caplog.text
+        node.client.get_handle(result.id).fork(keys=keys)
+        node.run(10)
+    assert [key == EVENTS[0] for key in EVENTS] == [True, True, True, False]
+    assert "new idempotency keys" in caplog.text

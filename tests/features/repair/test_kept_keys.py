@@ -1,8 +1,8 @@
 """With ``keys="keep"``, a call has the same idempotency key as in its previous execution."""
 
-from collections import defaultdict
 from contextlib import suppress
-from itertools import pairwise, product
+from itertools import product
+from random import Random
 
 import pytest
 import trio
@@ -10,144 +10,23 @@ import trio
 import flowactor as fa
 from flowactor.client.forks.attended import begin_forks, with_matching
 from flowactor.machine.level import KEPT_KEYS
+from flowactor.web.retry_dialog import _planned
 from tests.cluster.harness import cluster
+from tests.features.repair.payment_jobs import (
+    APP,
+    ERRORS,
+    KEYS,
+    NAMES,
+    RESUMED,
+    SECONDS,
+    choices_seen,
+    failed,
+    payments,
+    transfer,
+    two_time_out,
+)
 
-ERRORS: dict[str, type[Exception]] = {}
-KEYS: dict[str, list[str]] = defaultdict(list)
-SECONDS: dict[str, float] = {}
-ONCE = fa.RetryPolicy(maximum_attempts=1)
-
-
-async def _transfer(name: str, _time_ns: int = 0) -> None:
-    KEYS[name].append(fa.step_info().idempotency_key)
-    await trio.sleep(SECONDS.get(name, 0))
-    if name in ERRORS:
-        raise ERRORS[name](name)
-
-
-transfer = fa.step(name="transfer", retry=ONCE)(_transfer)
-transfer_remotely = fa.step(name="transfer_remotely", retry=ONCE, on="gpu")(_transfer)
-
-
-@fa.step(retry=ONCE)
-async def transfer_both() -> None:
-    for name in ("ann", "bob"):
-        await fa.compute("transfer", _transfer, name)
-
-
-@fa.step
-async def note(_name: str) -> None: ...
-
-
-async def for_each(names, function) -> None:
-    """Continue after errors, and raise them at the end."""
-    errors = []
-    for name in names:
-        try:
-            await function(name)
-        except (TimeoutError, fa.WorkflowFailed) as error:
-            errors.append(error)
-    if errors:
-        raise ExceptionGroup("some have failed", errors)
-
-
-def child(shape: str, name: str = "bob"):
-    return fa.execute_child(payments, shape, name, id=f"{fa.workflow_info().workflow_id}/{name}")
-
-
-async def in_sequence(name: str) -> None:
-    await transfer("ann")
-    await transfer(name)
-
-
-async def child_with_cleanup(name: str) -> None:
-    try:
-        await child("single")
-    finally:
-        await note(name)
-
-
-async def continued(name: str) -> None:
-    fa.continue_as_new(payments, "sequence", name)
-
-
-async def compensated(name: str) -> None:
-    async with fa.saga() as saga:
-        await saga.step(transfer, name, undo=note)
-
-
-async def handled(name: str) -> None:
-    with suppress(TimeoutError):
-        await transfer(name)
-    await transfer("dan")
-
-
-async def shared_by_branches(_name: str) -> None:
-    names, errors = iter(("bob", "ann", "cid", "dan", "eve")), []
-
-    async def branch() -> None:
-        try:
-            await for_each(names, transfer)
-        except ExceptionGroup as group:
-            errors.extend(group.exceptions)
-
-    await fa.gather(branch(), branch())
-    if errors:
-        raise ExceptionGroup("some have failed", errors)
-
-
-NAMES = ("ann", "bob", "cid", "dan")
-RESUMED = {
-    "single": transfer,
-    "sequence": in_sequence,
-    "checkpoints": lambda _: transfer_both(),
-    "gather": lambda _: fa.gather(*map(transfer, NAMES)),
-    "batch": lambda _: for_each(NAMES, transfer),
-    "timestamps": lambda _: for_each(("bob", "dan"), lambda name: transfer(name, fa.time_ns())),
-    "continued": continued,
-    "child": lambda _: child("single"),
-    "child with work": lambda _: child("sequence"),
-    "child with cleanup": child_with_cleanup,
-    "grandchild": lambda _: child("child"),
-    "children": lambda _: fa.gather(child("single"), child("single", "dan")),
-}
-SHAPES = RESUMED | {
-    "remote": transfer_remotely,
-    "compensated": compensated,
-    "handled": handled,
-    "branches": shared_by_branches,
-    "later child": lambda _: for_each(("bob", "dan"), lambda name: child("single", name)),
-}
-
-
-@fa.workflow
-async def payments(shape: str, name: str = "bob") -> None:
-    await SHAPES[shape](name)
-
-
-APP = fa.App([payments, transfer_remotely])
-
-
-@pytest.fixture(autouse=True)
-def two_time_out():
-    KEYS.clear()
-    SECONDS.clear()
-    ERRORS.update(bob=TimeoutError, dan=TimeoutError)
-
-
-async def failed(starting):
-    run = await starting
-    await run.wait()
-    await trio.sleep(0.3)  # for the children that it cancels
-    assert (await run.describe()).status is fa.RunStatus.FAILED
-    return run
-
-
-def choices_seen(name: str = "bob") -> tuple[str, ...]:
-    """Whether each execution had the key of the previous one. No two people may share a key."""
-    distinct = [key for keys in KEYS.values() for key in set(keys)]
-    assert len(distinct) == len(set(distinct))
-    return tuple("keep" if first == second else "new" for first, second in pairwise(KEYS[name]))
+__all__ = ["two_time_out"]
 
 
 @pytest.mark.long
@@ -162,6 +41,35 @@ async def test_each_retry_gets_the_keys_that_it_asks_for(tmp_path, autojump_cloc
                 run = await failed(run.fork(keys=keys))
             assert choices_seen() == (first, second, "keep")
             assert choices_seen("dan") in ((), choices_seen())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("matching", "seed"), [("strict", 7), ("checked", 17), ("arguments", 15), ("arguments", 23)]
+)
+async def test_one_key_for_each_payment(tmp_path, autojump_clock, matching, seed):
+    """Other calls fail in each retry, at other times, and some runs are stopped halfway."""
+    rng, names = Random(seed), (*NAMES, "eve")
+    async with cluster(tmp_path, APP, 1, seconds=10_000) as nodes:
+        for shape in ("gather", "batch", *["branches"] * 3, "checkpoints", "children"):
+            KEYS.clear()
+            run = None
+            for _ in range(5):
+                ERRORS.clear()
+                ERRORS.update({name: TimeoutError for name in names if rng.random() < 0.6})
+                SECONDS.update({name: rng.random() for name in names})
+                if run is None:
+                    run = await nodes.client(1).start(payments, shape)
+                else:
+                    run = await run.fork(keys="keep", matching=matching)
+                with trio.move_on_after(rng.choice((0.7, 6, 6))):
+                    await run.wait()
+                with suppress(fa.AlreadyClosed):
+                    await run.terminate()
+                await trio.sleep(2)
+                if (await run.describe()).status is fa.RunStatus.COMPLETED:
+                    break
+            assert all("new" not in choices_seen(name) for name in names), (shape, KEYS)
 
 
 async def test_keys_survive_other_ids_and_the_deletion_of_the_origin(tmp_path, autojump_clock):
@@ -260,6 +168,18 @@ async def test_warnings(tmp_path, autojump_clock, caplog, shape):
             assert ("new idempotency keys" in caplog.text) == (not keys and error is TimeoutError)
             has_changed = (keys, shape) == ("keep", "timestamps")
             assert ("other arguments than before" in caplog.text) == has_changed
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("shape", ["equal calls", "batch"])
+async def test_calls_that_look_alike_get_a_warning(tmp_path, autojump_clock, caplog, shape):
+    """A retry cannot tell which of them it repeats. The dialog says so beforehand."""
+    async with cluster(tmp_path, APP, 1) as nodes:
+        run = await failed(nodes.client(1).start(payments, shape))
+        dialog = _planned(await run.export(), "")
+        await run.fork(keys="keep")
+    for text in (dialog.problem, caplog.text):
+        assert ("may be unable to keep" in text) == (shape == "equal calls")
 
 
 @pytest.mark.long

@@ -13,8 +13,7 @@ import pytest
 import flowactor as fa
 from flowactor.cli.commands import bulk
 from tests.cli.conftest import Commands
-from tests.features.repair import closing_jobs, invoice_jobs, sagas
-from tests.features.repair import test_kept_keys as kept_keys
+from tests.features.repair import closing_jobs, invoice_jobs, payment_jobs, sagas
 from tests.features.repair.workflows import APP, BROKEN, Line
 from tests.web.conftest import Visitor
 
@@ -298,18 +297,18 @@ def test_the_dashboard_and_a_terminal_ask_about_closing_calls(tmp_path, monkeypa
 def test_people_keep_the_keys_unless_they_choose_new_ones(tmp_path, monkeypatch):
     """Scripts get new keys by default. The choice applies to one run and to many."""
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
-    kept_keys.KEYS.clear()
-    monkeypatch.setitem(kept_keys.ERRORS, "bob", TimeoutError)
-    with fa.sync.Node(kept_keys.APP, config) as node:
+    payment_jobs.KEYS.clear()
+    monkeypatch.setitem(payment_jobs.ERRORS, "bob", TimeoutError)
+    with fa.sync.Node(payment_jobs.APP, config) as node:
         command, client = Commands(node.address), node.client
-        client.start(kept_keys.payments, "single", id="pay").wait(30)
+        client.start(payment_jobs.payments, "single", id="pay").wait(30)
         for is_attended, option in ((False, "--keys=keep"), (True, "--keys=new")):
             monkeypatch.setattr(bulk, "is_terminal", lambda _, answer=is_attended: answer)
             for words in (["pay"], ["--where", "id_prefix=pay", "--yes"], ["pay", option]):
                 said = command("retry", *words).stderr
                 assert ("Choose new keys" in said) == (is_attended and option not in words)
                 client.get_handle("pay").wait(30)
-        assert kept_keys.choices_seen() == ("new", "new", "keep", "keep", "keep", "new")
+        assert payment_jobs.choices_seen() == ("new", "new", "keep", "keep", "keep", "new")
         with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
             for address in ("/run?id=pay", "/apply?action=fork&q=pay"):
                 assert 'name="keys" value="keep" checked' in visitor.get(address).text
@@ -317,4 +316,4 @@ def test_people_keep_the_keys_unless_they_choose_new_ones(tmp_path, monkeypatch)
                     done = visitor.send_form(address, action="fork", keys=keys)
                     client.get_handle(done.url.params["id"]).wait(30)
                     client.get_handle("pay").wait(30)
-        assert kept_keys.choices_seen()[6:] == ("keep", "new") * 2
+        assert payment_jobs.choices_seen()[6:] == ("keep", "new") * 2

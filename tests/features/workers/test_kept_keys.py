@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.features.repair.test_kept_keys import APP, choices_seen, failed, payments, two_time_out
+from tests.features.repair.payment_jobs import APP, choices_seen, failed, payments, two_time_out
 
 __all__ = ["two_time_out"]
 
