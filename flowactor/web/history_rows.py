@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from attrs import define, field
 
 from flowactor.protocol.requests import EventView
+from flowactor.web.agent_names import agent_checkpoint, checkpoint_title
 
 _ATTEMPT: Final = re.compile(
     r"(?P<key>.+?) attempt (?P<attempt>\d+)(?:: (?P<error>.*))?", re.DOTALL
@@ -113,6 +114,8 @@ class Row:
     @property
     def title(self) -> str:
         """The name without the branch."""
+        if self.kind == "checkpoint" and (title := checkpoint_title(self.name)) != self.name:
+            return title.partition(": ")[2]  # with the step, the tool's name would not fit
         return self.name.removeprefix(self.branch)
 
     @property
@@ -187,7 +190,8 @@ class DisplayRows:
             case kind if kind.startswith(("step_", "attempt_")):
                 self._step(event)
             case "checkpoint":
-                subject = split_key(detail.partition(": ")[0])[1]
+                of_agent = agent_checkpoint(detail)
+                subject = of_agent.title if of_agent else split_key(detail.partition(": ")[0])[1]
                 row = self._add(detail, "checkpoint", subject, Bar("checkpoint", stamp, stamp))
                 row.outcome, row.result = "done", self._value(event)
             case "child_requested" | "child_refused" | "child_ended":
@@ -232,7 +236,9 @@ class DisplayRows:
         """
         if not (size := len(event.payload)):
             return None
-        room = _SMALL_KEPT_BYTES if size <= _SMALL_BYTES_MAX else _LARGE_KEPT_BYTES
+        # Each step of a chat has the whole conversation, which must not crowd out the answers.
+        is_from_agent = event.kind == "checkpoint" and agent_checkpoint(event.detail)
+        room = _SMALL_KEPT_BYTES if size <= _SMALL_BYTES_MAX or is_from_agent else _LARGE_KEPT_BYTES
         data = event.payload if self._kept_bytes + size <= room else b""
         self._kept_bytes += len(data)
         return Value(data, size, event.kind, name or event.detail, self.count, event.stamp_ns)

@@ -29,6 +29,7 @@ from flowactor.protocol.family import ChildView, FamilyView
 from flowactor.protocol.requests import Ended
 from flowactor.protocol.run_views import RunView, StepView
 from flowactor.security import Role
+from flowactor.web.conversation import conversation_in, streamed_text
 from flowactor.web.graph import graph_of
 from flowactor.web.groups import GROUP_SIZE_MIN, PAGE_PREFIX, Group, Slice, grouped, slice_of
 from flowactor.web.history_rows import DisplayRows, Row, split_key
@@ -112,6 +113,8 @@ def types_of(run: RunView) -> EventTypes:
 _STREAMS_SHOWN: Final = 5
 _VALUES_SHOWN: Final = 20
 """How many of its newest values are shown for each stream."""
+_PIECES_SHOWN: Final = 2000
+"""The same for the text of an agent, in which each value is about one word."""
 _PROMISES_SHOWN: Final = 10
 _FAILED_SHOWN: Final = 10
 """Failed messages of an actor in one page."""
@@ -266,16 +269,34 @@ async def _updates(page: RunPageData) -> Values | None:
 
 
 async def _streams(page: RunPageData) -> Values | None:
+    """The newest values of each stream. The pieces of an agent's text are joined."""
+
+    async def read(name: str, after: int, last: int) -> list[Any]:
+        reader = page.handle.stream_json(name, after=after, follow=False)
+        return [await anext(reader, None) for _ in range(last - after)]
+
     newest: dict[str, str] = {}
+    texts: dict[str, str] = {}
     readable = page.run.calls.streams[:_STREAMS_SHOWN] if page.may_read_values else ()
     for stream in readable:
-        # A stream still has the values after offset ``dropped``, up to ``last``.
-        after = max(stream.dropped, stream.last - _VALUES_SHOWN)
-        reader = page.handle.stream_json(stream.name, after=after, follow=False)
         with suppress(NotFound, Forbidden, UnsealError):  # dropped just now, or encrypted
-            values = [await anext(reader, None) for _ in range(stream.last - after)]
+            # A stream still has the values after offset ``dropped``, up to ``last``.
+            after = max(stream.dropped, stream.last - _VALUES_SHOWN)
+            values = await read(stream.name, after, stream.last)
             newest[stream.name] = " ".join(json.dumps(each, ensure_ascii=False) for each in values)
-    return {"newest": newest} if page.run.calls.streams else None
+            if streamed_text(values) is not None:
+                start = max(stream.dropped, stream.last - _PIECES_SHOWN)
+                if text := streamed_text(await read(stream.name, start, after) + values):
+                    texts[stream.name] = f"… {text}" if start else text
+    return {"newest": newest, "texts": texts} if page.run.calls.streams else None
+
+
+async def _agent(page: RunPageData) -> Values | None:
+    """One page of an agent's conversation. An open run shows its last page by default."""
+    entries = conversation_in(page.history)
+    name = f"{PAGE_PREFIX}agent"
+    number = page.visit.number(name) or (1 if page.ended else len(entries))
+    return {"entries": slice_of(entries, name, number, _MEMBERS_SHOWN)} if entries else None
 
 
 async def _failure(page: RunPageData) -> Values | None:
@@ -365,6 +386,7 @@ PANELS: Final = (
     Panel("failure", "Failure", _failure),
     Panel("failed", "Failed messages", _failed),
     Panel("data", "Input and result", _data),
+    Panel("agent", "Agent", _agent),
     Panel("awaited", "Waits for other runs", _awaited),
     Panel("messages", "Undelivered messages", _messages),
     Panel("family", "Parent and children", _family),

@@ -19,6 +19,7 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import decode_attributes, text_of
 from flowactor.protocol.group_health import node_state
 from flowactor.protocol.run_views import RunView
+from flowactor.web.agent_names import checkpoint_title
 from flowactor.workflow import failure_lines, summary
 
 _UNITS: Final = ((86_400, "d"), (3_600, "h"), (60, "min"))
@@ -182,6 +183,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "ago": ago,
     "attributes": attributes,
     "arguments": arguments,
+    "checkpoint_title": checkpoint_title,
     "cut": cut,
     "date_time": date_time,
     "duration": duration,
