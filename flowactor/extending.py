@@ -26,7 +26,7 @@ from flowactor.protocol import outboxes
 from flowactor.protocol.run_views import RunView
 from flowactor.steps.django_connections import django_surroundings, leave_django_connections
 from flowactor.steps.inline_calls import OUTSIDE_BODY
-from flowactor.workflow.definition import as_job
+from flowactor.workflow.definition import as_job, definition_of
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.readings import MISSING_CODE, park
@@ -70,6 +70,7 @@ __all__ = [
     "make_delta",
     "may_store_deltas",
     "members_of",
+    "offer_steps",
     "on_change",
     "repeatable",
     "repeatable_run_id",
@@ -148,6 +149,11 @@ def handler_identity() -> str:
     if (task := scheduler.task) is None:
         raise WorkflowMisuse("handler_identity works only in an async handler")
     return scheduler.identity_of(task, (task.path, "handler", 0)).hex()
+
+
+def offer_steps(workflow: object, *steps: object) -> None:
+    """Let the workers whose app has this workflow execute these steps, which users cannot list."""
+    object.__setattr__(definition_of(workflow), "steps", steps)
 
 
 def require_code(find: Callable[[], T]) -> T | None:

@@ -84,12 +84,17 @@ class Answers:
                     waiting.pop(getattr(part, "tool_call_id", ""), None)
         if not waiting:
             return
+        # Approved calls run before the first request, which would be too late to notice a new name.
+        for other in list(self._agents.values()):
+            if self._with_results(other, waiting):
+                await self._wait_for_start(other)
         info = fa.step_info()
         if info.attempt > 1 or info.original_run_id:
             self._doubtful, self._old_tools = waiting, notes[-1].get("tools")
         if notes[-1]:
             is_own = notes[-1]["run"] == self._run
-            salt = "" if is_own else await fa.compute(f"{self.agent}__key_salt", _salt)
+            name = f"keys of the approved calls {digest(notes[-1]['calls'])}"
+            salt = "" if is_own else await fa.compute(name, _salt)
             self.keys.resume(notes, salt)
             if context.prompt is not None:
                 self.keys.restart("")
@@ -158,17 +163,16 @@ class Answers:
 
         Unless it is the only run in its scope, pending results may belong to a later run.
         """
-        if is_only_run:
-            for records in self._agents.values():
-                self._check_results(records)
-        passed = self._changed_calls()
+        passed = dict(self._doubtful) if is_only_run else self._changed_calls()
         if not is_deferred:
             for answer in self._records.pending_answers(self.scope):
                 if answer.note.get("base") == self.keys.base:
                     passed |= {part["tool_call_id"]: part["tool_name"] for part in answer.calls}
-        for call_id, tool in passed.items():
-            if any(self.scope.is_pending(*x) for x in self._records.calls_with(tool, call_id)):
-                raise self._passed_over(f"the tool call {tool}:{call_id} has already run")
+        if calls := self._with_results(self._records, passed):
+            raise self._passed_over(f"the tool call {calls[0]} has already run")
+        if is_only_run:
+            for records in self._agents.values():
+                self._check_results(records)
         await self._withdraw_refusal()
 
     async def fail(self, error: Exception) -> None:
@@ -229,8 +233,18 @@ class Answers:
         # If both agents were there before, the other may still have been a fallback for this one.
         is_listed = any(self.agent in each.note.get("agents", ()) for each in pending)
         repeats_a_call = _signatures([answer]) & _signatures(pending)
-        if (self._records.answers or is_listed) and not repeats_a_call:
-            return
+        if repeats_a_call or not (self._records.answers or is_listed):
+            await self._wait_for_start(other)
+
+    def _with_results(self, records: AgentRecords, calls: dict[str, str]) -> list[str]:
+        """The given calls that have a pending result, as ``tool:id``."""
+        return [
+            f"{tool}:{call_id}"
+            for call_id, tool in calls.items()
+            if any(self.scope.is_pending(*place) for place in records.calls_with(tool, call_id))
+        ]
+
+    async def _wait_for_start(self, other: AgentRecords) -> None:
         try:
             async with asyncio.timeout(_START_SECONDS_MAX):
                 await other.has_started.wait()

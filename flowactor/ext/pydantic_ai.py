@@ -101,6 +101,7 @@ from flowactor.extending import (
     finishing_calls,
     handler_identity,
     is_retryable,
+    offer_steps,
 )
 
 __all__ = [
@@ -813,7 +814,10 @@ def _build(
         cls.run.__defaults__ = ("",)  # a start without dependencies is refused
     if idle_seconds:
         cls.say = fa.update(cls.say)
-    return fa.workflow(name=name, version=version)(cls)
+    workflow = fa.workflow(name=name, version=version)(cls)
+    if step.on:
+        offer_steps(workflow, step)
+    return workflow
 
 
 @contextmanager

@@ -27,6 +27,8 @@ from flowactor.extending import finishing_calls
 
 _MARK: Final = "flowactor_call"
 """The key in a checkpoint's metadata that names the call of ``invoke`` which wrote it."""
+_RETRIED_NODES: Final = "__flowactor_retried_nodes"
+"""The option from which ``fa.compute`` learns the names of the nodes with a retry policy."""
 _NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
 """The task id under which LangGraph stores the writes of a ``Command``."""
 _INTERRUPT_ID: Final = re.compile(r"[0-9a-f]{32}")
@@ -157,13 +159,25 @@ async def _continue(
         if isinstance(given, Command):
             given = _rest_of(given, first, await progress())
     config = config | {"metadata": {**config.get("metadata", {}), _MARK: first.mark}}
+    config["configurable"] = {**config["configurable"], _RETRIED_NODES: _retried_nodes(graph)}
     async with finishing_calls() as calls:  # LangGraph cancels the nodes beside one that fails
         try:
             return await graph.ainvoke(given, config, context=context, durability="sync")
         except TimeoutError as error:
-            if graph.step_timeout and error.args == ("Timed out",):  # it has no class of its own
+            # LangGraph adds a note to the errors of nodes, but not to its own timeout.
+            if graph.step_timeout and not hasattr(error, "__notes__"):
                 await calls.cancel()
             raise
+
+
+def _retried_nodes(graph: _Graph) -> list[str]:
+    graphs = [graph, *(x for _, x in graph.get_subgraphs(recurse=True) if isinstance(x, Pregel))]
+    return [
+        name
+        for each in graphs
+        for name, node in each.nodes.items()
+        if node.retry_policy or each.retry_policy
+    ]
 
 
 async def _check_not_begun(graph: _Graph, latest: RunnableConfig, mark: str) -> None:

@@ -333,6 +333,13 @@ class Checkpoints:
                 " with new idempotency keys, because this run began before flowactor 0.8.0",
                 name.rpartition("@")[0],
             )
+        if task.retried_parent:
+            _LOGGER.warning(
+                "The LangGraph node %s runs a subgraph again. If its retry_policy has caused that,"
+                " the subgraph's calls of fa.compute are repeated with new idempotency keys. Move"
+                " the policy to the nodes of the subgraph, or let the step retry",
+                task.retried_parent,
+            )
         if start is not None or name not in tasks.latest:
             tasks.latest[name] = self._inner(name.translate(_ESCAPES), task.name)
         names = tasks.latest[name]._names  # noqa: SLF001  # the same class

@@ -11,8 +11,12 @@ from typing import Final, NamedTuple
 
 _INVOKE_MARK: Final = "flowactor_call"
 """The key in a graph's metadata that names the call of ``flowactor.ext.langgraph.invoke``."""
+_RETRIED_NODES: Final = "__flowactor_retried_nodes"
+"""The option in which ``invoke`` lists the nodes that have a retry policy."""
 
 _TASK_ID: Final = re.compile(r":[0-9a-f-]{36}")
+_LATER_SUBGRAPH: Final = re.compile(r"([^|]+):[0-9a-f-]{36}\|\d+(?=\||$)")
+"""In a namespace, a number follows the task that runs a subgraph for a second or later time."""
 
 
 class GraphTask(NamedTuple):
@@ -23,12 +27,15 @@ class GraphTask(NamedTuple):
         old_name: the name in runs from version 0.7.0 and earlier, which differs in each retry.
         task_id: LangGraph's id, which may differ between the attempts of a step.
         execution: tells the executions of the task apart.
+        retried_parent: a node with a retry policy that runs this task's graph, and has run a graph
+            before. LangGraph does not show whether that was in an earlier try of the node.
     """
 
     name: str
     old_name: str
     task_id: object
     execution: tuple[object, ...]
+    retried_parent: str
 
 
 def graph_task() -> GraphTask | None:
@@ -55,6 +62,13 @@ def graph_task() -> GraphTask | None:
         return f"{metadata.get('langgraph_node')}@{digest}"
 
     attempt = getattr(execution, "node_attempt", 1)
-    # The tasks of a subgraph are at their first attempt again when the node around them is retried.
+    # A task that is resumed after an interrupt is at its first attempt again.
     began = getattr(execution, "node_first_attempt_time", None)
-    return GraphTask(name(1), name(attempt), getattr(execution, "task_id", None), (attempt, began))
+    retried = (x for x in _LATER_SUBGRAPH.findall(parents) if x in options.get(_RETRIED_NODES, ()))
+    return GraphTask(
+        name(1),
+        name(attempt),
+        getattr(execution, "task_id", None),
+        (attempt, began),
+        next(retried, ""),
+    )

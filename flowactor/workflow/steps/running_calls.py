@@ -46,6 +46,12 @@ def _current_task() -> _Task | None:
         return None
 
 
+def _hides_cancellation(task: _Task) -> bool:
+    """True if a library has turned the task's cancellation into the error that is being handled."""
+    # Before Python 3.13, a ``TaskGroup`` that fails may leave its own cancellation in the count.
+    return task.cancelling() > isinstance(sys.exception(), ExceptionGroup)
+
+
 def _report_unfinished(names: Iterable[str]) -> None:
     info = step_info()
     _LOGGER.warning(
@@ -88,7 +94,7 @@ class RunningCalls:
         if body is None or not self._tasks:
             return
         try:
-            if not body.cancelling():
+            if not _hides_cancellation(body):
                 async with asyncio.timeout(FINISH_SECONDS_MAX):
                     await self._until(lambda: not self._tasks)
         except TimeoutError:
@@ -122,6 +128,7 @@ class FinishingCalls:
         self._opener: Final = opener
         self._covers: Final = covers
         self._graph_task: Final = graph_task()
+        self._earlier_error: Final = sys.exception()  # the block may be in an ``except`` clause
         # The calls that have not ended, including those of the blocks inside this one.
         self._running: Final[set[_Call]] = set()
         self._left: Final[list[_Call]] = []
@@ -172,9 +179,11 @@ class FinishingCalls:
         """
         canceller = _current_task()
         is_passed_on = canceller is not None and canceller.cancelling()
-        if node == self._graph_task or is_passed_on or canceller is self._opener:
+        if node == self._graph_task or is_passed_on:
             return False
-        return graph_task() == node or isinstance(sys.exception(), TimeoutError)
+        error = sys.exception()
+        is_new_timeout = isinstance(error, TimeoutError) and error is not self._earlier_error
+        return is_new_timeout or graph_task() == node
 
     def _add(self, call: _Call) -> None:
         self._running.add(call)
@@ -251,7 +260,7 @@ async def finishing_calls(covers: Callable[[str], bool] = bool) -> AsyncIterator
     try:
         yield block
     except Exception:
-        if not opener.cancelling():  # a library may have turned a cancellation into an error
+        if not _hides_cancellation(opener):
             await block.finish()
         raise
     finally:
