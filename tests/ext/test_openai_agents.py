@@ -8,9 +8,11 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 from agents import Agent, OpenAIResponsesModel, RunConfig, Runner, function_tool
+from agents.testing import ScriptedModel, assistant_message, function_call
 from openai import AsyncOpenAI, InternalServerError
 
 import flowactor as fa
+from flowactor.extending import finishing_calls
 from flowactor.testing import step_attempt
 from tests.docs.blocks import DOCS, save_files
 
@@ -49,7 +51,7 @@ def server():
         mock.shutdown()
 
 
-def test_a_retry_repeats_only_the_failed_request(recorded, server):
+def test_a_retry_repeats_only_the_failed_request(recorded, server, caplog):
     """Parallel tools run once with keys of their own, and the model gets the same input again."""
     keys, second_is_done = [], asyncio.Event()
 
@@ -76,6 +78,48 @@ def test_a_retry_repeats_only_the_failed_request(recorded, server):
     assert failed == repeated
     assert [item["output"] for item in repeated["input"][-2:]] == ["refund 1", "refund 2"]
     assert len(set(keys)) == len(keys) == 2
+    assert "other arguments" not in caplog.text
+
+
+async def run_tools(recorded, *tools):
+    calls = [function_call(tool.name, {}, call_id=tool.name) for tool in tools]
+    model = ScriptedModel([calls, [assistant_message("done")]])
+    agent = recorded(Agent(name="support", model=model, tools=list(tools)))
+    async with finishing_calls():
+        await Runner.run(agent, "go", run_config=RunConfig(tracing_disabled=True))
+
+
+@pytest.mark.parametrize("timeout", [None, 60])
+def test_a_final_error_stays_final_and_lets_its_sibling_finish(recorded, timeout):
+    """The refund takes longer than the SDK waits for a cancelled tool."""
+    has_begun = asyncio.Event()
+
+    @function_tool(timeout=timeout)
+    async def refund() -> str:
+        has_begun.set()
+        await asyncio.sleep(0.5)
+        return "refunded"
+
+    @function_tool(failure_error_function=None)
+    async def charge() -> str:
+        await has_begun.wait()
+        raise fa.NonRetryableError("declined")
+
+    with step_attempt() as step, pytest.raises(fa.NonRetryableError, match="declined"):
+        asyncio.run(run_tools(recorded, refund, charge))
+    assert step.checkpoints["refund refund"] == "refunded"
+
+
+def test_the_timeout_of_a_tool_is_recorded(recorded):
+    """The model has been told of it, so a retry must not call the tool again."""
+
+    @function_tool(timeout=0.01)
+    async def search() -> None:
+        await asyncio.sleep(600)
+
+    with step_attempt() as step:
+        asyncio.run(run_tools(recorded, search))
+    assert "timed out" in step.checkpoints["search search"]
 
 
 def test_what_is_not_recorded_is_refused(recorded):

@@ -1,6 +1,9 @@
 """Conversations that live in one run."""
 
+import asyncio
 import json
+import queue
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from random import Random
 
@@ -10,7 +13,7 @@ from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import FunctionModel
 
 import flowactor as fa
-from flowactor.ext.pydantic_ai import Durable, chat_workflow
+from flowactor.ext.pydantic_ai import Durable, TurnStopped, chat_workflow
 
 
 @dataclass
@@ -23,7 +26,7 @@ async def respond(messages, _):
     part = messages[-1].parts[0]
     if part.content == "fail":
         raise fa.NonRetryableError("the model is down")
-    if part.content in ("order", "pay"):
+    if part.content in ("order", "pay", "brew"):
         return ModelResponse([ToolCallPart(part.content, {})])
     is_result = part.part_kind == "tool-return"
     return ModelResponse([TextPart(f"{part.content} cups" if is_result else str(len(messages)))])
@@ -43,19 +46,38 @@ async def pay(context: RunContext[Basket]) -> int:
     return context.deps.cups
 
 
+EVENTS = queue.SimpleQueue()
+
+
+@agent.tool
+async def brew(context: RunContext[Basket]) -> None:
+    context.deps.cups += 10
+    EVENTS.put("began")
+    try:
+        await asyncio.sleep(600)
+    finally:
+        EVENTS.put("stopped")
+
+
+@fa.step
+async def announce(approval: object) -> None:
+    EVENTS.put("began")
+
+
 @fa.step
 async def approve(approval: object) -> None:
     await fa.step_client().resolve(approval.token, True)
 
 
 Chat = chat_workflow(agent, notify=approve)
+Patient = chat_workflow(agent, name="patient", notify=announce)
 Brief = chat_workflow(agent, name="brief", idle_timeout=0.01)
 
 
 @pytest.fixture
 def node(tmp_path):
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
-    with fa.sync.Node(fa.App([Chat, Brief]), config) as node:
+    with fa.sync.Node(fa.App([Chat, Brief, Patient]), config) as node:
         yield node
 
 
@@ -70,6 +92,23 @@ def test_a_chat_keeps_its_messages_and_deps(node, monkeypatch):
     assert said == ["2 cups", "2 cups", "15"]
     assert len(json.loads(chat.query(Chat.messages))) == 16
     assert "continued as new" in [event.detail for event in chat.history()]
+
+
+@pytest.mark.parametrize("prompt", ["brew", "pay"])
+def test_a_turn_can_be_stopped(node, prompt):
+    """It is running a tool, or waiting for an approval. The earlier turns and deps are kept."""
+    chat = node.client.start(Patient.run, Basket())
+    assert (chat.update(Patient.say, "order"), chat.update(Patient.stop)) == ("1 cups", False)
+    with ThreadPoolExecutor() as pool:
+        turn = pool.submit(chat.update, Patient.say, prompt, timeout=60)
+        assert (EVENTS.get(timeout=60), chat.update(Patient.stop)) == ("began", True)
+        assert isinstance(turn.exception().__cause__, TurnStopped)
+    if prompt == "brew":
+        assert EVENTS.get(timeout=60) == "stopped"
+    assert chat.query(Patient.approvals) == []
+    assert [chat.update(Patient.say, text) for text in ("hi", "order")] == ["5", "2 cups"]
+    chat.cancel()
+    assert chat.wait(60).status is fa.RunStatus.CANCELLED
 
 
 def test_an_idle_chat_ends(node):

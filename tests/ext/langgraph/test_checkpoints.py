@@ -6,7 +6,9 @@ from contextlib import suppress
 from typing import Annotated, TypedDict
 
 import pytest
+from attrs import evolve
 from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.errors import NodeTimeoutError
 from langgraph.func import entrypoint, task
 from langgraph.graph import END, START, StateGraph
 from langgraph.types import Command, RetryPolicy, Send, interrupt
@@ -14,6 +16,8 @@ from langgraph.types import Command, RetryPolicy, Send, interrupt
 import flowactor as fa
 from flowactor.ext.langgraph import invoke
 from flowactor.testing import step_attempt
+from flowactor.workflow.steps.calls import described_by
+from flowactor.workflow.steps.checkpoints import Checkpoints
 
 
 class State(TypedDict):
@@ -95,7 +99,7 @@ def run(body):
 
 @pytest.mark.parametrize("fails_at", [2, pytest.param(3, marks=pytest.mark.long)])
 @pytest.mark.parametrize("build", [sequence, parallel, loop, sends, subgraphs, questions])
-def test_a_resumed_graph_pays_once_and_mixes_nothing_up(build, fails_at):
+def test_a_resumed_graph_pays_once_and_mixes_nothing_up(build, fails_at, caplog):
     """A retry makes the same calls, with the same results, as an attempt that never fails."""
 
     def outcome(model):
@@ -110,6 +114,8 @@ def test_a_resumed_graph_pays_once_and_mixes_nothing_up(build, fails_at):
         return run(body), sorted(model.paid)
 
     assert outcome(Model(fails_at)) == outcome(Model(0))
+    assert "fa.compute('thread'" not in caplog.text
+    assert "fa.compute('langgraph" not in caplog.text
 
 
 @pytest.mark.parametrize("build", [sequence, parallel, subgraphs])
@@ -147,3 +153,107 @@ def test_a_node_that_langgraph_has_retried():
     builder = StateGraph(State).add_node("n", node, retry_policy=policy).add_edge(START, "n")
     graph = builder.compile(checkpointer=InMemorySaver())
     assert run(lambda: invoke(graph, {"log": []}, "thread")) == {"log": ["second"]}
+
+
+class SlowWarehouse(ConnectionError, TimeoutError):
+    """A node's own timeout must not be taken for a timeout of its siblings."""
+
+
+class Bank:
+    """A payment, and a look-up that fails once while the payment is running."""
+
+    def __init__(self, seconds=0.05):
+        self._seconds, self._events, self._errors = seconds, [], [SlowWarehouse()]
+
+    async def _pay(self):
+        self._events.append("began")
+        try:
+            await asyncio.sleep(self._seconds)
+        except asyncio.CancelledError:
+            self._events.append("cancelled")
+            raise
+
+    async def pay(self, state):
+        await fa.compute("pay", self._pay)
+
+    async def look_up(self, state):
+        while not self._events:  # noqa: ASYNC110  # each attempt has another event loop
+            await asyncio.sleep(0)
+        if self._errors:
+            raise self._errors.pop()
+
+
+def only(node, **options):
+    return StateGraph(State).add_node("n", node, **options).add_edge(START, "n")
+
+
+def with_timeout(kind, node, seconds):
+    async def wait_for(state):
+        await asyncio.wait_for(node(state), seconds)
+
+    async def timeout(state):
+        async with asyncio.timeout(seconds):
+            await asyncio.gather(node(state))
+
+    limited = {"wait_for": wait_for, "timeout": timeout}.get(kind, node)
+    return only(limited, timeout=seconds if kind == "node" else None)
+
+
+@pytest.mark.parametrize("kind", ["none", "wait_for", "timeout", "node"])
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_failing_node_lets_the_call_of_its_sibling_finish(kind, is_nested):
+    """A timeout that has not expired makes no difference, and neither does a subgraph."""
+    bank = Bank()
+    builder = with_timeout(kind, bank.pay, 60)
+    builder = only(builder.compile()) if is_nested else builder
+    graph = (
+        builder.add_node("other", bank.look_up).add_edge(START, "other").compile(InMemorySaver())
+    )
+    graph.step_timeout = 60
+    run(lambda: invoke(graph, {"log": []}, "thread"))
+    assert bank._events == ["began"]
+
+
+@pytest.mark.parametrize("kind", ["wait_for", "timeout", "node", "graph"])
+def test_a_timeout_interrupts_a_call(kind, caplog):
+    """The graph does not wait for the call, which would end with a warning."""
+    bank = Bank(600)
+    graph = with_timeout(kind, bank.pay, 0.1).compile(InMemorySaver())
+    graph.step_timeout = 0.1 if kind == "graph" else None
+    with step_attempt(), pytest.raises((TimeoutError, NodeTimeoutError)):
+        asyncio.run(invoke(graph, {"log": []}, "thread"))
+    assert bank._events.count("began") == bank._events.count("cancelled")
+    assert "has waited" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("shape", "level"), [("plain", 11), ("gather", 11), ("subgraph", 11), ("plain", 10)]
+)
+def test_the_retry_policy_of_a_node_pays_once(shape, level, caplog):
+    """The payment may still be running when the retry begins. A repetition gets a warning."""
+    bank = Bank()
+
+    async def plain(state):
+        await bank.pay(state)
+        await bank.look_up(state)
+
+    async def gather(state):
+        await asyncio.gather(bank.pay(state), bank.look_up(state))
+
+    node = {"plain": plain, "gather": gather, "subgraph": only(plain).compile()}[shape]
+    policy = RetryPolicy(initial_interval=0, jitter=False)
+    graph = only(node, retry_policy=policy).compile(InMemorySaver())
+    with step_attempt(), described_by(evolve(fa.step_info(), checkpoints=Checkpoints(level))):
+        asyncio.run(invoke(graph, {"log": []}, "thread"))
+    repeats = level == 10 or shape == "subgraph"
+    assert (len(bank._events), "new idempotency keys" in caplog.text) == (1 + repeats, repeats)
+
+
+def test_a_graph_that_is_invoked_twice_pays_twice():
+    """Without a checkpointer, its tasks have the same names, but they are not retries."""
+    bank = Bank(0)
+    graph = only(bank.pay).compile()
+    with step_attempt():
+        for _ in range(2):
+            asyncio.run(graph.ainvoke({"log": []}))
+    assert len(bank._events) == 2

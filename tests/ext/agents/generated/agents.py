@@ -1,0 +1,250 @@
+"""Builds the agent of a generated conversation, as it is deployed in one phase."""
+
+import asyncio
+import gc
+import secrets
+import time
+from typing import TypedDict
+
+from langgraph.graph import START, StateGraph
+from pydantic_ai import Agent, DeferredToolRequests, ModelHTTPError, ModelRetry, RunContext
+from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
+from pydantic_ai.models.function import DeltaToolCall, FunctionModel
+from pydantic_ai.toolsets import FunctionToolset
+
+import flowactor as fa
+from flowactor._support.lazy_names import import_everything
+from flowactor.ext.langgraph import Saver, invoke
+from flowactor.ext.pydantic_ai import Durable, _Prompt, agent_workflow, chat_workflow
+from flowactor.extending import decode_value, encode_value
+from flowactor.testing import step_attempt
+from tests.ext.agents.generated.conversations import ATTEMPTS, TIMEOUT_SECONDS, Conversation
+from tests.processes import warm
+
+HANG_SECONDS = {"kill": 5, "timeout": 600, "stop": 600}
+THREAD_SECONDS_MAX = TIMEOUT_SECONDS + 1
+
+
+class State(TypedDict):
+    output: str
+
+
+def new_id(number):
+    """A random id, as providers give them, from which a tool can tell the intended call."""
+    return f"{number}_{secrets.token_hex(8)}"
+
+
+def number_in(call_id):
+    return int(call_id.partition("_")[0])
+
+
+def this_attempt():
+    info = fa.step_info()
+    return f"<{info.run_id[:8]} {info.name} {info.attempt}>"
+
+
+class Release:
+    def __init__(self, conversation: Conversation, phase: str):
+        self.conversation, self.phase = conversation, phase
+        self.deploy = conversation.deploy if phase in ("deploy", "restore") else ""
+
+    def write(self, kind, **details):
+        self.conversation.write(kind, phase=self.phase, **details)
+
+    # -- the model, which asks for each call until it has seen its result
+
+    async def respond(self, messages, info):
+        parts = [part for message in messages for part in message.parts]
+        prompts = (str(x.content) for x in parts if x.part_kind == "user-prompt")
+        turn = max(int(prompt) for prompt in prompts if prompt.isdigit())
+        returns = (x for x in parts if x.part_kind == "tool-return" and x.content == "done")
+        done = {number_in(part.tool_call_id) for part in returns}
+        tried = {number_in(x.tool_call_id) for x in parts if x.part_kind == "tool-call"}
+        self.write("request", done=sorted(done), attempt=this_attempt())
+        self.fail_if_planned(
+            sum(x.turn < turn or x.number in done for x in self.conversation.calls)
+        )
+        asked = []
+        for call in self.conversation.next_calls(turn, done, self.phase):
+            tool = next(each for each in info.function_tools if each.name.startswith(call.tool))
+            arguments = dict.fromkeys(tool.parameters_json_schema["required"], call.cents)
+            if call.has_typo and call.number not in tried:
+                arguments["cents"] = "a few"
+            asked.append(ToolCallPart(tool.name, arguments, new_id(call.number)))
+        return ModelResponse(asked or [TextPart("Yo" if "casual" in info.instructions else "Dear")])
+
+    def fail_if_planned(self, finished):
+        for after, status in self.conversation.errors.items():
+            if finished >= after and not self.conversation.events(kind="model error"):
+                self.write("model error")
+                raise ModelHTTPError(status, "scripted")
+        after, status = self.conversation.outage
+        if status and self.phase == "first" and finished >= after:
+            self.write("outage")
+            headers = {"retry-after": "3000"} if status == 429 else {}
+            raise ModelHTTPError(status, "scripted", headers=headers)
+
+    async def stream(self, messages, info):
+        for index, part in enumerate((await self.respond(messages, info)).parts):
+            if isinstance(part, TextPart):
+                yield part.content
+            else:
+                name, arguments = part.tool_name, part.args_as_json_str()
+                yield {index: DeltaToolCall(name, arguments, tool_call_id=part.tool_call_id)}
+
+    # -- the tools
+
+    def begin(self, number):
+        """Have the call's effect, and return how long its answer takes."""
+        call = self.conversation.calls[number]
+        is_first = self.phase == "first" and not self.conversation.events(call=number)
+        hangs = call.hangs if is_first else ""
+        key = fa.step_info().idempotency_key
+        self.write("effect", call=number, attempt=this_attempt(), key=key, hangs=hangs)
+        return HANG_SECONDS.get(hangs, call.seconds)
+
+    def finish(self, number):
+        raised = len(self.conversation.events(kind="raised", call=number))
+        if self.phase == "first" and raised < self.conversation.calls[number].raises:
+            self.write("raised", call=number, attempt=this_attempt())
+            raise ConnectionError(f"{this_attempt()} the answer of the bank was lost")
+        return "done"
+
+    def pay_in_thread(self, number):
+        time.sleep(min(self.begin(number), THREAD_SECONDS_MAX))
+        return self.finish(number)
+
+    async def pay(self, number):
+        try:
+            await asyncio.sleep(self.begin(number))
+        except asyncio.CancelledError:
+            self.write("cancelled", call=number)
+            raise
+        return self.finish(number)
+
+    async def delegate(self, number):
+        """Let another agent make the payment."""
+
+        async def respond(messages, _):
+            call = ToolCallPart("pay", {}, new_id(number))
+            return ModelResponse([TextPart("done") if messages[1:] else call])
+
+        async def pay() -> str:
+            return await self.pay(number)
+
+        clerk = Agent(FunctionModel(respond), name="clerk", tools=[pay], capabilities=[Durable()])
+        return (await clerk.run("pay")).output
+
+    def tool(self, kind, change):
+        async def run(context):
+            number = number_in(context.tool_call_id)
+            if kind == "plain":
+                return await asyncio.to_thread(self.pay_in_thread, number)
+            if kind == "nested":
+                return await fa.compute("bank", lambda: self.pay(number))
+            return await (self.delegate if kind == "delegating" else self.pay)(number)
+
+        def plain(context: RunContext, cents: int) -> str:
+            return self.pay_in_thread(number_in(context.tool_call_id))
+
+        async def usual(context: RunContext, cents: int) -> str:
+            return await run(context)
+
+        async def required(context: RunContext, cents: int, order: int) -> str:
+            return await run(context)
+
+        async def optional(context: RunContext, cents: int, order: int = 0) -> str:
+            return await run(context)
+
+        changed = {"required parameter": required, "optional parameter": optional}
+        return changed.get(change, plain if kind == "plain" else usual)
+
+    # -- the agent and its workflow
+
+    def agent(self):
+        conversation, deploy = self.conversation, self.deploy
+        toolsets = [FunctionToolset(id=name, max_retries=3) for name in ("shop", "billing")]
+        for kind in sorted({call.tool for call in conversation.calls}):
+            change = deploy if kind == conversation.changed_tool else ""
+            toolsets[change == "other toolset"].add_function(
+                self.tool(kind, change),
+                name=kind + "_v2" * (change == "renamed tool"),
+                sequential=kind == "sequential",
+                requires_approval=kind == "approved" or change == "approval",
+            )
+        is_bad = self.phase == "first" and "bad prompt" in conversation.kinds
+        agent = Agent(
+            FunctionModel(self.respond, stream_function=self.stream),
+            name="helpdesk" if deploy == "renamed agent" else "support",
+            instructions="Be casual." if is_bad else "Be kind." * (1 + (deploy == "prompt")),
+            toolsets=toolsets,
+            output_type=[str, DeferredToolRequests],
+            capabilities=[Durable(stream=conversation.streams != (deploy == "streaming"))],
+        )
+
+        @agent.output_validator
+        async def is_polite(text):
+            if text == "Yo":
+                raise ModelRetry("That is not our house style.")
+            return text
+
+        return agent
+
+    def graph(self, agent):
+        """The agent runs beside a node that fails once, while a tool is probably running."""
+
+        async def talk(state: State):
+            return {"output": (await agent.run("0")).output}
+
+        async def look_up(state: State):
+            if "raise" in self.conversation.kinds and not self.conversation.events(kind="node"):
+                while not self.conversation.events(kind="effect"):  # noqa: ASYNC110
+                    await asyncio.sleep(0.02)
+                self.write("node")
+                raise ConnectionError(f"{this_attempt()} the warehouse did not answer")
+
+        builder = StateGraph(State).add_node(talk).add_node(look_up)
+        return builder.add_edge(START, "talk").add_edge(START, "look_up").compile(Saver())
+
+    def workflow(self):
+        conversation, agent = self.conversation, self.agent()
+        retry = fa.RetryPolicy(initial_interval=0.02, maximum_attempts=ATTEMPTS)
+        options = {"name": conversation.name, "retry": retry}
+        if conversation.on_worker:
+            options["on"] = "agents"
+        if "timeout" in conversation.kinds:
+            options["start_to_close"] = TIMEOUT_SECONDS
+        if conversation.has_approvals:
+            build = chat_workflow if conversation.host == "chat" else agent_workflow
+            return build(agent, **options)
+
+        @fa.step(loop="asyncio", **options)
+        async def step(prompt: str) -> None:
+            if conversation.host == "graph":
+                await invoke(self.graph(agent), {"output": ""}, conversation.name)
+            else:
+                for turn in range(conversation.turns):
+                    await agent.run(str(turn))
+
+        return step
+
+
+def warm_up():
+    """Fill the caches of the libraries, which would take each new process several seconds."""
+
+    async def tool() -> str:  # a plain tool would start a thread before the fork
+        return "done"
+
+    import_everything()
+    for stream in (False, True):
+        agent = Agent("test", name="warm", tools=[tool], capabilities=[Durable(stream=stream)])
+        with step_attempt():
+            asyncio.run(agent.run("hello")).all_messages_json()
+    for hint in (_Prompt, _Prompt | None):
+        decode_value(encode_value("hello", hint), hint)
+    gc.freeze()
+
+
+if __name__ == "__main__":  # nodes and workers are forked from here
+    warm_up()
+    warm.main()
