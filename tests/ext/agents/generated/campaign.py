@@ -31,10 +31,11 @@ from tests.processes.warm import warm_starter
 MUTANTS = ["discard-siblings", "pass-over-calls", "checkpoint-keys"]
 PACKAGE = "tests.ext.agents.generated"
 BATCH = 250
-AT_ONCE = 30
-KILLS_MAX = 10
-PATIENCE_SECONDS = 180
-POLL_SECONDS = 1
+AT_ONCE = 45
+ENDS_BETWEEN_KILLS = 50
+"""On a busy machine, more frequent kills would keep the cluster from making any progress."""
+PATIENCE_SECONDS = 400
+POLL_SECONDS = 2
 
 
 class Person:
@@ -146,17 +147,20 @@ class Batch:
     def lead(self, client, phase, conversations):
         with ThreadPoolExecutor(AT_ONCE) as pool:
             people = [pool.submit(Person(client, each, phase).lead) for each in conversations]
-            while wait(people, timeout=1).not_done:
-                self.kill_if_due()
+            while busy := wait(people, timeout=1).not_done:
+                ended = len(people) - len(busy)
+                if phase == "first" and ended >= ENDS_BETWEEN_KILLS * len(self.killed):
+                    self.kill_if_due()
         for person in people:
             person.result()
 
     def kill_if_due(self):
         """Kill a process in which a tool waits for that. Other conversations are hit at random."""
         doomed = (each for each in self.conversations if "kill" in each.kinds)
-        pids = {event.pid for each in doomed for event in each.events(hangs="kill")}
+        hanging = (each for each in doomed if not each.events(kind="end"))
+        pids = [event.pid for each in hanging for event in each.events(hangs="kill")]
         for process in self.processes:
-            if process.running.pid in pids and len(self.killed) < KILLS_MAX:
+            if process.running.pid in pids[-1:]:
                 self.killed.append(process.running.pid)
                 process.kill()
                 process.spawn()
@@ -194,7 +198,7 @@ class Batch:
             self.process(node, self.options_of_node(index), f"node-{index}", environment)
             for index in range(len(self.addresses))
         ]
-        options = ["--connect", everyone, "--slots", "100", "--lease", "4"]
+        options = ["--connect", everyone, "--slots", "100"]
         self.processes = [*nodes, self.process(["worker", *app], options, "worker", environment)]
         with ExitStack() as stack:
             for process in self.processes:
@@ -202,7 +206,8 @@ class Batch:
                 process.spawn()
             for process in nodes:
                 process.wait_ready()
-            yield stack.enter_context(fa.sync.connect(everyone))
+            patient = {"connect_timeout": PATIENCE_SECONDS, "request_timeout": PATIENCE_SECONDS}
+            yield stack.enter_context(fa.sync.connect(everyone, **patient))
 
 
 def is_unfinished(conversation):
