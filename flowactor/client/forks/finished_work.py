@@ -176,7 +176,9 @@ class RunWork:
     def runs_of(self, child: Send) -> set[str]:
         """The ids of the runs that the history knows as this child."""
         reply = self._replies.get(child.key)
-        return {each.run_id for each in (child, child.earlier, reply) if each}
+        # If this run is a fork that has repeated a kept start, no reply may have told the new id.
+        restarted = id_of_message(self._run_id, child.key)
+        return {restarted, *(each.run_id for each in (child, child.earlier, reply) if each)}
 
     def unfinished_children(self) -> list[Send]:
         """The starts of the children that have not completed, as far as the run knows."""
