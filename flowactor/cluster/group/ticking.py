@@ -85,4 +85,7 @@ class Ticking:
         if self._scope is not None and wake_ns != self._armed_ns:
             self._armed_ns = wake_ns
             left = math.inf if wake_ns is None else (wake_ns - now_ns) / NANOSECONDS
-            self._scope.deadline = trio.current_time() + left
+            now = trio.current_time()
+            # Rounding must not swallow a short wait, or virtual time would never advance.
+            earliest = math.nextafter(now, math.inf) if left > 0 else now
+            self._scope.deadline = max(now + left, earliest)
