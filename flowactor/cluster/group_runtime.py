@@ -13,6 +13,7 @@ from flowactor.cluster.group.replicas import Replica
 from flowactor.cluster.runs.disk_reports import DiskReports
 from flowactor.cluster.runs.large_sealing import LargeSealing
 from flowactor.cluster.runs.message_delivery import Courier, RoutedGroups
+from flowactor.cluster.runs.old_events import OldEventFilter
 from flowactor.cluster.runs.owner_leases import CommonLevel, OwnerLeases
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
 from flowactor.cluster.runs.run_actor import RunActor
@@ -98,11 +99,12 @@ class GroupRuntime:
         runner = StepRunner(group, observer, steps, calls, self._spans, serve, step_client, workers)
         runner.cluster, runner.run_by_size = cluster, LargeSealing(replica, code).run
         runner.housekeeping = app.housekeeping_types
-        shared = (runner, calls, clock, observer, code, receivers)
+        self._news: Final = (news := OldEventFilter(group, node, incarnation, observer))
+        shared = (runner, calls, clock, news, code, receivers)
         make = _actor_factory(group, app, node, incarnation, *shared)
         self._unloader: Final = Unloader(node, group, app, idle.unloading)
         young = YoungRuns(node, app, clock, warm_seconds)
-        self.run_actors: Final = self._run_actors(replica, node, make, observer, calls, idle, young)
+        self.run_actors: Final = self._run_actors(replica, node, make, news, calls, idle, young)
         self.leases: Final = OwnerLeases(
             group,
             node=node,
@@ -193,6 +195,7 @@ class GroupRuntime:
         self._courier.notify(applied)
 
     def _tick(self) -> None:
+        self._news.tick()
         self.disk_reports.tick()
         self.leases.tick()
         self.run_actors.tick()
