@@ -210,8 +210,8 @@ def check_peers(membership: NodeIdentity, peers: tuple[str, ...], where: str) ->
     if given and not are_founders and given != set(known.values()):
         raise ConfigurationError(
             f"the cluster of {where} was founded with the peers {', '.join(founders) or '(none)'},"
-            f" not with {', '.join(peers)}: omit the peers or give the same ones; to join another"
-            " cluster, use an empty directory and join"
+            f" not with {', '.join(peers)}: omit the peers or give the same ones. To add nodes to"
+            " this cluster or to join another one, use an empty directory and join (--join)"
         )
 
 

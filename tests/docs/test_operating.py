@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 import flowactor as fa
-from tests.docs.blocks import ROOT
+from tests.docs.blocks import DOCS, ROOT, save_files
 from tests.docs.procedures import PATIENCE_SECONDS, Operator, parse, procedures, until
 
 FOLLOWED: set[str] = set()
@@ -424,3 +424,53 @@ def test_finished_runs_are_deleted_to_free_space(operator):
         client.get_handle("order-1").result(PATIENCE_SECONDS)
         operator.run("delete --where", {"completed": "completed --yes"})
         assert client.search("id_prefix=order-").count() == 0
+
+
+@follows("growing.md#add-two-machines", "growing.md#go-back-to-one-machine")
+def test_an_embedded_node_grows_to_three_machines_and_back(operator):
+    """Its open runs survive the growth, the loss of the first machine, and the way back."""
+    save_files(DOCS / "operating/growing.md", operator.folder)
+    program = operator.folder / "service.py"
+    program.write_text(operator.local(program.read_text()))
+    admin = operator.folder / "certs/admin"
+
+    def serve(command, data="data"):
+        server = f"exec {sys.executable} -m uvicorn --host 127.0.0.1 --port 0"
+        service = operator.type(f"NODE_DATA={data} {command.replace('uvicorn', server)}")
+        until(lambda: "startup complete" in service.stderr.read_text())
+        return service
+
+    def stop(service):
+        service.terminate()
+        service.process.wait(PATIENCE_SECONDS)
+
+    first = serve("uvicorn service:web")
+    orders = place_orders(operator, "127.0.0.1:7400")
+    operator.step("Take a [backup]")
+    operator.run("backup create")
+    operator.step("Create [certificates]")
+    for _ in range(5):
+        operator.run("flowactor cert")
+    operator.step("Restart the first service")
+    stop(first)
+    first = serve(operator.command("NODE_TLS=certs/n1"))
+    operator.step("Start the service on the other")
+    others = [serve(operator.command(f"NODE_TLS=certs/n{n}"), f"data-{n}") for n in (2, 3)]
+    operator.step("Wait until both")
+    operator.run_as_shown("--safe-to-stop")
+    first.kill()
+    confirm(operator, "10.0.0.3:7400", orders[:3], tls=admin)
+    operator.step("Set `NODE_JOIN=10.0.0.2:7400`")
+    first = serve(f"NODE_JOIN=10.0.0.2:7400 {operator.command('NODE_TLS=certs/n1')}")
+    await_ready(operator, "10.0.0.1:7400 --tls certs/admin")
+
+    operator.step("Take both machines out")
+    assert operator.local("10.0.0.3:7400") in operator.run("members list")
+    operator.step("Remove their nodes")
+    operator.run("members remove 3")
+    operator.run("members remove 2")
+    operator.step("Restart the remaining")
+    for service in (*others, first):
+        stop(service)
+    serve(operator.command("uvicorn service:web"))
+    confirm(operator, "127.0.0.1:7400", orders[3:])
