@@ -203,7 +203,7 @@ async def hand_over(
 def _is_peer_finishing(
     group: ExecutionGroup, node: NodeId, connected: Callable[[NodeId], bool]
 ) -> bool:
-    peers = (known for known in group.machine.nodes.values() if known.node != node)
+    peers = (known for known in group.machine.announced_voters() if known.node != node)
     return any(peer.is_finishing and peer.alive and connected(peer.node) for peer in peers)
 
 

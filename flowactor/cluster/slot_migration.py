@@ -57,6 +57,7 @@ class SlotMigrator:
     Args:
         tasks: runs the tasks that send pages.
         groups: returns the execution groups with a replica on this node.
+        is_announced: returns whether such a group has learned this node's app.
         members: returns the desired members of a group.
         links: connections to the other nodes.
     """
@@ -66,11 +67,13 @@ class SlotMigrator:
         *,
         tasks: Tasks,
         groups: Callable[[], Mapping[GroupId, ExecutionGroup]],
+        is_announced: Callable[[GroupId], bool],
         members: Callable[[GroupId], Iterable[NodeId]],
         links: MigrationPeers,
     ) -> None:
         self._tasks: Final = tasks
         self._groups: Final = groups
+        self._is_announced: Final = is_announced
         self._members: Final = members
         self._links: Final = links
         self._sending: Final[set[MoveId]] = set()  # the moves whose ``_send`` task is running
@@ -144,13 +147,15 @@ class SlotMigrator:
         """Return the target's progress according to one of its replicas, which may be slightly
         behind. Return None if no replica answers.
 
-        ``level`` is the source's version of the replicated rules. A replica on this node gives None
-        while it is below that level. A remote replica is not told the level: it delays its answer
-        until its group has the level that all nodes support (``OwnerLeases.announced``).
+        No replica answers before its group knows its node's app and has the level that all nodes
+        support (``OwnerLeases.announced``). Otherwise runs could arrive in a new group that lacks
+        their code, retention or failure handler. A replica on this node must also have reached
+        ``level``, the level of the source.
         """
         replica = self._groups().get(move.target)
         if replica is not None:
-            return replica.machine.copied(move.id) if replica.machine.level >= level else None
+            is_ready = self._is_announced(move.target) and replica.machine.level >= level
+            return replica.machine.copied(move.id) if is_ready else None
         request = Request.without_session(DescribeMove(move.target, move.id), timeout_ms=1000)
         nodes = deque(filter(self._links.connected, self._members(move.target)))
         nodes.rotate(int(trio.current_time()))  # do not keep asking a node that is cut off

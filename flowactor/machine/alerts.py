@@ -47,7 +47,13 @@ from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.alert_handlers import DeclareHandler, Handler
 from flowactor.machine.commands import Send
 from flowactor.machine.events import Alert
-from flowactor.machine.level import FAILING_STEPS, FAILURE_HANDLERS, QUIETER_REPORTS, TASK_NAMES
+from flowactor.machine.level import (
+    FAILING_STEPS,
+    FAILURE_HANDLERS,
+    QUIETER_REPORTS,
+    TASK_NAMES,
+    VOTERS_DECIDE,
+)
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import StartAlert, StartChild, Wanted, id_of_message
 from flowactor.machine.messages.operations import Lane
@@ -106,7 +112,8 @@ class Alerts:
     """Sends and receives the messages that start alerts.
 
     Attributes:
-        handlers: the handler of each node whose app has one. Read-only.
+        declared: the handler of each node whose app has one. Read-only.
+        handlers: the same, without the nodes whose apps do not count. Read-only.
         waiting: the parked runs that are due to be reported. Read-only.
         deferred: the ends of the grace periods of other parked runs. Read-only.
     """
@@ -120,9 +127,10 @@ class Alerts:
         self._actors: Final = actors
         self._reported: Final = live.records.table(REPORTED)
         self._errors: Final = live.records.table(REPORTED_ERRORS)
-        self.handlers: Final[dict[NodeId, Handler]] = {
+        self.declared: Final[dict[NodeId, Handler]] = {
             node: records.decode(data) for node, data in rows.scan(HANDLERS.name)
         }
+        self.handlers = self._counted_handlers()
         self.waiting: Final[set[RunId]] = set()
         self.deferred: Final = DueQueue()
         # Each run's item in ``deferred``, which is needed to remove it.
@@ -136,12 +144,25 @@ class Alerts:
         """Store or remove a node's handler. All parked runs are then reviewed again."""
         node = operation.node
         handler = operation.handler
-        self.handlers.pop(node, None)
+        self.declared.pop(node, None)
         if handler is not None:
-            self.handlers[node] = handler
+            self.declared[node] = handler
         row = None if handler is None else (records.encode(handler),)
         self._rows.put(HANDLERS.name, (node,), row)
+        self.handlers = self._counted_handlers()
         self._forget_parked()
+
+    def follow_voters(self) -> None:
+        """Update ``handlers`` after the voters or the level have changed."""
+        if (handlers := self._counted_handlers()) != self.handlers:
+            self.handlers = handlers
+            self._forget_parked()
+
+    def _counted_handlers(self) -> dict[NodeId, Handler]:
+        if self._live.level < VOTERS_DECIDE:
+            return dict(self.declared)
+        voters = self._ownership.voters
+        return {node: handler for node, handler in self.declared.items() if node in voters}
 
     def _handler(self, *, must_be_up: bool = False) -> Handler | None:
         """Choose among the voters' handlers. Prefer a node that is up and not draining, then the

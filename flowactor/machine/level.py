@@ -492,6 +492,14 @@ calls belong to other items and which are closing calls (``workflow.engine.call_
 FULL_DISKS: Final = 10
 """From this level on, nodes report when their disks are nearly full (``machine.full_disks``)."""
 
+VOTERS_DECIDE: Final = 11
+"""From this level on, only the apps of a group's voters influence its decisions. Below it, nodes
+that have left still count for retention, versions, actor types and failure handlers.
+"""
+
+MOVED_DECLARATIONS: Final = 11
+"""From this level on, a move of hash slots also copies the declarations of queues and schedules."""
+
 KEPT_KEYS: Final = 11
 """From this level on, a fork can keep the idempotency keys of the steps that it resumes."""
 

@@ -153,7 +153,7 @@ class Machine:
         self.alerts = Alerts(chained, self._live, self._ownership, self.actors)
         """The failure handlers of apps, read-only."""
         self.disks = FullDisks(chained, self._live, self._ownership)
-        self._imports = Imports(chained, self._live, self._deletion)
+        self._imports = Imports(chained, self._live, self._deletion, self._ownership)
         self.dormancy = Dormancy(
             chained, self._live, self._ownership, self._fire, self._update_overlay
         )
@@ -177,6 +177,7 @@ class Machine:
             sessions=self._sessions,
             variables=self._variables,
             imports=self._imports,
+            declarations=self.declarations,
             prepare=self._update_overlay,
         )
         self._handovers = Handovers(self._live, self._ownership, self._migrations)
@@ -247,7 +248,8 @@ class Machine:
         self.history = self._live.history
         """The rows of histories, read-only."""
         self.nodes: Mapping[NodeId, RegisteredNode] = MappingProxyType(self._live.nodes)
-        """The announcement of each node, read-only."""
+        """The announcement of each node, read-only. It includes nodes that have left the group."""
+        self.announced_voters = self._ownership.announced_voters
         self.outbox = self._live.outbox
         """Undelivered messages and the relations between runs, read-only."""
         self.moves: Mapping[int, SlotMigration] = self._migrations.moves
@@ -326,6 +328,7 @@ class Machine:
         self._changed = True
         self._ownership.configure(voters)
         self.declarations.configure(voters)
+        self.alerts.follow_voters()
         if self.outbox.new:  # the new owner of a run has ended a queued step
             self._exchange.begin()
             self._exchange.handle_new()
@@ -426,6 +429,7 @@ class Machine:
                 self.disks.report(operation)
             case RaiseLevel():
                 self._level.apply(operation)
+                self.alerts.follow_voters()
                 self._ownership.level_raised()
             case _:
                 assert_never(operation)

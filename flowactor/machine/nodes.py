@@ -1,4 +1,12 @@
-"""The nodes that have announced themselves to a group, and how many runs each of them owns."""
+"""The nodes that have announced themselves to a group, and how many runs each of them owns.
+
+An announcement stays here after its node has left the group, and so do the node's retention and
+failure handler in their tables. So do not iterate over these nodes for a decision. Use
+``Ownership.deciding_nodes`` in a replicated rule, and ``Machine.announced_voters`` elsewhere.
+
+Deleting the entries at a removal would not be enough, because a delayed announcement can be
+committed after it.
+"""
 
 from collections.abc import Iterator
 from typing import Final

@@ -41,7 +41,7 @@ new epoch. Set owners through ``nodes.set_owner``, which counts each node's runs
 ``tests/machine/test_ownership.py``.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from attrs import frozen
@@ -64,6 +64,7 @@ from flowactor.machine.level import (
     PARKED_RUNS_RECOVER,
     PARKING_ADVICE,
     SOLE_SUSPECTS,
+    VOTERS_DECIDE,
     level_awaited,
 )
 from flowactor.machine.live_state import LiveState
@@ -114,9 +115,20 @@ class Ownership:
         self._stored = tuple(node for (node,) in rows.scan(VOTERS.name))
         self.voters = self._stored or tuple(sorted(voters))
 
+    def announced_voters(self) -> list[RegisteredNode]:
+        """The voters that have announced themselves, by id, whether or not they are alive."""
+        nodes = self._live.nodes
+        return [nodes[voter] for voter in self.voters if voter in nodes]
+
+    def deciding_nodes(self) -> Iterable[RegisteredNode]:
+        """The nodes whose apps count for replicated decisions (rule *only_members_decide*)."""
+        if self._live.level < VOTERS_DECIDE:
+            return self._live.nodes.values()
+        return self.announced_voters()
+
     def registered(self) -> tuple[tuple[str, int], ...]:
-        """All (type, version) pairs that any node has announced, sorted."""
-        nodes = self._live.nodes.values()
+        """All (type, version) pairs that the deciding nodes have announced, sorted."""
+        nodes = self.deciding_nodes()
         return tuple(sorted({workflow for node in nodes for workflow in node.workflows}))
 
     def is_known(self, workflow_type: str, version: int) -> bool:
@@ -126,7 +138,7 @@ class Ownership:
 
     def nodes_with_code(self, workflow_type: str, version: int) -> list[NodeId]:
         """The live voters that have this version, including those that are draining."""
-        known = filter(None, map(self._live.nodes.get, self.voters))
+        known = self.announced_voters()
         return [node.node for node in known if node.alive and node.has(workflow_type, version)]
 
     def choose(self, workflow_type: str, version: int, first: NodeId = NodeId(0)) -> NodeId:
@@ -216,9 +228,7 @@ class Ownership:
         )
 
     def _candidates(self) -> list[RegisteredNode]:
-        nodes = self._live.nodes
-        known = [nodes[voter] for voter in self.voters if voter in nodes]
-        return [node for node in known if node.alive and not node.draining]
+        return [node for node in self.announced_voters() if node.alive and not node.draining]
 
     def announce(self, operation: AnnounceNode) -> None:
         """Register a node and its workflows. After a restart of the node, all of its steps start

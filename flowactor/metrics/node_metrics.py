@@ -500,7 +500,8 @@ def zero_series(replicas: Iterable[Replica]) -> dict[str, Sample]:
         groups.append(str(replica.group.group))
         if isinstance(machine := replica.group.machine, Machine):
             schedules.update(islice(machine.actors.watch.schedules().values(), METRIC_SERIES_MAX))
-            registered.update(each for node in machine.nodes.values() for each in node.workflows)
+            voters = machine.announced_voters()
+            registered.update(each for node in voters for each in node.workflows)
     workflows = sorted({name for name, version in registered if version != ACTOR_VERSION})
     actors = sorted({name for name, version in registered if version == ACTOR_VERSION})
     steps = sorted(STEP_NAMES.copy())

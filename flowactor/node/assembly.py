@@ -509,6 +509,7 @@ class Assembly:
             migrator=SlotMigrator(
                 tasks=nursery,
                 groups=lambda: replicas.groups,
+                is_announced=lambda group: self.runtimes[group].leases.is_announced,
                 members=lambda group: _members(controller.topology, group),
                 links=self._links,
             ),

@@ -18,6 +18,7 @@ from simulations.mutants import (
     lingering,
     messages,
     metered,
+    pasts,
     payouts,
     queues,
     repairs,
@@ -92,6 +93,7 @@ MUTANTS: Final = tuple(
         workers,
         sealing,
         dormancy,
+        pasts,
     )
     for mutant in _mutants_of(module)
 )
@@ -146,6 +148,7 @@ CONTROLS: Final = (
     _control("updates", variables.UPDATES, 4),
     _control("changing-cluster", CHANGING_CLUSTER, 8),
     _control("machines-and-zones", MACHINES_AND_ZONES, 2),
+    _control("pasts", pasts.PASTS, 8),
     _control("disasters", backups.DISASTERS, 2),
     _control("marked", sealing.MARKED, 1),
     _control("marked-nodes", sealing.MARKED_NODES, 1),
@@ -293,6 +296,8 @@ RULES: Final = (
     "stalled_group_is_reported",
     "founders_agree_on_their_level",
     "two_joiners",
+    "only_members_decide",
+    "groups_know_the_same_queues",
     "voter_is_its_disk",
     "groups_rise_with_those_present",
     "later_requests_stay_among_later_nodes",

@@ -166,8 +166,11 @@ def _stalled_seconds(ticks: int) -> int:
 
 
 def _members_of(group: GroupActor[Any]) -> list[tuple[NodeId, RegisteredNode]]:
-    machine = group.machine
-    return sorted(machine.nodes.items()) if isinstance(machine, Machine) else []
+    """The announcements of a group's members. A node that has left may have other code by now."""
+    if not isinstance(group.machine, Machine):
+        return []
+    members = group.status.configuration.members
+    return [(node, state) for node, state in sorted(group.machine.nodes.items()) if node in members]
 
 
 def _runs_owned(

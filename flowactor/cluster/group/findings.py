@@ -170,7 +170,7 @@ def _failed_messages(machine: Machine) -> Iterator[Finding]:
 
 def _ignored_declarations(machine: Machine) -> Iterator[Finding]:
     """The queues and schedules that a node declares with other settings, but the same release."""
-    apps = machine.declarations.apps.values()
+    apps = machine.declarations.voters_apps()
     ignored = {}
     for declared in (each for app in apps for each in app.declarations):
         in_force = machine.declarations.known.get(declared.actor, declared)
@@ -231,7 +231,7 @@ def _undeclared_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]
         return  # the nodes do not report their apps
     rows = machine.actors.rows
     declarations = machine.declarations
-    declared = {each.actor for app in declarations.apps.values() for each in app.declarations}
+    declared = {each.actor for app in declarations.voters_apps() for each in app.declarations}
     for actor in sorted(declarations.known.keys() - declared):
         kind, name = actor_of(actor)
         if kind == SCHEDULE_TYPE and (run := machine.find(actor, "")):

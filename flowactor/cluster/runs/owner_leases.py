@@ -344,7 +344,7 @@ class OwnerLeases:
     def _must_declare_handler(self) -> bool:
         """Like ``_must_declare``, for the failure handler."""
         machine = self._group.machine
-        is_other = machine.alerts.handlers.get(self._node) != self._handler
+        is_other = machine.alerts.declared.get(self._node) != self._handler
         return is_other and machine.level >= FAILURE_HANDLERS
 
     @property

@@ -23,10 +23,7 @@ from flowactor.workflow.engine.prechecks import PRECHECK, DescribePromise
 
 async def read_call_type(context: RequestContext, request: Request, body: ReadCallType) -> Answer:
     """List the handlers of a workflow or an actor, and describe the arguments of one call."""
-    # Version 0 asks for the newest. Wait until the group knows this node's versions too.
-    if not body.version:
-        await context.leases.announced()
-    version = body.version or context.newest_version(body.workflow_type)
+    version = body.version or await context.newest_version(body.workflow_type)
     definition = context.app.find(body.workflow_type, version)
     if definition is None:
         return await context.relay(request, body.workflow_type, version)

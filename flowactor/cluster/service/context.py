@@ -422,15 +422,16 @@ class RequestContext:
 
     def _registered(self) -> Iterable[tuple[str, int]]:
         yield from self.app.registered
-        for node in self.group.machine.nodes.values():
+        for node in self.group.machine.announced_voters():
             yield from node.workflows
 
-    def newest_version(self, workflow_type: str) -> int:
-        """Return the highest version of a type that is registered on any node.
+    async def newest_version(self, workflow_type: str) -> int:
+        """Return the highest version of a type that is registered on this node or on a voter.
 
         Raises:
             UnknownWorkflowType: no node has the type. The message lists the registered types.
         """
+        await self.leases.announced()  # until then, this replica may show the voters of the past
         known = sorted(set(self._registered()))
         versions = [version for name, version in known if name == workflow_type]
         if not versions:
@@ -441,9 +442,8 @@ class RequestContext:
         return max(versions)
 
     def nodes_with(self, workflow_type: str, version: int) -> list[NodeId]:
-        """Return the live nodes that have registered this code, lowest id first."""
-        nodes = sorted(self.group.machine.nodes.items())
-        return [node for node, state in nodes if state.alive and state.has(workflow_type, version)]
+        """Return the live voters that have registered this code, lowest id first."""
+        return self.group.machine.nodes_with_code(workflow_type, version)
 
     def may_relay(self, request: Request, node: NodeId) -> bool:
         """True if ``node`` is another live node, and the request may be relayed once more."""

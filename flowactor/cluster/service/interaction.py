@@ -100,7 +100,7 @@ async def check_call(context: RequestContext, request: Request, body: CheckCall)
     await require_updates_level(context, body)
     await context.leases.announced()
     context.check_level(body)
-    version = body.version or context.newest_version(body.workflow_type)
+    version = body.version or await context.newest_version(body.workflow_type)
     definition = context.app.find(body.workflow_type, version)
     if definition is None:
         return await context.relay(request, body.workflow_type, version)
@@ -128,7 +128,7 @@ async def with_start(
             f"workflow id {run.workflow_id!r} belongs to a run of another type"
             f" ({run.workflow_type} {describe_version(run.version)}, {run.status.value})"
         )
-    version = start.version or context.newest_version(start.workflow_type)
+    version = start.version or await context.newest_version(start.workflow_type)
     definition = context.app.find(start.workflow_type, version)
     if definition is None:
         return await context.relay(request, start.workflow_type, version)

@@ -75,7 +75,7 @@ async def start(context: RequestContext, request: Request, body: StartRun | Star
     digest of the input serve that comparison. If the state machine finds a difference, this node
     compares the inputs once more, with the help of the workflow's code.
     """
-    version = body.version or context.newest_version(body.workflow_type)
+    version = body.version or await context.newest_version(body.workflow_type)
     definition = context.app.find(body.workflow_type, version)
     if definition is None:
         return await context.relay(request, body.workflow_type, version)

@@ -190,7 +190,7 @@ class KeyedActors:
         name, key = actor_of(workflow_id)
         if not key or self._live.level < KEYED_ACTORS:
             return False
-        return any(node.has(name, ACTOR_VERSION) for node in self._live.nodes.values())
+        return any(node.has(name, ACTOR_VERSION) for node in self._ownership.deciding_nodes())
 
     def hint(self, workflow_id: str) -> str:
         """The suffix for a "not found" message, if the id looks like the id of an actor."""

@@ -33,6 +33,7 @@ from flowactor.machine.level import IMPORTS, QUEUE_APART
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import RunImported
 from flowactor.machine.operations import Advance
+from flowactor.machine.ownership import Ownership
 from flowactor.machine.retention.deletion import Deletion
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import declare_table
@@ -67,7 +68,10 @@ class Imports:
         unfinished: the imports that wait for their next batch, read-only.
     """
 
-    def __init__(self, rows: ChainedRows, live: LiveState, deletion: Deletion) -> None:
+    def __init__(
+        self, rows: ChainedRows, live: LiveState, deletion: Deletion, ownership: Ownership
+    ) -> None:
+        self._ownership: Final = ownership
         self._rows: Final = rows
         self._live: Final = live
         self._deletion: Final = deletion
@@ -146,7 +150,7 @@ class Imports:
             self._rows.put(WORKFLOWS.name, (run.slot, run.workflow_id), (run.run_id,))
         if details.forked_from is not None:
             live.lineage.set_origin(run.run_id, details.forked_from)
-        live.retention.opened(run, details.filing, live.nodes.values(), queue)
+        live.retention.opened(run, details.filing, self._ownership.deciding_nodes, queue)
         live.retention.closed(run, live.clock_ns, queue)
         live.notices.append(RunImported(run.summary(), is_current=not details.replaced_by))
 

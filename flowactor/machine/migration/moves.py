@@ -38,6 +38,18 @@ A move treats each kind of state differently:
 - **History rows** from another group have log index -1, so they have no position among this group's
   events.
 
+Some state belongs to a group rather than to a slot. A new group gets it in these ways:
+
+- ``declarations`` of queues and schedules are copied last, in every move (``Declarations.adopt``).
+- ``sessions`` and ``session_replies`` are copied as described above.
+- ``nodes``, ``apps``, ``retentions``, ``failure_handlers`` and ``full_disks`` describe the group's
+  own members, which report them. The source sends no page before a member has reported its app.
+- ``meta`` and ``level`` have the group's clock and level. Its leader sets both, and pages wait for
+  the level too.
+- ``voters``, ``slots`` and ``moves`` follow from the group's own log.
+- ``remains``, ``lane_sweep`` and ``wake_pace`` track the group's background work, and start empty.
+- ``imports`` lists unfinished imports of runs. The client begins such an import again.
+
 **Rejected alternatives.**
 
 - *Importing rows into separate tables.* Activation would have to copy them all in one entry.
@@ -61,6 +73,7 @@ from flowactor.limits import MOVE_PAGE_BYTES_MAX, MOVE_PAGE_ROWS_MAX, SLOTS
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.forks.imports import Imports
 from flowactor.machine.history import ELSEWHERE, HISTORY
+from flowactor.machine.level import MOVED_DECLARATIONS
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.lanes import LANES
 from flowactor.machine.migration.operations import (
@@ -78,6 +91,7 @@ from flowactor.machine.migration.rows import Place, copies, deletions
 from flowactor.machine.migration.slots import SlotPlacement, SlotPlacements, SlotState
 from flowactor.machine.notices import MoveWentOn, SlotsLeft
 from flowactor.machine.ownership import Ownership
+from flowactor.machine.queues.declarations import DECLARATIONS, Declarations
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.schema import declare_table
 from flowactor.machine.rows.tables import RUNS
@@ -93,6 +107,8 @@ _SESSIONS: Final = 2
 """The ``kind`` of sessions in a ``Place``. They are copied after all slots. Their slot number is
 ``SLOTS``, so this cannot be confused with the kinds of a real slot.
 """
+_DECLARATIONS: Final = 3
+"""The ``kind`` of declarations, which have the same slot number and follow the sessions."""
 
 MOVES: Final = declare_table(
     "moves",
@@ -168,6 +184,7 @@ class SlotMigrations:
         sessions: Sessions,
         variables: Variables,
         imports: Imports,
+        declarations: Declarations,
         prepare: Callable[[], None],
     ) -> None:
         self._rows = rows
@@ -176,6 +193,7 @@ class SlotMigrations:
         self._ownership = ownership
         self._sessions = sessions
         self._imports = imports
+        self._declarations = declarations
         self._variables = variables
         self._prepare = prepare
         self._moves: dict[int, SlotMigration] = {}
@@ -291,8 +309,8 @@ class SlotMigrations:
         return ImportRows(number, after, tuple(rows), progress)
 
     def _contents(self, move: SlotMigration, after: bytes) -> Iterator[tuple[Place, RowWrite]]:
-        """All rows that move. Sessions come last: they keep changing in the source, and the copy
-        must not be older than the freeze.
+        """All rows that move. Sessions and declarations come last: they keep changing in the
+        source, and the copy must not be older than the freeze.
 
         Each row comes with its ``Place``, a cursor from which the copy can continue. It is the
         tuple ``(slot, kind, name, part, number)``. For a session, the name is the session's id, and
@@ -300,7 +318,18 @@ class SlotMigrations:
         copied.
         """
         start: Place = records.decode_plain(after) if after else ()
-        yield from copies(self._rows, move.slots, start)
+        if start < (SLOTS, _DECLARATIONS):
+            yield from copies(self._rows, move.slots, start)
+            yield from self._session_rows(move, start)
+        if self._live.level >= MOVED_DECLARATIONS:
+            yield from self._declaration_rows(start)
+
+    def _declaration_rows(self, start: Place) -> Iterator[tuple[Place, RowWrite]]:
+        for actor, declaration in sorted(self._declarations.known.items()):
+            if (place := (SLOTS, _DECLARATIONS, actor)) > start:
+                yield place, RowWrite(DECLARATIONS.name, (actor,), (records.encode(declaration),))
+
+    def _session_rows(self, move: SlotMigration, start: Place) -> Iterator[tuple[Place, RowWrite]]:
         # Sessions use the slot number SLOTS, which sorts after all real slots. If the last page
         # ended among them, continue from its session and sequence number.
         exported: tuple[Any, ...] = ()
@@ -335,8 +364,11 @@ class SlotMigrations:
             return f"it follows page {previous.pages}, the last one here is {move.progress.pages}"
         if reached.check != page_check(previous, operation.rows, reached.place, reached.complete):
             return f"page {reached.pages} is damaged"
-        for row in operation.rows:
-            self._import_row(*records.decode_plain(row))
+        rows = [records.decode_plain(row) for row in operation.rows]
+        for row in rows:
+            self._import_row(*row)
+        if any(table == DECLARATIONS.name for table, _, _ in rows):
+            self._declarations.follow_apps()  # a deploy may have overtaken the page
         # The digest by which replicas are compared must cover the imported rows too.
         self._live.journal.fold(reached.check)
         self._put(evolve(move, progress=reached))
@@ -348,6 +380,9 @@ class SlotMigrations:
         if table == SESSIONS.name:
             session, sequence = key
             self._sessions.import_row(SessionId(session), sequence, values, self._live.clock_ns)
+            return
+        if table == DECLARATIONS.name:
+            self._declarations.adopt(records.decode(values[0]))
             return
         if table == HISTORY.name:
             # Replace the log index and the ordinal, which refer to the source's log.

@@ -6,6 +6,8 @@ them, so each declaration carries the app's ``release`` number.
 
 Every group knows all declarations, so it can refuse a start that names an unknown queue and can
 choose the queue's shard. The group that serves an actor forwards the declaration to that actor.
+A new group cannot learn them all from the running apps, because a queue continues to exist after
+the apps have dropped it. So since level 11, every move of hash slots brings the declarations along.
 
 A declaration replaces one of a lower release immediately. Since level 6, a lower release applies
 again once no live node runs the higher one, which is what happens in a rollback of the app. Only
@@ -140,6 +142,19 @@ class Declarations:
             self.declare(Declare(tuple(wanted)))
             self.follow_apps()
 
+    def adopt(self, declaration: Declaration) -> None:
+        """Take over a declaration from the source of a move.
+
+        A group without hash slots knows only what the apps declare now. That may be an edit without
+        a new release, which the other groups have ignored, so the source's declaration replaces it.
+        A group that serves slots has followed the same deploys as the source, and only fills gaps.
+        """
+        known = self.known.get(declaration.actor)
+        if known is None or (not self._slots.served() and known.release <= declaration.release):
+            self._store(declaration)
+            if not declaration.withdrawn:
+                self._tell(_shards(declaration), "declare")
+
     def configure(self, voters: Sequence[NodeId]) -> None:
         """Forget the apps of nodes that may have left. Remaining learners report again."""
         for node in sorted(self.apps.keys() - set(voters)):
@@ -153,7 +168,7 @@ class Declarations:
         that takes runs, or None. ``declared`` also includes the apps of lost and draining voters,
         so a queue is not withdrawn just because its nodes are down.
         """
-        apps = self._voters_apps()
+        apps = self.voters_apps()
         # Decide nothing until each restarted node has reported the app that it runs now.
         if not apps or any(map(self._is_outdated, apps)):
             return
@@ -196,10 +211,11 @@ class Declarations:
 
     def _serving_apps(self) -> list[DeclareApp]:
         """The apps of the nodes that take runs."""
-        nodes = ((self._live.nodes[app.node], app) for app in self._voters_apps())
+        nodes = ((self._live.nodes[app.node], app) for app in self.voters_apps())
         return [app for node, app in nodes if node.alive and not node.draining]
 
-    def _voters_apps(self) -> list[DeclareApp]:
+    def voters_apps(self) -> list[DeclareApp]:
+        """The reported apps of the voters. ``apps`` may also have a node that has left."""
         return [self.apps[node] for node in self._owners.voters if node in self.apps]
 
     def _is_outdated(self, app: DeclareApp) -> bool:

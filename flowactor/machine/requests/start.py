@@ -328,7 +328,8 @@ class StartRun:
         queue: str | None = None  # older levels do not index the queue separately
         if live.level >= QUEUE_APART:
             queue = place.queue if place else ""
-        live.retention.opened(run, _with_queue(self.filing, place), live.nodes.values(), queue)
+        filing = _with_queue(self.filing, place)
+        live.retention.opened(run, filing, ownership.deciding_nodes, queue)
         if run.status is RunStatus.PARKED:
             live.notices.append(rules.notices.RunParked(run.run_id, run.workflow_id, run.reason))
         return run

@@ -10,7 +10,7 @@ gives the form in the index. ``expiries`` reuses the class for actors' reminders
 name. Whatever changes a ``Filing`` must update both tables, or searches silently miss the run.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from attrs import evolve
@@ -114,16 +114,17 @@ class RetentionIndex:
         self,
         run: RunState,
         given: Filing | None,
-        nodes: Iterable[RegisteredNode],
+        nodes: Callable[[], Iterable[RegisteredNode]],
         queue: str | None = None,
     ) -> None:
         """Index a new run and fix its retention. ``queue`` is its queue's name, empty without a
-        queue, and None at the old levels that do not index queues.
+        queue, and None at the old levels that do not index queues. ``nodes`` returns the nodes
+        whose apps decide the default retention.
         """
         if given is None and not self.declared:
             return
         given = given or Filing()
-        filing = Filing(given.attributes, given.keep or self._default(run, nodes))
+        filing = Filing(given.attributes, given.keep or self._default(run, nodes()))
         if filing != Filing():
             self._filings.put(run.run_id, "", filing)
             self._index(run, filing.attributes)

@@ -129,7 +129,7 @@ class NodeCluster(Machines[NodeHost]):
 
     Args:
         runtime: the simulated run.
-        app: the workflows that every node serves.
+        app_of: returns the app of a machine.
         nodes: number of founders.
         checkers: all checkers of the run.
         world: the outside world.
@@ -151,7 +151,7 @@ class NodeCluster(Machines[NodeHost]):
     def __init__(
         self,
         runtime: Runtime,
-        app: App,
+        app_of: Callable[[int], App],
         nodes: int,
         checkers: Checkers,
         world: World,
@@ -176,7 +176,7 @@ class NodeCluster(Machines[NodeHost]):
         super().__init__(machines, self.network, checkers, pace)
         self._level_of: Final = level_of
         self._runtime: Final = runtime
-        self._app: Final = app
+        self._app_of: Final = app_of
         self._idle_runs: Final = idle_runs
         self._waiting_runs: Final = waiting_runs
         self._late_code: Final = late_code
@@ -472,7 +472,7 @@ class NodeCluster(Machines[NodeHost]):
         )
         try:
             with life.scope:
-                async with Node(self._app, config, surroundings) as life.node:
+                async with Node(self._app_of(number), config, surroundings) as life.node:
                     machine.is_fresh = False
                     await life.wait_for_stop()
                 self._ended(machine, life, "stopped in good order", restart_ns=0)

@@ -58,7 +58,7 @@ def _make(
     context = RunContext(scenario, runtime.time, trace, strike, windows)
     cluster = NodeCluster(
         runtime,
-        scenario.app,
+        scenario.app_of,
         scenario.nodes,
         context.checkers,
         context.world,
