@@ -1,5 +1,7 @@
 """A payment times out. It is retried with a new key, and then with the same key, between crashes.
 
+The bank may have paid under the second key, so the last retry must not return to the first one.
+
 Protects: a fork that keeps its keys gives a resumed step the key that it had last, on every node.
 """
 
