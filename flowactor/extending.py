@@ -26,6 +26,7 @@ from flowactor.protocol import outboxes
 from flowactor.protocol.run_views import RunView
 from flowactor.steps.django_connections import django_surroundings, leave_django_connections
 from flowactor.steps.inline_calls import OUTSIDE_BODY
+from flowactor.steps.stopping import CUT_OFF_CHECK
 from flowactor.workflow.definition import as_job, definition_of
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.failures import encode_failure
@@ -63,6 +64,7 @@ __all__ = [
     "finishing_calls",
     "handler_identity",
     "has_stopped",
+    "is_cut_off",
     "is_retryable",
     "is_tracing",
     "leave_django_connections",
@@ -98,6 +100,14 @@ def is_retryable(error: BaseException) -> bool:
     advice = advice_for(error, info.checkpoints.advice) if info.checkpoints else []
     is_final = any(each.is_final for each in advice)
     return isinstance(error, Exception) and failure.retryable and not is_final
+
+
+def is_cut_off() -> bool:
+    """In a plain step that is about to raise: True if the failure is due to the stop of its node or
+    worker. The step will then run again, so do not report it as failed. This may block for a few
+    seconds.
+    """
+    return CUT_OFF_CHECK.get()()
 
 
 def should_finish() -> bool:

@@ -48,7 +48,7 @@ from flowactor.ext.django.task_arguments import (
 from flowactor.ext.django.task_options import TaskOptions
 from flowactor.ext.django.task_signals import signals_named
 from flowactor.ext.django.task_values import ReturnValue, portable, portable_time
-from flowactor.extending import JSON_LIKE, decide_retry, encode_value, is_retryable
+from flowactor.extending import JSON_LIKE, decide_retry, encode_value, is_cut_off, is_retryable
 
 NOT_ENQUEUED: Final = datetime(1970, 1, 1, tzinfo=UTC)
 """The ``enqueued_at`` in a call that is stored, as by a schedule. Its run has the real time."""
@@ -281,7 +281,7 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
             options.retries(type(error)) and is_retryable(error) and not info.is_last_attempt
         )
         decide_retry(is_retried=is_retried)
-        if is_retried:
+        if is_retried or is_cut_off():
             raise
         path = f"{type(error).__module__}.{type(error).__qualname__}"
         text = "".join(traceback.format_exception(error))

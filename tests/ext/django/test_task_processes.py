@@ -8,6 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 from tests.ext.conftest import HOST, free_port
+from tests.ext.django.conftest import until
+from tests.processes.services import descendants, signal_each
 
 pytestmark = pytest.mark.processes
 
@@ -66,3 +68,82 @@ def test_a_killed_task_releases_its_locks(tmp_path, postgres):
         shell = [*manage, "shell", "-v0", "-c", "import jobs; jobs.main()"]
         output = subprocess.check_output(shell, text=True, timeout=120, **place)
     assert output.splitlines() == ["1 StepTimedOut", "1 Unavailable", "1"]
+
+
+REPORT_SETTINGS = """
+import django
+SECRET_KEY, INSTALLED_APPS = "only for tests", ["flowactor.ext.django"]
+TASKS = {{"default": {{"BACKEND": "flowactor.ext.django.Backend"}}}}
+OPTIONS = {{"*": {{"on": "heavy", "process": {process}}}, "*.fail": {{"start_to_close": 3}}}}
+FLOWACTOR = {{"connect": {address!r}, "timeout": 60, "databases": [], "tasks": OPTIONS}}
+ADMINS = ["ann@example.com" if django.VERSION >= (6,) else ("Ann", "ann@example.com")]
+EMAIL_BACKEND, EMAIL_FILE_PATH = "django.core.mail.backends.filebased.EmailBackend", "mails"
+LOGGING = {{
+    "version": 1,
+    "disable_existing_loggers": False,
+    "handlers": {{"mail": {{"class": "django.utils.log.AdminEmailHandler", "level": "ERROR"}}}},
+    "loggers": {{"django_tasks": {{"handlers": ["mail"]}}}},
+}}
+"""
+REPORTS = """
+import os, subprocess, time
+from flowactor.ext.django.framework import task
+
+time.sleep(float(os.environ.get("IMPORT_SECONDS", 0)))
+
+class NoPrice(Exception):
+    pass
+
+@task
+def fail():
+    raise NoPrice("row " + "17")
+
+@task(takes_context=True)
+def convert(context):
+    if context.attempt == 1:
+        subprocess.check_call(["/bin/sh", "-c", ": > began; exec sleep 100"])
+
+def main():
+    for each in (fail, convert):
+        result = each.enqueue()
+        while not result.is_finished:
+            time.sleep(0.2)
+            result.refresh()
+        print(result.attempts, *(error.exception_class.__name__ for error in result.errors))
+"""
+
+
+@pytest.mark.parametrize("process", [False, True])
+def test_a_task_behaves_alike_in_a_thread_and_in_a_process(tmp_path, process):
+    """Its import does not count towards its time limit, and its error is mailed with a traceback.
+    An attempt that a deploy cuts off is repeated, and is not mailed.
+    """
+    address = f"{HOST}:{free_port()}"
+    (tmp_path / "settings.py").write_text(REPORT_SETTINGS.format(process=process, address=address))
+    (tmp_path / "jobs.py").write_text(REPORTS)
+
+    def manage(*words, import_seconds=0, **options):
+        env = os.environ | {
+            "DJANGO_SETTINGS_MODULE": "settings",
+            "IMPORT_SECONDS": str(import_seconds),
+        }
+        command = [sys.executable, "-m", "django", *words]
+        child = subprocess.Popen(command, cwd=tmp_path, env=env, text=True, **options)
+        stack.callback(stack.enter_context(child).kill)
+        return child
+
+    with ExitStack() as stack:
+        manage(
+            "flowactor", "node", "--bootstrap", "--data", "data", stdout=subprocess.PIPE
+        ).stdout.readline()
+        worker = manage("flowactor", "worker", import_seconds=4)
+        web = manage("shell", "-v0", "-c", "import jobs; jobs.main()", stdout=subprocess.PIPE)
+        until((tmp_path / "began").exists)
+        signal_each([worker.pid, *descendants(worker.pid)])
+        worker.wait(60)
+        manage("flowactor", "worker")
+        assert web.communicate(timeout=60)[0].splitlines() == ["1 NoPrice", "2"]
+    mails = "".join(file.read_text() for file in tmp_path.glob("mails/*"))
+    assert mails.count("Subject:") == 1
+    for part in ("Exception Type: NoPrice", "Exception Value: row 17", 'raise NoPrice("row "'):
+        assert part in mails
