@@ -500,6 +500,9 @@ that have left still count for retention, versions, actor types and failure hand
 MOVED_DECLARATIONS: Final = 11
 """From this level on, a move of hash slots also copies the declarations of queues and schedules."""
 
+QUOTED_IDS: Final = 11
+"""From this level on, the command in the reason of a run that crashes nodes quotes the run's id."""
+
 KEPT_KEYS: Final = 11
 """From this level on, a fork can keep the idempotency keys of the steps that it resumes."""
 

@@ -46,6 +46,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
+from flowactor._support.shell_words import last_argument
 from flowactor.codec.record_layouts import record
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.limits import (
@@ -63,6 +64,7 @@ from flowactor.machine.level import (
     LONG_LIVES,
     PARKED_RUNS_RECOVER,
     PARKING_ADVICE,
+    QUOTED_IDS,
     SOLE_SUSPECTS,
     VOTERS_DECIDE,
     level_awaited,
@@ -444,7 +446,7 @@ class Ownership:
             code = f"step {suspect.step}" if suspect.step else "its workflow code"
             reason = f"node processes died one after another while they ran {code}"
             if self._live.level >= PARKING_ADVICE:
-                reason += _crash_advice(run, suspect.step)
+                reason += _crash_advice(run, suspect.step, self._live.level)
             self._park(run, parking, reason)
 
     def resume(self, run: RunState) -> bool:
@@ -562,8 +564,9 @@ class Ownership:
         return [*self.voters, *sorted((node, len(runs)) for node, runs in busy.items() if runs)]
 
 
-def _crash_advice(run: RunState, step_name: str) -> str:
-    fix = f"Fix the code that crashes, deploy it, and run `flowactor resume {run.workflow_id}`"
+def _crash_advice(run: RunState, step_name: str, level: int) -> str:
+    word = last_argument(run.workflow_id) if level >= QUOTED_IDS else run.workflow_id
+    fix = f"Fix the code that crashes, deploy it, and run `flowactor resume {word}`"
     if not step_name:
         return f" in {run.workflow_type}. {fix}"
     # A site has the form "module:function:line".

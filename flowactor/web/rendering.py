@@ -1,5 +1,6 @@
 """The dashboard's templates and static files, which a process loads once."""
 
+import shlex
 from hashlib import blake2b
 from pathlib import Path
 from threading import Event
@@ -21,7 +22,7 @@ TEMPLATES: Final = jinja2.Environment(
     lstrip_blocks=True,
     auto_reload=False,
 )
-TEMPLATES.filters |= {**texts.FILTERS, "doubtful_call": doubtful_call}
+TEMPLATES.filters |= {**texts.FILTERS, "doubtful_call": doubtful_call, "shell_word": shlex.quote}
 TEMPLATES.globals["queue_search"] = queue_search
 TEMPLATES.globals["task_search"] = task_search
 RUN_PAGE_COMPILED: Final = Event()

@@ -1,13 +1,17 @@
 """Runs that may have killed processes: how their group counts, and when it parks them."""
 
+import shlex
+from copy import copy
+
 import pytest
 
 from flowactor.codec import records
 from flowactor.limits import LEVEL, SUSPICION_MAX
 from flowactor.machine import Parking, RunParked
 from flowactor.machine.commands import CompleteRun
-from flowactor.machine.level import RaiseLevel
+from flowactor.machine.level import QUOTED_IDS, RaiseLevel
 from flowactor.machine.operations import AnnounceNode, Suspect
+from flowactor.machine.ownership import _crash_advice
 from flowactor.machine.replies import Done, RunStatus
 from flowactor.machine.requests import ResumeRun
 
@@ -113,3 +117,12 @@ def test_a_run_without_a_node_is_counted(cluster, group):
 def test_an_announcement_without_suspects_keeps_its_bytes():
     """The first release reads it."""
     assert len(records.to_plain(AnnounceNode(1, "life", TYPES, "disk"))) == 5
+
+
+@pytest.mark.parametrize("words", [["Ann's; echo $HOME"], ["--", "-1"]])
+def test_the_advice_quotes_the_id(cluster, group, words):
+    """Older nodes do not quote it, and all replicas must store the same reason."""
+    run = copy(group.run())
+    run.workflow_id = words[-1]
+    assert shlex.split(_crash_advice(run, "", QUOTED_IDS).split("`")[1])[2:] == words
+    assert f"resume {words[-1]}`" in _crash_advice(run, "", QUOTED_IDS - 1)
