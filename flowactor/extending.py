@@ -19,7 +19,7 @@ from flowactor.codec.payloads.ordinary_code import call_as_ordinary_code
 from flowactor.errors import FlowactorError, InvalidInput, RetryAfter, WorkflowMisuse
 from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.machine.failure_members import members_of
-from flowactor.machine.level import CHECKPOINT_POSITIONS, DELTAS, KEPT_KEYS, TASKS
+from flowactor.machine.level import AGENT_KEYS, CHECKPOINT_POSITIONS, DELTAS, TASKS
 from flowactor.machine.replies import Started
 from flowactor.observability.tracing import is_tracing
 from flowactor.protocol import outboxes
@@ -361,7 +361,7 @@ class CheckpointScope:
     @property
     def may_replace_keys(self) -> bool:
         """True if all nodes have ``using_key``, so that any of them can take over such a call."""
-        return step_info().level >= KEPT_KEYS
+        return step_info().level >= AGENT_KEYS
 
     @property
     def has_resumed(self) -> bool:

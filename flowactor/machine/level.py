@@ -503,6 +503,11 @@ MOVED_DECLARATIONS: Final = 11
 QUOTED_IDS: Final = 11
 """From this level on, the command in the reason of a run that crashes nodes quotes the run's id."""
 
+AGENT_KEYS: Final = 11
+"""From this level on, an agent's tool call gets its idempotency key from the model's answer. In
+runs that start at this level, a node that LangGraph retries reuses its checkpoints.
+"""
+
 KEPT_KEYS: Final = 11
 """From this level on, a fork can keep the idempotency keys of the steps that it resumes."""
 

@@ -50,7 +50,7 @@ from flowactor.limits import (
     LEVEL,
     PAYLOAD_BYTES_MAX,
 )
-from flowactor.machine.level import CHECKPOINT_DATA, CHECKPOINT_POSITIONS, KEPT_KEYS
+from flowactor.machine.level import AGENT_KEYS, CHECKPOINT_DATA, CHECKPOINT_POSITIONS
 from flowactor.workflow.engine.signatures import signature_of
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.steps import checkpoint_positions as positions
@@ -324,9 +324,9 @@ class Checkpoints:
 
     def _scope_for(self, task: GraphTask, tasks: _GraphTasks) -> "Checkpoints":
         """The scope for an execution of a graph task that has not made any call yet."""
-        name = task.name if self.level >= KEPT_KEYS else task.old_name
+        name = task.name if self.level >= AGENT_KEYS else task.old_name
         start = tasks.starts.get((task.name, task.task_id))  # only a retry has one
-        if start is not None and self.level < KEPT_KEYS:
+        if start is not None and self.level < AGENT_KEYS:
             start = None
             _LOGGER.warning(
                 "LangGraph executes the node %s again, and its calls of fa.compute are repeated"
