@@ -9,6 +9,7 @@ import trio
 
 import flowactor as fa
 from tests.cluster.harness import cluster
+from tests.cluster.pasts import own_queues
 from tests.features.values.deploying import deploy
 
 BEGUN: list[tuple[str, int]] = []
@@ -71,10 +72,10 @@ async def test_a_job_without_its_code_lets_the_next_one_run(tmp_path, autojump_c
             await c.client(1).start(job.run, "", number, 20, id=str(number), queue="q")
         await trio.sleep(1)
         assert await holders(await deploy(c, release(*bad))) == ["1"]
-        (before,) = await c.client(1).queues.list()
+        (before,) = await own_queues(c.client(1))
         client = await deploy(c, release(fragile))
         assert await holders(client) == ["1"]
-        (after,) = await client.queues.list()
+        (after,) = await own_queues(client)
         assert (after.waiting, after.oldest) == (2, before.oldest)
         await client.get_handle("2").result()
         assert [number for _, number in BEGUN] == [0, 1, 1, 0, 2]

@@ -7,6 +7,7 @@ import flowactor as fa
 from flowactor.library import queues
 from flowactor.limits import QUEUE_BACKLOG_MAX, RESEND_SECONDS
 from flowactor.observability.events import DeclarationIgnored
+from tests.cluster.pasts import own_queues
 from tests.features.messages.conftest import add_group
 from tests.features.queues.crashes import crash, on_one_and_three
 from tests.features.queues.jobs import Echo, Job, Laps, Parent, app_with, most_at_once
@@ -17,7 +18,7 @@ async def results(runs):
 
 
 async def depth(client):
-    (view,) = await client.queues.list()
+    (view,) = await own_queues(client)
     return view.waiting, view.running
 
 

@@ -10,6 +10,7 @@ from flowactor.codec import records
 from flowactor.identity import SCHEDULE_TYPE, slot_of
 from flowactor.machine.level import APP_ROLLBACKS
 from tests.cluster.harness import cluster
+from tests.cluster.pasts import own_queues
 
 
 @fa.workflow(name="Digest", version=1)
@@ -48,7 +49,7 @@ async def deploy(c, app, *numbers):
 
 async def declared(client):
     """The version that the schedule starts, and the limit of the queue."""
-    [schedule], [queue] = await client.schedules.list(), await client.queues.list()
+    [schedule], [queue] = await client.schedules.list(), await own_queues(client)
     return schedule.schedule.call.version, queue.queue.concurrency
 
 

@@ -20,7 +20,7 @@ async def test_the_step_under_way_is_recorded_and_outlives_its_owner(nodes, auto
         await run.signal(Line.note, "n")
         await trio.sleep(3)
         view = await run.describe()
-        assert (view.paused, view.repair.note, view.owner, view.epoch) == (True, "why", 1, 1)
+        assert (view.paused, view.repair.note, view.owner, view.epoch) == (True, "why", c.ids[0], 1)
         assert (view.status, view.steps, await run.query(Line.seen)) == (
             fa.RunStatus.RUNNING,
             (),

@@ -117,7 +117,9 @@ async def test_any_node_reports_the_workers_and_steps_of_all(sites, autojump_clo
         assert len({(await run.describe()).owner for run in runs}) > 1
         for client in clients:
             view = await client.workers()
-            assert [(each.nodes, each.running) for each in view.workers] == [((1, 2, 3), 2)]
+            assert [(each.nodes, each.running) for each in view.workers] == [
+                (tuple(site.nodes.ids), 2)
+            ]
             assert [(each.workers, each.slots, each.waiting) for each in view.labels] == [(1, 2, 4)]
 
 
