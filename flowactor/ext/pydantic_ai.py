@@ -33,6 +33,7 @@ from typing import (
     Any,
     Final,
     Generic,
+    NoReturn,
     Optional,
     TypeGuard,
     TypeVar,
@@ -570,13 +571,27 @@ class Durable(BaseDurabilityCapability[Any]):
             answers.keys.note_arguments(call.tool_call_id, call.args)
         return args
 
+    async def on_node_run_error(
+        self,
+        ctx: RunContext[Any],  # noqa: ARG002
+        *,
+        node: object,  # noqa: ARG002
+        error: Exception,
+    ) -> NoReturn:
+        """Let the running tools finish. The library would swallow a cancellation that arrives while
+        ``on_run_error`` waits for them.
+        """
+        if (run := _AGENT_RUN.get()) is not None and not isinstance(error, RunCancelled):
+            await run.calls.finish()
+        raise error
+
     async def on_run_error(
         self,
         ctx: RunContext[Any],  # noqa: ARG002
         *,
         error: BaseException,
     ) -> AgentRunResult[Any]:
-        """Let the running tools finish, and decide whether and when the step is retried."""
+        """Decide whether and when the step is retried."""
         # This cannot be done in ``wrap_run``, which is not allowed to replace the error.
         run = _AGENT_RUN.get()
         if run is None or not isinstance(error, Exception) or checkpoint_scope() is None:

@@ -23,6 +23,7 @@ from pydantic_ai.models.function import FunctionModel
 import flowactor as fa
 from flowactor.ext import agent_answers
 from flowactor.ext.pydantic_ai import Durable, agent_workflow
+from flowactor.extending import FinishingCalls
 from flowactor.steps.outcomes import failure_of
 from flowactor.testing import step_attempt
 from flowactor.workflow.steps.calls import described_by
@@ -260,6 +261,34 @@ def test_a_final_error_does_not_hide_behind_a_faster_one():
     agent = Agent("test", name="a", tools=[charge, look_up], capabilities=[Durable()])
     failure = Desk().attempt(agent)
     assert (failure.message, failure.retryable) == ("declined", False)
+
+
+@pytest.mark.parametrize("stream", [False, True])
+def test_a_cancellation_during_the_wait_for_a_sibling_stays_a_cancellation(stream, monkeypatch):
+    """Otherwise a step that catches the tool's error would continue after it was cancelled."""
+    has_begun, is_waiting, finish = asyncio.Event(), asyncio.Event(), FinishingCalls.finish
+    monkeypatch.setattr(FinishingCalls, "finish", lambda self: is_waiting.set() or finish(self))
+
+    async def charge() -> None:
+        has_begun.set()
+        try:
+            await asyncio.sleep(600)
+        finally:
+            has_begun.clear()
+
+    async def look_up() -> None:
+        await has_begun.wait()
+        raise ConnectionError
+
+    async def body():
+        task = asyncio.create_task(agent.run("go"))
+        await is_waiting.wait()
+        task.cancel()
+        await asyncio.wait([task])
+        return task.cancelled(), has_begun.is_set()
+
+    agent = Agent("test", name="a", tools=[charge, look_up], capabilities=[Durable(stream=stream)])
+    assert Desk().attempt(body()) == (True, False)
 
 
 @pytest.mark.parametrize("host", ["workflow", "step"])

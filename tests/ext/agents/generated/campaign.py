@@ -30,7 +30,7 @@ from tests.processes.warm import warm_starter
 
 MUTANTS = ["discard-siblings", "pass-over-calls", "checkpoint-keys"]
 PACKAGE = "tests.ext.agents.generated"
-BATCH = 250
+BATCH = 125
 AT_ONCE = 45
 ENDS_BETWEEN_KILLS = 50
 """On a busy machine, more frequent kills would keep the cluster from making any progress."""

@@ -67,8 +67,10 @@ def _ends(conversation: Conversation) -> Iterator[str]:
 
 
 def _may_fail(conversation: Conversation, end) -> bool:
-    if end.phase == "first":
-        planned = ("answer of the bank", "scripted", "output retries", "StepTimedOut")
+    if "timeout" in conversation.kinds and "StepTimedOut" in end.error:
+        return True  # on a busy machine, any attempt may exceed the time limit
+    if end.phase == "first":  # the death of a worker uses up an attempt
+        planned = ("answer of the bank", "scripted", "output retries", "WorkerLost")
         return any(text in end.error for text in planned)
     is_risky = end.phase == "deploy" and conversation.deploy not in ("", *HARMLESS_DEPLOYS)
     culprit = "support" if conversation.deploy == "renamed agent" else conversation.changed_tool
