@@ -8,6 +8,7 @@ A value can also decode and still be at risk, because its class has gained or lo
 ``_Notes`` collects these findings.
 """
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -21,7 +22,12 @@ from flowactor.client import Client
 from flowactor.client.connection.request_sender import expect
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.codec import records
-from flowactor.codec.changes.classes import ADVICE, KEEP_OLD_CODE, collecting_doubts
+from flowactor.codec.changes.classes import (
+    ADVICE,
+    KEEP_OLD_CODE,
+    collecting_doubts,
+    with_alias_advice,
+)
 from flowactor.codec.changes.differences import Differences, noting_differences
 from flowactor.codec.changes.envelope import only_value
 from flowactor.codec.escaping import escaped
@@ -56,6 +62,10 @@ _OPEN: Final = tuple(status for status in RunStatus if status.is_open)
 _MESSAGES: Final = ("signal_received", "update_received", "reminded")
 _SHOWN: Final = 3
 """How many problems of one kind a report describes. The others are only counted."""
+_CAUSES_SHOWN: Final = 20
+"""How many causes of parked runs a report describes, beginning with the most common."""
+_OWN_VALUES: Final = re.compile(r"\brun '[^']*'|\[[^]]*\]|\bgot .*")
+"""The parts of a decoding error that vary between runs: ids, indexes, keys and the value."""
 
 
 @frozen
@@ -100,15 +110,8 @@ class DeploymentReport:
         return "\n".join(self._lines())
 
     def _lines(self) -> Iterator[str]:
-        alike = Counter[str]()
-        for result in self.would_park:
-            assert result.info is not None
-            version = describe_version(result.info.version)
-            kind = f"{result.info.workflow_type} {version}: {result.verdict.value}"
-            alike[kind] += 1
-            if alike[kind] <= _SHOWN:
-                yield str(result)
-        yield from (f"and {n - _SHOWN:,} more of {kind}" for kind, n in alike.items() if n > _SHOWN)
+        yield from _by_cause(self.would_park, "")
+        yield from _by_cause(self.stay_parked, "already parked: ")
         for name, count in self.missing_actors.items():
             yield f"{name}: not in this app; {count:,} actors would park at their next message"
         for name, code in self.stopped_schedules.items():
@@ -127,6 +130,33 @@ class DeploymentReport:
             parked = len(self.stay_parked) + len(self.could_resume)
             yield f"{len(self.could_resume):,} of {parked:,} parked runs agree with this code"
         yield f"this code would park {len(self.would_park):,} of {self.checked:,} open runs"
+
+
+def _by_cause(results: Iterable[Replayed], prefix: str) -> Iterator[str]:
+    """Yield a paragraph for each cause. It describes one run, and counts the others."""
+    groups: dict[tuple[str, object], list[Replayed]] = {}
+    for result in results:
+        assert result.info is not None
+        version = describe_version(result.info.version)
+        kind = f"{result.info.workflow_type} {version}: {result.verdict.value}"
+        cause = result.mismatch.cause if result.mismatch else _OWN_VALUES.sub("", result.problem)
+        groups.setdefault((kind, cause), []).append(result)
+    ordered = sorted(groups.items(), key=lambda item: -len(item[1]))
+    for (kind, _), (first, *others) in ordered[:_CAUSES_SHOWN]:
+        yield f"{prefix}{first}"
+        if others:
+            names = _first_few([each.name for each in others])
+            yield escaped(f"and {len(others):,} more of {kind}, with the same cause: {names}")
+        needed = [x.mismatch.finding.declaration for x in (first, *others) if x.mismatch]
+        if further := [f"`{x}`" for x in dict.fromkeys(needed) if x and x != needed[0]]:
+            yield escaped(f"Some of them need another declaration: {_first_few(further)}")
+        yield ""
+    if count := sum(len(group) for _, group in ordered[_CAUSES_SHOWN:]):
+        yield f"{prefix}and {count:,} more with other causes"
+
+
+def _first_few(texts: Sequence[str]) -> str:
+    return ", ".join(texts[:_SHOWN]) + (", ..." if len(texts) > _SHOWN else "")
 
 
 async def check_deployment(
@@ -381,7 +411,7 @@ def check_actor(
                 if handler := handlers.get(name):
                     handler.signature.decode(arguments)
     except InvalidInput as error:
-        return Replayed("", Verdict.MISMATCH, info, problem=str(error))
+        return Replayed("", Verdict.MISMATCH, info, problem=with_alias_advice(str(error)))
     # ``kept`` has the stored fields that the new classes lack. Storing a copy of such an object is
     # refused, and a frozen object can only be changed by copying. Other classes get a warning.
     problem = next(iter(differences.kept.losses(frozen=True).values()), "")

@@ -298,7 +298,12 @@ def _judge(divergence: Divergence) -> tuple[Verdict, str]:
     if escape is not None:
         return Verdict.ESCAPE, str(escape)
     mismatch = divergence.mismatch
-    lines = ("the code differs from the history:", mismatch.sides, python_advice(mismatch.python))
+    lines = (
+        "the code differs from the history:",
+        mismatch.sides,
+        python_advice(mismatch.python),
+        *mismatch.fixes(),
+    )
     return Verdict.MISMATCH, "\n".join(filter(None, lines))
 
 

@@ -188,10 +188,20 @@ def workflow(cls: C, /) -> C: ...
 def workflow(cls: Callable[P, Coroutine[Any, Any, R]], /) -> WorkflowFunction[P, R]: ...
 @overload
 def workflow(
-    *, version: int = 1, name: str | None = None, standby: Standby = "warm"
+    *,
+    version: int = 1,
+    name: str | None = None,
+    standby: Standby = "warm",
+    may_change: Iterable[str] = (),
 ) -> _Decorator: ...
 def workflow(
-    cls: Any = None, /, *, version: int = 1, name: str | None = None, standby: Standby = "warm"
+    cls: Any = None,
+    /,
+    *,
+    version: int = 1,
+    name: str | None = None,
+    standby: Standby = "warm",
+    may_change: Iterable[str] = (),
 ) -> Any:
     """Declare an async function or a class as a workflow type.
 
@@ -209,6 +219,8 @@ def workflow(
             a hundred, and after up to ten seconds while it is busy with steps). With
             ``"hot"``, they always do. With ``"cold"``, they never do, which suits code that is
             expensive to run; after a failover, the new owner must replay the run first.
+        may_change: parameters or fields that a deploy may change in the workflows that start this
+            one as a child. It works as in ``step``.
 
     Raises:
         ConfigurationError: it is not a valid workflow; the message says what to change.
@@ -216,12 +228,14 @@ def workflow(
 
     def decorate(cls: Any) -> Any:
         if inspect.isfunction(cls):
-            return _define_function(cls, name or cls.__name__, version, standby)
-        if not isinstance(cls, type):
+            cls = _define_function(cls, name or cls.__name__, version, standby)
+        elif isinstance(cls, type):
+            setattr(cls, DEFINITION, _define(cls, name or cls.__name__, version, standby))
+        else:
             raise ConfigurationError(
                 f"@workflow decorates a class or an 'async def' function, not {cls!r}"
             )
-        setattr(cls, DEFINITION, _define(cls, name or cls.__name__, version, standby))
+        definition_of(cls).run.declare_may_change("workflow", may_change)
         return cls
 
     return decorate if cls is None else decorate(cls)
@@ -230,15 +244,20 @@ def workflow(
 @overload
 def signal(function: F, /) -> F: ...
 @overload
-def signal(*, name: str | None = None) -> Callable[[F], F]: ...
-def signal(function: Any = None, /, *, name: str | None = None) -> Any:
+def signal(*, name: str | None = None, may_change: Iterable[str] = ()) -> Callable[[F], F]: ...
+def signal(
+    function: Any = None, /, *, name: str | None = None, may_change: Iterable[str] = ()
+) -> Any:
     """Declare a method as a signal handler. It is called once for each signal sent to the run, in
     order.
 
     A synchronous method runs immediately. An async method runs as a branch, and the run does not
     finish until that branch has finished. An unhandled exception in the handler fails the run.
+
+    ``may_change`` names the parameters or fields that a deploy may change in the workflows that
+    send this signal. It works as in ``step``.
     """
-    return _handler_decorator(HandlerKind.SIGNAL, function, name)
+    return _handler_decorator(HandlerKind.SIGNAL, function, name, may_change)
 
 
 @overload
@@ -252,16 +271,23 @@ def query(function: Any = None, /, *, name: str | None = None) -> Any:
     return _handler_decorator(HandlerKind.QUERY, function, name)
 
 
-def _handler_decorator(kind: HandlerKind, function: Any, name: str | None) -> Any:
+def _handler_decorator(
+    kind: HandlerKind, function: Any, name: str | None, may_change: Iterable[str] = ()
+) -> Any:
     def decorate(function: F) -> F:
-        declare_handler(kind, function, name)
+        declare_handler(kind, function, name, may_change=may_change)
         return function
 
     return decorate if function is None else decorate(function)
 
 
 def declare_handler(
-    kind: HandlerKind, function: Any, name: str | None, *, is_awaited: bool = False
+    kind: HandlerKind,
+    function: Any,
+    name: str | None,
+    *,
+    is_awaited: bool = False,
+    may_change: Iterable[str] = (),
 ) -> HandlerDefinition:
     """Mark a method as a handler.
 
@@ -279,6 +305,7 @@ def declare_handler(
     if kind is not HandlerKind.QUERY:
         # ``is_input`` tells the input of a run from the arguments of a handler.
         signature = signature.keeping_names(is_input=False)
+        signature.declare_may_change(kind.value, may_change)
     handler = HandlerDefinition(kind, called, function, signature, is_async, is_awaited=is_awaited)
     setattr(function, _HANDLER, handler)
     return handler

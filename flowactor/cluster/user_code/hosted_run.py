@@ -110,7 +110,9 @@ def without_values(problem: object) -> str:
     """Describe why code cannot follow its history, without showing any user's value."""
     if mismatch := Mismatch.behind(problem):
         sides = converted((mismatch.recorded, mismatch.produced), _HIDING)
-        return str(Mismatch(mismatch.index, *sides, mismatch.python))
+        return str(
+            Mismatch(mismatch.index, *sides, mismatch.python, mismatch.finding.without_values())
+        )
     summary = f"the code does not match what is stored ({type(problem).__name__})"
     if str(problem).startswith(MISSING_CODE):
         summary = MISSING_CODE
@@ -294,7 +296,9 @@ class HostedRun:
         activation = interpreter.activate(
             advance.now_ns, events, advance.last_turn, advance.loop_turns, commands
         )
-        mismatch = compare(commands, activation.commands, interpreter.reread, advance.python)
+        mismatch = compare(
+            commands, activation.commands, interpreter.reread, advance.python, interpreter.examine
+        )
         if mismatch is not None:
             return self._diverge(mismatch)
         before = self._continues

@@ -13,6 +13,7 @@ with ``changed``.
 import functools
 import inspect
 import logging
+import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final, TypeVar
@@ -44,6 +45,7 @@ _DECLARED: Final = "__flowactor_changed__"
 """A class attribute, so that it survives decorators that create the class again."""
 _DECLARATIONS: Final[WeakSet[type]] = WeakSet()
 """The classes with a declaration. Most programs have none."""
+_UNKNOWN_CLASS: Final = re.compile(r"the type '([\w.]+)\.(\w+)' is not known in this process$")
 _LOGGER: Final = logging.getLogger("flowactor")
 
 
@@ -181,6 +183,19 @@ def _aliases(info: Any) -> set[str]:
     given = (info.alias, *getattr(info.validation_alias, "choices", [info.validation_alias]))
     paths = (getattr(alias, "path", [alias]) for alias in given)
     return {path[0] for path in paths if len(path) == 1 and isinstance(path[0], str)}
+
+
+def with_alias_advice(problem: str) -> str:
+    """Add the fix to the message about a stored class that is gone. The decoder's own error cannot
+    include it, because histories have recorded that message.
+    """
+    if found := _UNKNOWN_CLASS.search(problem):
+        owner, name = found.groups()
+        return (
+            f"{problem}. If you have renamed or moved the class, keep its earlier name as an alias"
+            f" in {owner}: `{name} = NewName`"
+        )
+    return problem
 
 
 # -- fields ---------------------------------------------------------------------------------------

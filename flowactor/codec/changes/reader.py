@@ -158,11 +158,37 @@ class Reading:
         problem: the first change that is ambiguous. A union must not get past it by trying another
             member.
         matches: caches the comparison of a stored class (by ``id``) with a current class.
+        lost, gained: by the name of a field, a class that has lost it or gained it.
     """
 
     types: StoredTypes | None
     problem: str = ""
     matches: dict[tuple[int, type], Match] = field(factory=dict)
+    lost: dict[str, type] = field(factory=dict)
+    gained: dict[str, type] = field(factory=dict)
+
+    def refuse_moves(self, hint: Any, match: Match) -> None:
+        """Refuse a field that one class of the payload has lost and another has gained. It has
+        probably moved, and its default would silently replace the stored value.
+        """
+        cls = origin_of(hint)
+        self.lost.update(dict.fromkeys(match.gone, cls))
+        for name in match.new:
+            if self.gained.get(name) is not cls:
+                self.gained[name] = cls
+                # The field may also have moved into an object that is new as a whole.
+                inner = bare(hints_by_field(hint).get(name))
+                if is_fielded(inner) or is_model(inner) or is_named_tuple(inner):
+                    self.gained |= dict.fromkeys(hints_by_field(inner), origin_of(inner))
+        for name, target in self.gained.items():
+            if (source := self.lost.get(name, target)) is not target:
+                old, new = source.__qualname__, target.__qualname__
+                self.refuse(
+                    f"the field {name!r} was stored in {old}, and seems to have moved to {new},"
+                    f" where it would lose its value. Keep the field in {old} too, and read it from"
+                    " there, for as long as such values are stored. To drop what was stored,"
+                    f' decorate {old} with @fa.changed(removed=["{name}"])'
+                )
 
     def refuse(self, text: str) -> None:
         """Reject an ambiguous change. For a value without a description, only warn and return."""
@@ -208,10 +234,11 @@ def argument_types(types: StoredTypes) -> list[Any]:
 
 def stored_arguments(items: list[Any], types: StoredTypes) -> list[Any]:
     """Wrap each argument for ``read_changed``, except for the marks of omitted arguments."""
+    reading = Reading(types)  # shared, because a field may move from one argument to another
     return [
         item
         if is_annotated(item) and item.value[0] == LEFT_OUT_NAME
-        else Stored(item, old, Reading(types), keeps_type=True)
+        else Stored(item, old, reading, keeps_type=True)
         for item, old in zip(items, chain(argument_types(types), repeat(None)), strict=False)
     ]
 
@@ -714,6 +741,8 @@ class _Part:
         )
         if unknown.is_ambiguous and not is_view:
             self._reading.refuse(unknown.question(cls.__qualname__))
+        elif (unknown.gone or unknown.new) and not is_view:
+            self._reading.refuse_moves(hint, unknown)
         if match.gone and not keeps_gone:
             note_dropped()
         described = self._reading.types

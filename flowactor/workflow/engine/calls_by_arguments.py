@@ -14,11 +14,13 @@ machine supplies its outcome, so the fork's history looks like any other.
 succeeds changes those that follow. Only the interpreter has the classes to compare arguments.
 """
 
+import copy
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
+from flowactor.codec.changes.compared_values import NewFields, unset_fields
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.compact_form import comparable
 from flowactor.codec.payloads.context_envelope import without_context
@@ -109,11 +111,24 @@ class CallsByArguments:
         )
 
 
-def meaning_of(arguments: bytes, signature: Signature | None, level: int) -> bytes:
-    """Bytes that are equal for arguments that the current classes decode to the same values."""
+def meaning_of(
+    arguments: bytes, signature: Signature | None, level: int, new_fields: NewFields | None = None
+) -> bytes:
+    """Bytes that are equal for arguments that the current classes decode to the same values.
+
+    Unless ``new_fields`` is None, passing a parameter's default means the same as omitting it, and
+    those fields of models count as not set. ``CallsByArguments`` cannot use that rule, because its
+    replays repeat the matching, and must get the result that earlier versions got.
+    """
     arguments = without_context(arguments)
     with suppress(Exception):  # user code may raise anything; the bytes then count as they are
-        if signature is not None:
+        if signature is not None and new_fields is not None:
+            call = signature.decode(arguments)
+            if new_fields:
+                call = copy.deepcopy(call)
+                unset_fields(call, new_fields)
+            arguments = signature.encode((), signature.completed(*call), level=level)
+        elif signature is not None:
             arguments = signature.encode(*signature.decode(arguments), level=level)
         elif arguments:
             value = payloads.decode_payload(arguments, None, "arguments", keeps_type=True)

@@ -45,6 +45,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from attrs import define, evolve, field
 
+from flowactor.codec.changes.compared_values import NewFields
+from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.payloads.context_envelope import context_of, encode_context
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.errors import DeterminismViolation
@@ -137,6 +139,8 @@ class EarlierCalls:
         self._reserved: Final = {x.key for x in calls if _resumes_step(x) and not x.is_kept}
         # The index of ``_equal_to``. Its outer key is a call's ``kind``: (name, is a message).
         self._by_meaning: Final[dict[tuple[str, bool], dict[bytes, list[EarlierCall]]]] = {}
+        # By kind, the fields that classes have gained since the earlier calls were made.
+        self._new_fields: Final[dict[tuple[str, bool], NewFields]] = {}
         self._branches: Final[dict[tuple[int, ...], _Branch]] = {}
         # The unused decisions of this activation, by the run that asked and the name of the call.
         self._decisions: dict[tuple[str, str], CallDecided] = {}
@@ -435,12 +439,17 @@ class EarlierCalls:
         level = self._scheduler.level
         if (by_meaning := self._by_meaning.get(new.kind)) is None:
             by_meaning = self._by_meaning[new.kind] = {}
-            for call in self._matching.of_kind(new.kind):
-                meaning = meaning_of(call.arguments, signature, level) + _context_of(call)
-                by_meaning.setdefault(meaning, []).append(call)
+            with noting_differences() as found:
+                for call in self._matching.of_kind(new.kind):
+                    meaning = meaning_of(call.arguments, signature, level, ()) + _context_of(call)
+                    by_meaning.setdefault(meaning, []).append(call)
+            self._new_fields[new.kind] = found.filled
         if not by_meaning:
             return []
-        meaning = meaning_of(new.arguments, signature, level)
+        meaning = meaning_of(new.arguments, signature, level, ())
+        new_fields = self._new_fields[new.kind]
+        if new_fields and meaning + _context_of(new) not in by_meaning:
+            meaning = meaning_of(new.arguments, signature, level, new_fields)
         unmatched = self._matching.left
         equal = by_meaning.get(meaning + _context_of(new), [])
         # This also removes the matched calls from the index.

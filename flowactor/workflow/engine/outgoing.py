@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from attrs import evolve
 
+from flowactor.codec.changes.parameters import without_parameters
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.identity import StepKey
 from flowactor.limits import ACTIVATION_BYTES_MAX, ACTIVATION_CHILDREN_MAX, MESSAGES_UNANSWERED_MAX
@@ -48,11 +49,18 @@ if TYPE_CHECKING:
     from flowactor.workflow.engine.scheduler import Scheduler
 
 
+def arguments_of(command: Send) -> bytes:
+    """The arguments as the code passed them, before a node added defaults to a call by name."""
+    return without_context(command.given or payload_of(command.message))
+
+
 class SentMessage:
     """The sender's record of one message.
 
     Attributes:
         signature: the signature of its arguments, if known.
+        compared_by: the signature with which a replay compares its arguments. A child that is
+            started by name or with ``fa.call`` may have only this one.
         waiting: the tasks to wake when its answer or its reply arrives.
         earlier: in a fork, the same message of its origin.
         note: what a later fork must know to recognize the message, besides its arguments.
@@ -60,10 +68,20 @@ class SentMessage:
         answer, reply: None until they arrive.
     """
 
-    __slots__ = ("answer", "earlier", "has_reply", "note", "reply", "signature", "waiting")
+    __slots__ = (
+        "answer",
+        "compared_by",
+        "earlier",
+        "has_reply",
+        "note",
+        "reply",
+        "signature",
+        "waiting",
+    )
 
     def __init__(self, signature: Signature | None, *, has_reply: bool) -> None:
         self.signature: Final = signature
+        self.compared_by = signature
         self.has_reply: Final = has_reply
         self.earlier: EarlierCall | None = None
         self.note: CallNote | None = None
@@ -164,6 +182,8 @@ class RunOutbox:
         # In a fork, this tells the state machine which earlier outcome to reuse. ``as_recorded``
         # strips the arguments, which the message already has.
         earlier = as_recorded(sent.earlier) if (sent := self._sent.get(key)) else None
+        if sent and self._scheduler.recorded:
+            message = self._adopted(key, message, sent)
         # The node may later fill in defaults for a call by name. ``given`` keeps the arguments as
         # the code passed them, so that a replay can compare those.
         is_untyped = sent and sent.signature is None and self._scheduler.level >= COMPLETED_CALLS
@@ -182,6 +202,19 @@ class RunOutbox:
             # A minimum size limits the number of children that one activation starts.
             size = max(size, ACTIVATION_BYTES_MAX // ACTIVATION_CHILDREN_MAX)
         self._scheduler.emit(command, size)
+
+    def _adopted(self, key: StepKey, message: Any, sent: SentMessage) -> Any:
+        """In a replay, give a message its recorded arguments if they differ acceptably."""
+        replayed = self._scheduler.replayed
+        old = replayed.next
+        if type(old) is not Send or old.key != key:
+            return message
+        recorded, produced = arguments_of(old), without_context(payload_of(message))
+        if sent.signature is None and produced == without_parameters(produced):
+            recorded = without_parameters(recorded)  # the node has added the names
+        if recorded != produced and replayed.may_adopt(sent.compared_by, recorded, produced):
+            return evolve(message, arguments=recorded)
+        return message
 
     def receive(self, event: MessageAnswered | ReplyReceived) -> None:
         """Wake the tasks that wait for this event. A reply may arrive before the answer, and then

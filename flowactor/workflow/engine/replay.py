@@ -158,7 +158,11 @@ def _follow(
                 error.args = (f"{error}. {advice.removesuffix('.')}",)
             raise
         mismatch = compare(
-            activated.commands, activation.commands, interpreter.reread, activated.python
+            activated.commands,
+            activation.commands,
+            interpreter.reread,
+            activated.python,
+            interpreter.examine,
         )
         if mismatch is not None:
             return Divergence(position, mismatch)

@@ -31,6 +31,7 @@ from typing import Any, Final, Generic, TypeVar, overload
 
 from attrs import frozen
 
+from flowactor.codec.changes.classes import with_alias_advice
 from flowactor.codec.changes.keys import changed_classes, classes_of_keys
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import DESCRIBED_VALUES, NAMED_VALUES, level_in_effect
@@ -83,7 +84,9 @@ def lose(rows: StateRows, why: object) -> UnreadableState:
     No data is deleted. The message is not consumed, even if its handler catches the error, and the
     actor is parked until its code is fixed.
     """
-    rows.lost = UnreadableState(f"the stored state does not fit this code: {why}")
+    rows.lost = UnreadableState(
+        f"the stored state does not fit this code: {with_alias_advice(str(why))}"
+    )
     return rows.lost
 
 

@@ -176,7 +176,7 @@ class ActorInterpreter:
         produced = message.activate(advance.now_ns, events, recorded=recorded).commands
         if self._rows.lost is not None:
             raise self._rows.lost
-        if mismatch := compare(recorded, produced, message.reread, advance.python):
+        if mismatch := compare(recorded, produced, message.reread, advance.python, message.examine):
             raise mismatch.as_error(f"{self._info.workflow_id}, in {message.name}")
 
     def _begin(self, begin: BeginMessage, *, validates: bool) -> MessageInterpreter:

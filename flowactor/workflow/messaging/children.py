@@ -33,10 +33,11 @@ from flowactor.machine.messages.kinds import (
 from flowactor.machine.start_policy import IfTaken
 from flowactor.machine.values.input_digests import digest_in_advance
 from flowactor.workflow.cancellation import Cancelled
-from flowactor.workflow.definition import definition_of
+from flowactor.workflow.definition import definition_of, imported_definitions
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.item_values import ANY_TARGET
 from flowactor.workflow.engine.outgoing import SentMessage
+from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.functions import Startable
 from flowactor.workflow.guards.awaits import must_await
 from flowactor.workflow.messaging.handles import RunHandle, result_of
@@ -151,6 +152,8 @@ async def _child(
     else:
         child_id = checked_name(explicit_id, "child (its id)")
     sent = SentMessage(call.signature, has_reply=not start.on_end)
+    if call.signature is None and scheduler.recorded is not None:
+        sent.compared_by = _imported_signature(start)
     # In the retry of a failed run, look for the same start in that run, and reuse its child. A
     # generated id differs between the two runs, so it matches any target.
     outbox.claim(task, key, ANY_TARGET if explicit_id is None else child_id, start, sent)
@@ -181,6 +184,13 @@ async def _child(
     return RunHandle(
         child_id, run_id, returns, None if start.on_end else sent, keeps_type=keeps_type
     )
+
+
+def _imported_signature(start: StartChild) -> Signature | None:
+    """The signature of a child that is given by name, if only one workflow can be meant."""
+    definitions = imported_definitions(start.workflow_type)
+    found = [each.run for each in definitions if start.version in (0, each.version)]
+    return found[0] if len(found) == 1 else None
 
 
 def _start_of(

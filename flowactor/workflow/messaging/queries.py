@@ -60,6 +60,13 @@ class _QuerySignature(Signature):
             arguments = handler.encode(*handler.decode(arguments), level=self._level)
         return (*target, arguments), {}
 
+    def by_name(self, data: bytes) -> dict[str, Any]:
+        """Compare the query's own arguments by their values too."""
+        values = super().by_name(data)
+        if handler := self._call.signature:
+            values["arguments"] = handler.by_name(values["arguments"])
+        return values
+
 
 async def query_run(
     to: tuple[str, str], query: Callable[..., Any] | str, args: tuple[Any, ...]

@@ -1,7 +1,7 @@
 """Updates: methods that change a run and answer their caller."""
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Concatenate, Literal, ParamSpec, Protocol, Self, TypeVar, overload
 
@@ -49,9 +49,16 @@ class _Decorator(Protocol):
 @overload
 def update(function: Callable[Concatenate[S, P], C], /) -> Update[S, P, C]: ...
 @overload
-def update(*, name: str | None = None, unfinished: Unfinished = "cancel") -> _Decorator: ...
 def update(
-    function: Any = None, /, *, name: str | None = None, unfinished: Unfinished = "cancel"
+    *, name: str | None = None, unfinished: Unfinished = "cancel", may_change: Iterable[str] = ()
+) -> _Decorator: ...
+def update(
+    function: Any = None,
+    /,
+    *,
+    name: str | None = None,
+    unfinished: Unfinished = "cancel",
+    may_change: Iterable[str] = (),
 ) -> Any:
     """Declare a method as an update handler. The caller receives its return value or exception, and
     the run continues either way.
@@ -63,6 +70,8 @@ def update(
         name: the name that callers use; defaults to the method's name.
         unfinished: what happens if the handler is still waiting when ``run`` ends. With
             ``"cancel"`` its caller gets ``UpdateFailed``; with ``"wait"`` the run stays open.
+        may_change: parameters or fields that a deploy may change in the workflows that call this
+            update. It works as in ``step``.
 
     Raises:
         ConfigurationError: ``function`` is not a method, or a setting is invalid.
@@ -76,7 +85,9 @@ def update(
         if not inspect.isfunction(function):
             raise ConfigurationError(f"@update decorates a method, not {function!r}")
         waits = unfinished == "wait"
-        handler = declare_handler(HandlerKind.UPDATE, function, name, is_awaited=waits)
+        handler = declare_handler(
+            HandlerKind.UPDATE, function, name, is_awaited=waits, may_change=may_change
+        )
         vars(function)["validator"] = partial(_add_validator, handler)
         return function
 

@@ -5,6 +5,9 @@
 After the deploy, each run must have the same state or be parked, and ``check_deployment`` must have
 predicted which. Harmless edits must park nothing. The state reaches no step, and the code catches
 every error, so comparing commands cannot notice a difference.
+
+``edited_calls`` also edits calls and timers. If that parks a run, the suggested lines are copied
+into its program. After a second deploy, the run must continue with the same state.
 """
 
 import enum
@@ -13,6 +16,8 @@ import random
 import sys
 import tempfile
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from decimal import Decimal
 from pathlib import Path
@@ -22,7 +27,8 @@ from typing import Any
 import trio
 
 import flowactor as fa
-from flowactor.testing import check_deployment
+from flowactor.testing import check_deployment, replay_histories
+from tests.workflow.generated.edited_calls import Calls
 
 VALUES = {
     "int": ["1", "20"],
@@ -51,6 +57,7 @@ KINDS = {
 PROGRAM = """
 import attrs, enum, pydantic, flowactor as fa
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
@@ -64,9 +71,9 @@ def quote() -> {p.results[0].hint}: return {p.results[0].argument}
 async def child() -> {p.results[1].hint}: return {p.results[1].argument}
 @fa.step(name="charge{p.seed}")
 def charge() -> None: raise {p.error}("no")
-
+{calls}
 @fa.workflow(name="Flow{p.seed}")
-class Flow:
+class Flow(Mailbox):
     def __init__(self): self.seen, self.is_ready, self.may_end = [], False, False
 {run}
         for call in (quote, lambda: fa.execute_child(child), charge):
@@ -74,6 +81,7 @@ class Flow:
                 self.seen.append(meaning(await call()))
             except Exception as error:
                 self.seen.append(isinstance(error, {p.error}))
+        await make_calls(self.seen)
         await fa.get_handle(fa.workflow_info().workflow_id).signal("stray", "text")
         self.is_ready = True
         await fa.wait_condition(lambda: self.may_end)
@@ -138,7 +146,8 @@ class Program:
         self.handlers = [self.method("add", "@fa.signal"), self.method("put", "@fa.update")]
         self.stray_hint = self.rng.choice(["", "int"])
         self.edits: list[str] = []
-        self.is_harmless = True
+        self.calls = Calls(seed)
+        self.is_harmless = self.is_fixable = True
 
     def parameter(self, name: str) -> Parameter:
         hint = self.rng.choice([*VALUES])
@@ -167,7 +176,9 @@ class Program:
         )
         stray = [Method("stray", "@fa.signal", [Parameter("text", self.stray_hint)])]
         handlers = "".join(each.source() for each in self.handlers + stray * bool(self.stray_hint))
-        return PROGRAM.format(p=self, price=price, run=self.run.source(), handlers=handlers)
+        return PROGRAM.format(
+            p=self, price=price, run=self.run.source(), handlers=handlers, calls=self.calls.source()
+        )
 
     def load(self) -> Any:
         name = f"edited_program_{self.seed}"
@@ -178,9 +189,12 @@ class Program:
 
     def edit(self) -> None:
         names = [name for name in vars(Program) if name.startswith("_edit_")]
-        self.edits = sorted(self.rng.sample(names, self.rng.randint(1, 3)), key=names.index)
+        self.edits = sorted(self.rng.sample(names, self.rng.randint(0, 3)), key=names.index)
         for name in self.edits:
             self.is_harmless &= getattr(self, name)(self.rng.choice([self.run, *self.handlers]))
+        effects = self.calls.edit() if not self.edits or self.rng.random() < 0.5 else set()
+        self.is_fixable = self.is_harmless and "breaking" not in effects
+        self.is_harmless &= effects <= {"harmless"}
 
     def _edit_defaults(self, method: Method) -> bool:
         for each in method.parameters:
@@ -254,7 +268,9 @@ def arguments_of(method: Method, module: Any) -> list[Any]:
 
 
 def app_of(modules: list[Any]) -> fa.App:
-    return fa.App([each for module in modules for each in (module.Flow, module.child)])
+    return fa.App(
+        [each for module in modules for each in (module.Flow, module.child, module.letter)]
+    )
 
 
 async def begin(client: fa.Client, program: Program, module: Any) -> tuple[fa.Call, Any]:
@@ -284,6 +300,29 @@ async def finish(client: fa.Client, program: Program, call: fa.Call, state: Any)
     return ""
 
 
+async def follow_advice(client: fa.Client, program: Program, reason: str) -> ModuleType | None:
+    """Apply suggestions until a parked run replays, and return the fixed code if there is any."""
+    history = await client.get_handle(str(program.seed)).export()
+    for _ in range(10):
+        if not program.calls.follow(reason):
+            break
+        module = program.load()
+        reason = replay_histories(app_of([module]), [history], strict=False).results[0].problem
+        if not reason:
+            return module
+    assert not program.is_fixable, f"the advice does not free the run: {reason}"
+    return None
+
+
+@contextmanager
+def explaining(program: Program) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        error.add_note(f"seed {program.seed}, after {program.edits}:{program.source()}")
+        raise
+
+
 async def deploy(seeds: range, folder: Path) -> Counter[str]:
     """Deploy the edits of these seeds together. Returns how many runs had each outcome."""
     programs, outcomes = list(map(Program, seeds)), Counter[str]()
@@ -295,15 +334,22 @@ async def deploy(seeds: range, folder: Path) -> Counter[str]:
             program.edit()
         app = app_of([program.load() for program in programs])
         predicted = {each.name for each in (await check_deployment(app, node.client)).would_park}
+    fixed = []
     async with fa.Node(app, config) as node:
         for program, (call, state) in zip(programs, begun, strict=True):
-            try:
+            with explaining(program):
                 reason = await finish(node.client, program, call, state)
                 assert bool(reason) == (str(program.seed) in predicted), f"not predicted: {reason}"
-            except Exception as error:
-                error.add_note(f"seed {program.seed}, after {program.edits}:{program.source()}")
-                raise
+                if reason and (module := await follow_advice(node.client, program, reason)):
+                    fixed.append((program, module, state))
+                    continue
             outcomes["parked" if reason else "harmless" if program.is_harmless else "same"] += 1
+    async with fa.Node(app_of([module for _, module, _ in fixed]), config) as node:
+        for program, _, state in fixed:
+            with explaining(program), trio.fail_after(60):
+                result = await node.client.get_handle(str(program.seed)).result()
+                assert result == state, f"the state was {state}, and after the advice {result}"
+            outcomes["freed"] += 1
     for module in modules:
         del sys.modules[module.__name__]
     return outcomes

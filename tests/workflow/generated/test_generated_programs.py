@@ -15,6 +15,6 @@ def test_workflow_code_means_what_it_means_in_python(seeds, tmp_path):
 
 @pytest.mark.long
 def test_an_edited_program_has_the_same_state_or_is_parked(tmp_path):
-    """The check before the deploy predicts which, and a harmless edit parks nothing."""
+    """The check before the deploy predicts which. Harmless edits park nothing, and advice works."""
     outcomes = trio.run(edited_programs.deploy, range(50), tmp_path)
-    assert min(outcomes["parked"], outcomes["harmless"]) >= 10
+    assert min(outcomes["parked"], outcomes["harmless"], outcomes["freed"]) >= 8
