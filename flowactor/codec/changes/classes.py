@@ -241,6 +241,17 @@ class Match:
         )
 
 
+def moved_field(name: str, source: type, target: type) -> str:
+    """Explain a field that one class has lost and another has gained, and what to do about it."""
+    old, new = source.__qualname__, target.__qualname__
+    return (
+        f"the field {name!r} was stored in {old}, and seems to have moved to {new}, where it would"
+        f" lose its value. Keep the field in {old} too, and read it from there, for as long as such"
+        f" values are stored. To drop what was stored, decorate {old} with"
+        f' @fa.changed(removed=["{name}"])'
+    )
+
+
 def _listed(noun: str, names: tuple[str, ...]) -> str:
     plural = "s" if len(names) > 1 else ""
     return f"{noun}{plural} {', '.join(map(repr, names))}"

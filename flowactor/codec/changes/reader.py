@@ -68,6 +68,7 @@ from flowactor.codec.changes.classes import (
     Names,
     doubt,
     match_names,
+    moved_field,
     names_of,
 )
 from flowactor.codec.changes.descriptions import (
@@ -182,13 +183,7 @@ class Reading:
                     self.gained |= dict.fromkeys(hints_by_field(inner), origin_of(inner))
         for name, target in self.gained.items():
             if (source := self.lost.get(name, target)) is not target:
-                old, new = source.__qualname__, target.__qualname__
-                self.refuse(
-                    f"the field {name!r} was stored in {old}, and seems to have moved to {new},"
-                    f" where it would lose its value. Keep the field in {old} too, and read it from"
-                    " there, for as long as such values are stored. To drop what was stored,"
-                    f' decorate {old} with @fa.changed(removed=["{name}"])'
-                )
+                self.refuse(moved_field(name, source, target))
 
     def refuse(self, text: str) -> None:
         """Reject an ambiguous change. For a value without a description, only warn and return."""

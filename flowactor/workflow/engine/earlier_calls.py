@@ -64,6 +64,7 @@ from flowactor.workflow.engine.call_matching import (
 )
 from flowactor.workflow.engine.calls_by_arguments import meaning_of
 from flowactor.workflow.engine.item_values import ANY_TARGET
+from flowactor.workflow.engine.recorded_commands import is_same_call
 from flowactor.workflow.engine.retry_questions import explanation, shown_calls
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import Task
@@ -126,12 +127,19 @@ class EarlierCalls:
 
     Attributes:
         doubt: set if the current activation must not be recorded.
+        keeps_keys: the steps that the retry resumes keep their idempotency keys.
     """
 
     def __init__(
-        self, calls: Sequence[EarlierCall], scheduler: "Scheduler", warn: Callable[..., Any]
+        self,
+        calls: Sequence[EarlierCall],
+        scheduler: "Scheduler",
+        warn: Callable[..., Any],
+        *,
+        keeps_keys: bool = False,
     ) -> None:
         self.doubt: UndecidedCall | None = None
+        self.keeps_keys: Final = keeps_keys
         self._scheduler: Final = scheduler
         self._warn: Final = warn
         self._matching: Final = Matching([call for call in calls if not call.is_kept])
@@ -389,7 +397,8 @@ class EarlierCalls:
         if isinstance(verdict, EarlierCall) and verdict.has_work and verdict in evidence.equal:
             verdict = _obstacle_to_reuse(verdict, new) or verdict
         if not isinstance(verdict, Doubt):
-            return verdict, Likeness.EQUAL if verdict in evidence.equal else Likeness.CHANGED
+            is_equal = verdict in evidence.equal or self._keeps_arguments(verdict, new, signature)
+            return verdict, Likeness.EQUAL if is_equal else Likeness.CHANGED
         resolved = matching.resolve(place, new, evidence, verdict, decision)
         if resolved is not None:
             return resolved
@@ -399,6 +408,22 @@ class EarlierCalls:
             lines = explanation(new, verdict, matching, place, signature.names if signature else ())
             self.doubt = _undecided(self._name_of(new), lines, verdict)
         return None, Likeness.EQUAL
+
+    def _keeps_arguments(
+        self, failed: EarlierCall | None, new: EarlierCall, signature: Signature | None
+    ) -> bool:
+        """True if a call that repeats a failed call differs only where it ``may_change``, and needs
+        the recorded arguments for the sake of its idempotency key or its partial work.
+        """
+        if failed is None or signature is None or not signature.may_change:
+            return False
+        return (
+            (self.keeps_keys or failed.has_work)
+            and new.target in (failed.target, ANY_TARGET)
+            and _context_of(failed) == _context_of(new)
+            and not (failed.has_work and _obstacle_to_reuse(failed, new))
+            and is_same_call(signature, failed.arguments, new.arguments)
+        )
 
     def _name_of(self, new: EarlierCall) -> str:
         """The name of a call in questions and decisions: the key that it gets without a match."""

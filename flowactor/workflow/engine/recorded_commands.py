@@ -76,18 +76,23 @@ class RecordedCommands:
 
     def may_adopt(self, signature: Signature | None, recorded: bytes, produced: bytes) -> bool:
         """True if the call that the code is about to issue may take the recorded arguments."""
-        # Decoding runs users' constructors. They must not draw from the run's random generator,
-        # and the run must not keep any fields of these temporary objects.
-        scheduler, ACTIVE.scheduler = ACTIVE.scheduler, None
-        try:
-            is_same = next(argument_differences(signature, recorded, produced), None) is None
-        except Exception:  # noqa: BLE001  # user code may raise anything; ``compare`` reports it
-            is_same = False
-        finally:
-            ACTIVE.scheduler = scheduler
+        is_same = is_same_call(signature, recorded, produced)
         if not is_same:
             self.signatures[len(self._issued)] = signature
         return is_same
+
+
+def is_same_call(signature: Signature | None, recorded: bytes, produced: bytes) -> bool:
+    """True if two calls get equal values, except where ``may_change`` allows others."""
+    # Decoding runs users' constructors. They must not draw from the run's random generator,
+    # and the run must not keep any fields of these temporary objects.
+    scheduler, ACTIVE.scheduler = ACTIVE.scheduler, None
+    try:
+        return next(argument_differences(signature, recorded, produced), None) is None
+    except Exception:  # noqa: BLE001  # user code may raise anything; ``compare`` reports it
+        return False
+    finally:
+        ACTIVE.scheduler = scheduler
 
 
 def argument_differences(

@@ -22,8 +22,9 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from flowactor.codec.changes.classes import Names, doubt, match_names, names_of
+from flowactor.codec.changes.classes import Names, doubt, match_names, moved_field, names_of
 from flowactor.codec.changes.descriptions import description_of_keys
+from flowactor.codec.changes.differences import Differences
 from flowactor.codec.changes.keys import changed_keys
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import level_in_effect
@@ -47,11 +48,27 @@ class ActorLayout:
         places: the name in the keys of an attribute's rows, if it is not the attribute's own name.
             A collection stays where it is, because it may be too large to move in one message.
         moved: the earlier name of each renamed attribute that is a single row.
+        gone, new: the attributes that the class has lost and gained since the last message.
     """
 
     row: bytes
     places: Mapping[str, str]
     moved: Mapping[str, str]
+    gone: tuple[str, ...] = ()
+    new: tuple[str, ...] = ()
+
+    def lost_in_move(self, cls: type, found: Differences) -> str:
+        """Describe an attribute that has moved into or out of the value of another attribute, given
+        what reading those values has ``found``. Empty if there is none.
+        """
+        for target, name in found.filled:
+            if name in self.gone:
+                return moved_field(name, cls, target)
+        for kept in found.kept.by_class.values():
+            for name in self.new:
+                if name in kept.fields:
+                    return moved_field(name, kept.cls, cls)
+        return ""
 
 
 def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
@@ -109,7 +126,8 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
     # Keep only the entries that differ from the default.
     places = {name: place for name, place in places.items() if place != name}
     moved = {name: place for name, place in moved.items() if place != places.get(name, name)}
-    return ActorLayout(_encoded(cls, keys, places, level), places, moved)
+    gone, new = (match.gone, match.new) if row else ((), ())
+    return ActorLayout(_encoded(cls, keys, places, level), places, moved, gone, new)
 
 
 @lru_cache(1024)

@@ -19,6 +19,7 @@ from typing import Any, Final, Optional
 
 from attrs import evolve, frozen
 
+from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import ACTIVE, DESCRIBED_VALUES, blob_advice
 from flowactor.codec.payloads.types import bare
@@ -191,6 +192,15 @@ class ActorObject:
         # new.
         for name, place in layout.places.items():
             self._attributes[name] = self._attributes[name].at(place)
+        if not (layout.gone or layout.new):
+            self._load_all(layout)
+            return
+        with noting_differences() as found:
+            self._load_all(layout)
+        if problem := layout.lost_in_move(definition.cls, found):
+            raise lose(self._rows, problem)
+
+    def _load_all(self, layout: ActorLayout) -> None:
         for name, attribute in self._attributes.items():
             self._doing = attribute.loading
             self._load(attribute.at(layout.moved[name]) if name in layout.moved else attribute)

@@ -1,5 +1,7 @@
 """Edited arguments and timers in a rolling deploy, in a keyed actor and in a retry."""
 
+from itertools import product
+
 import pydantic
 import pytest
 import trio
@@ -88,13 +90,48 @@ async def test_declarations_free_a_parked_actor(autojump_clock, tmp_path):
     assert sent == [("ann", "Hello"), ("ann", "Welcome")]
 
 
-def newsletter(sent, edit):
+def carts(owner):
+    """An app in which the class with this name has the field ``country``."""
+    fields = {"country": (str, "US")} if owner == "Address" else {}
+    address = pydantic.create_model("Address", __module__=__name__, city=(str, ""), **fields)
+
+    @fa.actor
+    class Cart:
+        home: address
+
+        def __init__(self) -> None:
+            self.home = address()
+            if owner == "Cart":
+                self.country = "US"
+
+        @fa.signal
+        def move(self, country: str) -> None:
+            (self if owner == "Cart" else self.home).country = country
+
+    return fa.App([Cart])
+
+
+@pytest.mark.parametrize(("source", "target"), [("Cart", "Address"), ("Address", "Cart")])
+async def test_an_attribute_that_moves_parks_its_actor(autojump_clock, tmp_path, source, target):
+    """It would otherwise be reset to its default. The check predicts that."""
+    async with cluster(tmp_path, carts(source), 1) as c:
+        await c.client(1).get_actor("Cart", "ann").signal("move", "FR")
+        await trio.sleep(1)
+        assert (await check_deployment(carts(target), c.client(1))).would_park
+        cart = await deploy(c, carts(target))
+        await cart.signal("move", "IT")
+        await trio.sleep(5)
+        assert "seems to have moved" in (await cart.describe()).reason
+
+
+def newsletter(sent, used_keys, edit):
     """Without an edit, the mail to Bob fails, and the run fails after mailing the others."""
     fields = {"is_draft": (bool, False)} if edit == "field" else {}
     model = pydantic.create_model("Issue", __module__=__name__, text=(str, ...), **fields)
 
     @fa.step(may_change=["issue.text"])
     async def mail(to: str, issue: model, is_urgent: bool = False) -> None:
+        used_keys.add(fa.step_info().idempotency_key)
         if to == "bob" and not edit:
             raise fa.NonRetryableError("the mailbox is full")
         sent.append((to, issue.text))
@@ -115,16 +152,22 @@ def newsletter(sent, edit):
     return fa.App([publish])
 
 
-@pytest.mark.parametrize("edit", ["field", "parameter", "text"])
-async def test_a_retry_after_an_edit_repeats_no_finished_call(autojump_clock, tmp_path, edit):
+@pytest.mark.parametrize(
+    ("edit", "keys"), [*product(["field", "parameter", "text"], ["keep", "new"])]
+)
+async def test_a_retry_after_an_edit_repeats_no_finished_call(autojump_clock, tmp_path, edit, keys):
     """It recognizes equal values by itself, and asks about a later call with another text."""
     sent = []
-    async with cluster(tmp_path, newsletter(sent, ""), 1) as c:
+    used_keys = set()
+    async with cluster(tmp_path, newsletter(sent, used_keys, ""), 1) as c:
         assert await settled(await c.client(1).start("publish", id="may")) is fa.RunStatus.FAILED
-        await deploy(c, newsletter(sent, edit))
-        retry = await c.client(1).get_handle("may").fork(keys="keep")
+        await deploy(c, newsletter(sent, used_keys, edit))
+        retry = await c.client(1).get_handle("may").fork(keys=keys)
         if edit == "text":
             assert await settled(retry) is fa.RunStatus.PARKED
             await retry.decide("reuse", remaining=True)
         assert await settled(retry) is fa.RunStatus.COMPLETED, (await retry.describe()).reason
-    assert sent == [(user, "old") for user in ("ann", "cid", "dan", "bob")]
+    # The failed call gets the new text only together with a new key.
+    text = "new" if (edit, keys) == ("text", "new") else "old"
+    assert sent == [("ann", "old"), ("cid", "old"), ("dan", "old"), ("bob", text)]
+    assert len(used_keys) == (4 if keys == "keep" else 5)
