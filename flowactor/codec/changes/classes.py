@@ -28,6 +28,7 @@ from flowactor.codec.payloads.types import (
     BUILTIN,
     argument,
     bare,
+    find_imported,
     is_model,
     is_union,
     members_of,
@@ -45,7 +46,9 @@ _DECLARED: Final = "__flowactor_changed__"
 """A class attribute, so that it survives decorators that create the class again."""
 _DECLARATIONS: Final[WeakSet[type]] = WeakSet()
 """The classes with a declaration. Most programs have none."""
-_UNKNOWN_CLASS: Final = re.compile(r"the type '([\w.]+)\.(\w+)' is not known in this process$")
+_UNKNOWN_CLASS: Final = re.compile(
+    r"(?:the type|got an object) '([\w.]+)\.(\w+)'(?: is not known in this process)?$"
+)
 _LOGGER: Final = logging.getLogger("flowactor")
 
 
@@ -189,7 +192,8 @@ def with_alias_advice(problem: str) -> str:
     """Add the fix to the message about a stored class that is gone. The decoder's own error cannot
     include it, because histories have recorded that message.
     """
-    if found := _UNKNOWN_CLASS.search(problem):
+    found = _UNKNOWN_CLASS.search(problem)
+    if found and find_imported(".".join(found.groups())) is None:
         owner, name = found.groups()
         return (
             f"{problem}. If you have renamed or moved the class, keep its earlier name as an alias"

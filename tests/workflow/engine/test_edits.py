@@ -296,3 +296,43 @@ def test_a_field_that_moves_to_another_class_is_not_reset(source, target):
     if source == "Order":
         declared = fa.changed(removed=["country"])(order_class(target))
         decode_payload(data, declared, "order", keeps_type=True)
+
+
+def model_named(name, **fields):
+    return pydantic.create_model(name, __module__=__name__, cents=(int, 5), **fields)
+
+
+def test_a_result_may_also_set_a_new_field_to_its_default(monkeypatch):
+    """A finished run can then still be queried."""
+
+    def returning(model, **values):
+        monkeypatch.setitem(globals(), "Receipt", model)
+
+        async def body():
+            return model(**values)
+
+        return flow(body)
+
+    driver = Driver(returning(model_named("Receipt")))
+    newer = model_named("Receipt", tip=(int, 0))
+    driver.definition = definition_of(returning(newer, tip=0))
+    driver.fail_over()
+    driver.definition = definition_of(returning(newer, tip=1))
+    with pytest.raises(fa.DeterminismViolation, match=r"result\.tip was 0, and is 1 now"):
+        driver.fail_over()
+
+
+@pytest.mark.parametrize("hint", [lambda x: x, lambda x: x | None, lambda x: x | Change])
+def test_an_alias_is_suggested_for_a_renamed_model_in_an_argument(monkeypatch, hint):
+    """The run continues once the alias exists."""
+    before, now = model_named("Receipt"), model_named("Payment")
+    with monkeypatch.context() as patch:
+        patch.setitem(globals(), "Receipt", before)
+        driver = Driver(flow(sending(before(), hint=hint(before))))
+    monkeypatch.setitem(globals(), "Payment", now)
+    driver.definition = definition_of(flow(sending(now(), hint=hint(now))))
+    with pytest.raises(fa.DeterminismViolation, match="`Receipt = NewName`"):
+        driver.replay()
+    monkeypatch.setitem(globals(), "Receipt", now)
+    driver.fail_over()
+    assert driver.run() == "Payment(cents=5)"
