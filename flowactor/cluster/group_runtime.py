@@ -99,12 +99,11 @@ class GroupRuntime:
         runner = StepRunner(group, observer, steps, calls, self._spans, serve, step_client, workers)
         runner.cluster, runner.run_by_size = cluster, LargeSealing(replica, code).run
         runner.housekeeping = app.housekeeping_types
-        self._news: Final = (news := OldEventFilter(group, node, incarnation, observer))
-        shared = (runner, calls, clock, news, code, receivers)
+        self._news: Final = OldEventFilter(group, node, incarnation, observer)
+        shared = (runner, calls, clock, self._news, code, receivers)
         make = _actor_factory(group, app, node, incarnation, *shared)
-        self._unloader: Final = Unloader(node, group, app, idle.unloading)
         young = YoungRuns(node, app, clock, warm_seconds)
-        self.run_actors: Final = self._run_actors(replica, node, make, news, calls, idle, young)
+        self.run_actors: Final = self._run_actors(replica, node, make, app, calls, idle, young)
         self.leases: Final = OwnerLeases(
             group,
             node=node,
@@ -148,7 +147,7 @@ class GroupRuntime:
         replica: Replica,
         node: NodeId,
         make: Callable[[RunId], RunActor],
-        observer: Observer,
+        app: App,
         calls: TrackedCalls,
         idle: IdleRuns,
         young: YoungRuns,
@@ -160,11 +159,11 @@ class GroupRuntime:
             group=self.group,
             make=make,
             variables=self.variables,
-            observer=observer,
+            observer=self._news,
             calls=calls,
             idle=idle,
             young=young,
-            unloader=self._unloader,
+            unloader=Unloader(node, self.group, app, idle.unloading),
         )
 
     def _connect(self, callbacks: GroupCallbacks, others: RoutedGroups) -> None:

@@ -14,7 +14,7 @@ from urllib.parse import unquote
 
 _OPERATION: Final = re.compile(
     r"__(?:model\.|(?:function_toolset|dynamic_toolset|mcp_server|capability)__"
-    r"|(?=event_stream_handler|refused_answers|key_salt))"
+    r"|(?=event_stream_handler|refused_answers))"
 )
 
 

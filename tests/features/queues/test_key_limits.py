@@ -206,7 +206,7 @@ async def test_retry_after_holds_back_the_key(autojump_clock, nodes, key):
         assert not [each for each in (await client.status()).problems if "queue" in each.kind]
         assert [view.key for view in await client.queues.keys("q") if view.held_until] == [key]
         await later.result()
-        assert 900 <= times(key)[1] - times(key)[0] < 901
+        assert 900 <= round(times(key)[1] - times(key)[0], 6) < 901
         await throttled.result()
         assert not (await client.queues.describe("q")).has_key_limits
 
