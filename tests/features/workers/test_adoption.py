@@ -33,6 +33,7 @@ async def test_restarting_every_node_repeats_no_body(sites, autojump_clock, how)
             await trio.sleep(15)
             await site.nodes.start(number)
             await site.nodes.settle()
+        await trio.sleep(1)  # until the restarted node can ask the owner about the worker
         handle = site.client.get_handle("a")
         [(state, _, worker, attempt)] = await steps_of(handle)
         assert (state, worker) == ("running", "w")
