@@ -156,6 +156,7 @@ class GroupRuntime:
             replica,
             _start_scheduler(replica),
             node=node,
+            incarnation=self.incarnation,
             group=self.group,
             make=make,
             variables=self.variables,

@@ -145,8 +145,9 @@ class Assembly:
         self._incarnation: Final = world.entropy.token_hex(8)
         # The address is bound before the parts exist, so early connections wait for this promise.
         self._acceptor: Final[Promise[ConnectionAcceptor]] = Promise()
+        processes = config.core.count if config.core else 1
         self._idle: Final = IdleRuns(
-            world.clock, config.idle_runs, world.idle_seconds, world.waiting_runs
+            world.clock, config.idle_runs, world.idle_seconds, world.waiting_runs, processes
         )
         self.failure: Final[Promise[None]] = Promise()
         self.runtimes: Final[dict[GroupId, GroupRuntime]] = {}

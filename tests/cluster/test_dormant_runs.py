@@ -424,3 +424,48 @@ def test_only_a_higher_limit_for_idle_runs_changes_the_allowance():
     limits = (0, IDLE_RUNS_MAX, 50_000)
     allowances = [UnloadPolicy.of_node(each, None).per_voter for each in limits]
     assert allowances == [WAITING_RUNS_PER_VOTER, WAITING_RUNS_PER_VOTER, 50_000]
+
+
+@pytest.mark.parametrize("processes", [2, 3, 7])
+def test_the_limit_for_idle_runs_applies_to_the_machine(processes):
+    """Each process of ``--cores`` compares its share with its share of the default."""
+    usual = -(-IDLE_RUNS_MAX // processes)
+    assert UnloadPolicy.of_node(usual, None, processes) == UnloadPolicy()
+    assert UnloadPolicy.of_node(2 * usual, None, processes).kept_per_voter == 2 * usual
+
+
+async def test_a_removed_workflow_parks_a_sample_of_its_delayed_runs(tmp_path, autojump_clock):
+    """The sample must not be drawn while the previous process still seems to have the code."""
+    async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
+        for _ in range(DEPLOY_SAMPLE_RUNS + 5):
+            await c.client(1).start(Waiter.run, "signal", delay=DAY)
+        await until_dormant(c)
+        await c.stop()
+        await c.start(app=fa.App([hot]))
+        await trio.sleep(10)
+        assert await c.client(1).select(status="parked").count() == DEPLOY_SAMPLE_RUNS
+
+
+@fa.workflow(name="Waiter")
+class ChangedWaiter:
+    async def run(self, how: str) -> int:
+        return await flaky()
+
+    @fa.query
+    def so_far(self) -> int:
+        return 0
+
+
+async def test_a_query_reports_a_mismatch_before_its_run_is_parked(
+    tmp_path, autojump_clock, monkeypatch
+):
+    """A query wakes a dormant run, and may ask again before the owner has parked that run."""
+    monkeypatch.setattr("flowactor.machine.ownership.Ownership.park", lambda *_: None)
+    async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
+        run = await c.client(1).start(Waiter.run, "signal")
+        await until_dormant(c)
+        await c.stop()
+        await c.start(app=fa.App([ChangedWaiter]))
+        await trio.sleep(3)
+        with pytest.raises(fa.DeterminismViolation):
+            await c.client(1).get_handle(run.id).query("so_far")

@@ -22,22 +22,24 @@ from flowactor.machine.operations import WakeRuns
 
 
 class DeploySample:
-    """The sample of one group.
+    """The sample of one group, in the process that ``incarnation`` identifies.
 
     Attributes:
         pending: the chosen runs that have not woken yet. The caller removes those that do.
     """
 
-    def __init__(self, group: ExecutionGroup) -> None:
+    def __init__(self, group: ExecutionGroup, incarnation: str) -> None:
+        self._incarnation: Final = incarnation
         self._group: Final = group
         self._is_drawn = False
         self.pending: dict[RunId, None] = {}
 
     def draw(self, incarnation: str) -> None:
-        """Choose some runs of each workflow version. Call this when the process may own runs; only
-        the first call has an effect. ``incarnation`` identifies the process, and seeds the choice.
+        """Choose some runs of each workflow version. Call this when the group lets a process of
+        this node own runs. Only the first call with this process's ``incarnation`` has an effect,
+        because the group knows the code of an earlier process until then.
         """
-        if self._is_drawn:
+        if self._is_drawn or incarnation != self._incarnation:
             return
         self._is_drawn = True
         machine = self._group.machine

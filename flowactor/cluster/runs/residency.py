@@ -65,6 +65,7 @@ class IdleRuns:
             in its history.
         waiting_runs: in a simulation, how many waiting runs per voter stay in the state machine.
             None on a real node.
+        processes: how many processes this machine has, each with its own ``kept_max``.
 
     Attributes:
         unloading: says when idle runs also leave the state machine.
@@ -76,8 +77,9 @@ class IdleRuns:
         kept_max: int = IDLE_RUNS_MAX,
         seconds_per_activation: float = IDLE_SECONDS_PER_ACTIVATION,
         waiting_runs: int | None = None,
+        processes: int = 1,
     ) -> None:
-        self.unloading: Final = UnloadPolicy.of_node(kept_max, waiting_runs)
+        self.unloading: Final = UnloadPolicy.of_node(kept_max, waiting_runs, processes)
         self._clock: Final = clock
         self._kept_max: Final = kept_max
         self._ns_per_activation: Final = round(seconds_per_activation * NANOSECONDS)

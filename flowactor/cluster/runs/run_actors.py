@@ -87,6 +87,7 @@ class RunActors:
     Args:
         tasks: supervises actors that have crashed.
         turns: drives the actors.
+        incarnation: identifies this process of the node.
         group: the group of the runs.
         make: creates the actor of a run that is open in the group's machine.
         variables: told of changes of stand-alone variables.
@@ -103,6 +104,7 @@ class RunActors:
         turns: ActorScheduler,
         *,
         node: NodeId,
+        incarnation: str,
         group: ExecutionGroup,
         make: Callable[[RunId], RunActor],
         variables: VariableActors,
@@ -124,7 +126,7 @@ class RunActors:
         self._young: Final = young
         self._unloader: Final = unloader
         # Wakes a few dormant runs after a deploy, to check them against the new code.
-        self._sample: Final = DeploySample(group)
+        self._sample: Final = DeploySample(group, incarnation)
         self._actors: Final[dict[RunId, RunActor]] = {}
         self._at_work: Final[dict[RunId, RunActor]] = {}  # those not idle after their last turn
         # Open runs without an actor: those that sleep until a tick wakes them, those that were

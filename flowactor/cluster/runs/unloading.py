@@ -19,6 +19,7 @@ within its allowance.
 """
 
 import enum
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -61,8 +62,8 @@ class UnloadPolicy:
     idle_seconds: float = IDLE_SECONDS_PER_ACTIVATION
 
     @classmethod
-    def of_node(cls, idle_runs: int, simulated: int | None) -> "UnloadPolicy":
-        """Return the policy for a node with the setting ``idle_runs``.
+    def of_node(cls, idle_runs: int, simulated: int | None, processes: int = 1) -> "UnloadPolicy":
+        """Return the policy for a node whose ``processes`` each get ``idle_runs`` of that setting.
 
         An operator who has raised that setting wants at least that many runs in memory.
         ``simulated`` is a simulation's allowance, or None on a real node. A simulation is too short
@@ -70,7 +71,8 @@ class UnloadPolicy:
         """
         if simulated is not None:
             return cls(simulated, simulated, TICK_SECONDS)
-        return cls(idle_runs, idle_runs) if idle_runs > IDLE_RUNS_MAX else cls()
+        is_raised = idle_runs > math.ceil(IDLE_RUNS_MAX / processes)
+        return cls(idle_runs, idle_runs) if is_raised else cls()
 
 
 class _Verdict(enum.Enum):

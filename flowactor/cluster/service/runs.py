@@ -207,9 +207,11 @@ async def _query(
         nodes = (*owner, *context.nodes_with(run.workflow_type, run.version))
         try:
             return await context.relay(request, run.workflow_type, run.version, nodes)
-        except (Unavailable, UnknownWorkflowType):
+        except (Unavailable, UnknownWorkflowType) as error:
+            # If no other node has the code, the run is about to be parked.
+            is_stuck = run.status is RunStatus.PARKED or isinstance(error, UnknownWorkflowType)
             # Without ``hops``, the request came straight from the client, so this node decides.
-            if mismatch and run.status is RunStatus.PARKED and not request.hops:
+            if mismatch and is_stuck and not request.hops:
                 needs_key = context.run_actors.needs_key(run.run_id)
                 kind = UnsealError if needs_key else DeterminismViolation
                 raise kind(f"no node can answer: {mismatch}") from None

@@ -236,6 +236,7 @@ class NodeProcess:
             tasks=self,
             turns=self,
             node=self.node,
+            incarnation=self._incarnation,
             group=self.group,
             make=self._make_instance,
             variables=self.variables,
