@@ -333,11 +333,13 @@ class Checkpoints:
                 " with new idempotency keys, because this run began before flowactor 0.8.0",
                 name.rpartition("@")[0],
             )
-        if task.retried_parent:
+        warned = (each.retried_parent for each in tasks.executions)
+        if task.retried_parent and task.retried_parent not in warned:
             _LOGGER.warning(
-                "The LangGraph node %s runs a subgraph again. If its retry_policy has caused that,"
-                " the subgraph's calls of fa.compute are repeated with new idempotency keys. Move"
-                " the policy to the nodes of the subgraph, or let the step retry",
+                "The LangGraph node %s has a retry_policy, and runs subgraphs or tasks. When"
+                " LangGraph retries the node, their calls of fa.compute are repeated with new"
+                " idempotency keys. Move the policy to the tasks or to the nodes of the subgraph,"
+                " or let the step retry",
                 task.retried_parent,
             )
         if start is not None or name not in tasks.latest:

@@ -15,8 +15,10 @@ _RETRIED_NODES: Final = "__flowactor_retried_nodes"
 """The option in which ``invoke`` lists the nodes that have a retry policy."""
 
 _TASK_ID: Final = re.compile(r":[0-9a-f-]{36}")
-_LATER_SUBGRAPH: Final = re.compile(r"([^|]+):[0-9a-f-]{36}\|\d+(?=\||$)")
-"""In a namespace, a number follows the task that runs a subgraph for a second or later time."""
+_LATER_SUBGRAPH: Final = re.compile(r"([^|:]+)(?::[0-9a-f-]{36})?\|\d+(?=\||$)")
+"""In a namespace, a number follows the task that runs a subgraph for a second or later time.
+The task has no id there if the subgraph was compiled with ``checkpointer=True``.
+"""
 
 
 class GraphTask(NamedTuple):
@@ -27,8 +29,8 @@ class GraphTask(NamedTuple):
         old_name: the name in runs from version 0.7.0 and earlier, which differs in each retry.
         task_id: LangGraph's id, which may differ between the attempts of a step.
         execution: tells the executions of the task apart.
-        retried_parent: a node with a retry policy that runs this task's graph, and has run a graph
-            before. LangGraph does not show whether that was in an earlier try of the node.
+        retried_parent: a node with a retry policy that runs this task or its graph, and has run
+            another before. LangGraph does not show whether that was in an earlier try of the node.
     """
 
     name: str
@@ -64,7 +66,8 @@ def graph_task() -> GraphTask | None:
     attempt = getattr(execution, "node_attempt", 1)
     # A task that is resumed after an interrupt is at its first attempt again.
     began = getattr(execution, "node_first_attempt_time", None)
-    retried = (x for x in _LATER_SUBGRAPH.findall(parents) if x in options.get(_RETRIED_NODES, ()))
+    callers = [*_LATER_SUBGRAPH.findall(parents), _repeated_caller(metadata.get("langgraph_path"))]
+    retried = (x for x in callers if x in options.get(_RETRIED_NODES, ()))
     return GraphTask(
         name(1),
         name(attempt),
@@ -72,3 +75,14 @@ def graph_task() -> GraphTask | None:
         (attempt, began),
         next(retried, ""),
     )
+
+
+def _repeated_caller(path: object) -> str:
+    """The node that has called the ``@task`` with this path, unless this is its first such call."""
+    match path:
+        case ("__pregel_push", ("__pregel_pull", str(node)), int(earlier_calls), *_):
+            return node if earlier_calls else ""
+        case ("__pregel_push", caller, *_):
+            return _repeated_caller(caller)
+        case _:
+            return ""

@@ -249,6 +249,40 @@ def test_the_retry_policy_of_a_node_pays_once(shape, level, caplog):
     assert (len(bank._events), "new idempotency keys" in caplog.text) == (1 + repeats, repeats)
 
 
+@pytest.mark.parametrize("shape", ["task", "nested task", "subgraph with memory"])
+@pytest.mark.parametrize("is_entrypoint", [False, True])
+@pytest.mark.parametrize("failures", [0, 2])
+def test_a_retry_that_repeats_inner_tasks_warns_once(shape, is_entrypoint, failures, caplog):
+    """LangGraph keeps counting a node's tasks and subgraphs in a retry, so they look new."""
+    bank, errors = Bank(0), [ConnectionError()] * failures
+
+    @task
+    async def pay(state):
+        await bank.pay(state)
+
+    @task
+    async def order(state):
+        await pay(state)
+
+    subgraph = only(bank.pay).compile(checkpointer=True)
+    inner = {"task": pay, "nested task": order, "subgraph with memory": subgraph.ainvoke}[shape]
+
+    async def node(state):
+        await inner(state)
+        if errors:
+            raise errors.pop()
+
+    policy = RetryPolicy(initial_interval=0, jitter=False)
+    if is_entrypoint:
+        graph = entrypoint(InMemorySaver(), retry_policy=policy)(node)
+    else:
+        graph = only(node, retry_policy=policy).compile(InMemorySaver())
+    with step_attempt():
+        asyncio.run(invoke(graph, {"log": []}, "thread"))
+    assert len(bank._events) == 1 + failures
+    assert caplog.text.count("new idempotency keys") == min(failures, 1)
+
+
 def test_a_graph_that_is_invoked_twice_pays_twice():
     """Without a checkpointer, its tasks have the same names, but they are not retries."""
     bank = Bank(0)
