@@ -23,12 +23,9 @@ from langgraph.pregel import Pregel
 from langgraph.types import Command, StateSnapshot
 
 import flowactor as fa
+from flowactor.ext.langgraph.retries import MARK, RetryWatcher
 from flowactor.extending import finishing_calls
 
-_MARK: Final = "flowactor_call"
-"""The key in a checkpoint's metadata that names the call of ``invoke`` which wrote it."""
-_RETRIED_NODES: Final = "__flowactor_retried_nodes"
-"""The option from which ``fa.compute`` learns the names of the nodes with a retry policy."""
 _NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
 """The task id under which LangGraph stores the writes of a ``Command``."""
 _INTERRUPT_ID: Final = re.compile(r"[0-9a-f]{32}")
@@ -148,7 +145,7 @@ async def _continue(
     }
     latest: RunnableConfig = {"configurable": options}
     state = await graph.aget_state(latest)
-    if (state.metadata or {}).get(_MARK) == first.mark:
+    if (state.metadata or {}).get(MARK) == first.mark:
         if await _is_at_breakpoint(graph, state):
             return _output_of(graph, state)
         given = None
@@ -158,8 +155,8 @@ async def _continue(
             await _check_not_begun(graph, latest, first.mark)
         if isinstance(given, Command):
             given = _rest_of(given, first, await progress())
-    config = config | {"metadata": {**config.get("metadata", {}), _MARK: first.mark}}
-    config["configurable"] = {**config["configurable"], _RETRIED_NODES: _retried_nodes(graph)}
+    config = config | {"metadata": {**config.get("metadata", {}), MARK: first.mark}}
+    config["callbacks"] = RetryWatcher(first.mark).added_to(config.get("callbacks"))
     async with finishing_calls() as calls:  # LangGraph cancels the nodes beside one that fails
         try:
             return await graph.ainvoke(given, config, context=context, durability="sync")
@@ -170,19 +167,9 @@ async def _continue(
             raise
 
 
-def _retried_nodes(graph: _Graph) -> list[str]:
-    graphs = [graph, *(x for _, x in graph.get_subgraphs(recurse=True) if isinstance(x, Pregel))]
-    return [
-        name
-        for each in graphs
-        for name, node in each.nodes.items()
-        if node.retry_policy or each.retry_policy
-    ]
-
-
 async def _check_not_begun(graph: _Graph, latest: RunnableConfig, mark: str) -> None:
     """Fail the step if any checkpoint of the thread has this call's mark."""
-    if [state async for state in graph.aget_state_history(latest, filter={_MARK: mark}, limit=1)]:
+    if [state async for state in graph.aget_state_history(latest, filter={MARK: mark}, limit=1)]:
         raise fa.NonRetryableError(
             f"thread {latest['configurable']['thread_id']!r} has received this step's input, but"
             " another caller has used the thread since, so the step cannot continue. Let only one"

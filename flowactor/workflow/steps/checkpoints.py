@@ -56,7 +56,7 @@ from flowactor.workflow.names import checked_name
 from flowactor.workflow.steps import checkpoint_positions as positions
 from flowactor.workflow.steps.call_data import data_digest, has_old_digest, inputs_of
 from flowactor.workflow.steps.calls import StepInfo, current_step, described_by, outside_a_step
-from flowactor.workflow.steps.graph_tasks import GraphTask, graph_task
+from flowactor.workflow.steps.graph_tasks import GraphTask, announce_compute, graph_task
 from flowactor.workflow.steps.retry_advice import RetryAdvice
 from flowactor.workflow.steps.running_calls import RunningCalls, run_call
 
@@ -333,15 +333,7 @@ class Checkpoints:
                 " with new idempotency keys, because this run began before flowactor 0.8.0",
                 name.rpartition("@")[0],
             )
-        warned = (each.retried_parent for each in tasks.executions)
-        if task.retried_parent and task.retried_parent not in warned:
-            _LOGGER.warning(
-                "The LangGraph node %s has a retry_policy, and runs subgraphs or tasks. When"
-                " LangGraph retries the node, their calls of fa.compute are repeated with new"
-                " idempotency keys. Move the policy to the tasks or to the nodes of the subgraph,"
-                " or let the step retry",
-                task.retried_parent,
-            )
+        announce_compute()
         if start is not None or name not in tasks.latest:
             tasks.latest[name] = self._inner(name.translate(_ESCAPES), task.name)
         names = tasks.latest[name]._names  # noqa: SLF001  # the same class

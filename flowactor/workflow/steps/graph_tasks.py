@@ -7,18 +7,12 @@ A resumed graph skips its finished tasks, and parallel tasks run in any order. T
 import re
 import sys
 from hashlib import blake2b
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 _INVOKE_MARK: Final = "flowactor_call"
 """The key in a graph's metadata that names the call of ``flowactor.ext.langgraph.invoke``."""
-_RETRIED_NODES: Final = "__flowactor_retried_nodes"
-"""The option in which ``invoke`` lists the nodes that have a retry policy."""
 
 _TASK_ID: Final = re.compile(r":[0-9a-f-]{36}")
-_LATER_SUBGRAPH: Final = re.compile(r"([^|:]+)(?::[0-9a-f-]{36})?\|\d+(?=\||$)")
-"""In a namespace, a number follows the task that runs a subgraph for a second or later time.
-The task has no id there if the subgraph was compiled with ``checkpointer=True``.
-"""
 
 
 class GraphTask(NamedTuple):
@@ -29,22 +23,17 @@ class GraphTask(NamedTuple):
         old_name: the name in runs from version 0.7.0 and earlier, which differs in each retry.
         task_id: LangGraph's id, which may differ between the attempts of a step.
         execution: tells the executions of the task apart.
-        retried_parent: a node with a retry policy that runs this task or its graph, and has run
-            another before. LangGraph does not show whether that was in an earlier try of the node.
     """
 
     name: str
     old_name: str
     task_id: object
     execution: tuple[object, ...]
-    retried_parent: str
 
 
 def graph_task() -> GraphTask | None:
     """The calling task, or None outside a graph."""
-    module = sys.modules.get("langchain_core.runnables.config")
-    variable = getattr(module, "var_child_runnable_config", None)  # it may be half imported
-    config = (variable and variable.get()) or {}
+    config = _current_config()
     metadata = config.get("metadata") or {}
     options = config.get("configurable") or {}
     if "langgraph_checkpoint_ns" not in metadata:
@@ -66,23 +55,18 @@ def graph_task() -> GraphTask | None:
     attempt = getattr(execution, "node_attempt", 1)
     # A task that is resumed after an interrupt is at its first attempt again.
     began = getattr(execution, "node_first_attempt_time", None)
-    callers = [*_LATER_SUBGRAPH.findall(parents), _repeated_caller(metadata.get("langgraph_path"))]
-    retried = (x for x in callers if x in options.get(_RETRIED_NODES, ()))
-    return GraphTask(
-        name(1),
-        name(attempt),
-        getattr(execution, "task_id", None),
-        (attempt, began),
-        next(retried, ""),
-    )
+    return GraphTask(name(1), name(attempt), getattr(execution, "task_id", None), (attempt, began))
 
 
-def _repeated_caller(path: object) -> str:
-    """The node that has called the ``@task`` with this path, unless this is its first such call."""
-    match path:
-        case ("__pregel_push", ("__pregel_pull", str(node)), int(earlier_calls), *_):
-            return node if earlier_calls else ""
-        case ("__pregel_push", caller, *_):
-            return _repeated_caller(caller)
-        case _:
-            return ""
+def announce_compute() -> None:
+    """Tell the callback in ``ext.langgraph.retries`` that the calling task uses ``fa.compute``."""
+    config = _current_config()
+    for handler in getattr(config.get("callbacks"), "handlers", ()):
+        if hasattr(handler, "on_flowactor_compute"):
+            handler.on_flowactor_compute(config["metadata"])
+
+
+def _current_config() -> dict[str, Any]:
+    module = sys.modules.get("langchain_core.runnables.config")
+    variable = getattr(module, "var_child_runnable_config", None)  # it may be half imported
+    return (variable and variable.get()) or {}

@@ -7,6 +7,8 @@ from typing import Annotated, TypedDict
 
 import pytest
 from attrs import evolve
+from langchain_core.callbacks import AsyncCallbackManager
+from langchain_core.tracers.run_collector import RunCollectorCallbackHandler
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.errors import NodeTimeoutError
 from langgraph.func import entrypoint, task
@@ -249,38 +251,92 @@ def test_the_retry_policy_of_a_node_pays_once(shape, level, caplog):
     assert (len(bank._events), "new idempotency keys" in caplog.text) == (1 + repeats, repeats)
 
 
-@pytest.mark.parametrize("shape", ["task", "nested task", "subgraph with memory"])
-@pytest.mark.parametrize("is_entrypoint", [False, True])
-@pytest.mark.parametrize("failures", [0, 2])
-def test_a_retry_that_repeats_inner_tasks_warns_once(shape, is_entrypoint, failures, caplog):
-    """LangGraph keeps counting a node's tasks and subgraphs in a retry, so they look new."""
-    bank, errors = Bank(0), [ConnectionError()] * failures
+def retried(kind, function):
+    """A graph in which ``function`` has a retry policy."""
+    policy = RetryPolicy(initial_interval=0, jitter=False)
+
+    async def calls_task(state):
+        await task(retry_policy=policy)(function)(state)
+
+    if kind == "entrypoint":
+        return entrypoint(InMemorySaver(), retry_policy=policy)(function)
+    sending = StateGraph(State).add_node("n", function, retry_policy=policy)
+    sending.add_conditional_edges(START, lambda state: [Send("n", state)])
+    builders = {
+        "node": only(function, retry_policy=policy),
+        "send": sending,
+        "task": only(calls_task),
+    }
+    return builders[kind].compile(InMemorySaver())
+
+
+def nested(shape, function):
+    """Returns a function that runs ``function`` in an inner task or graph."""
 
     @task
-    async def pay(state):
-        await bank.pay(state)
+    async def inner(state):
+        await function(state)
 
     @task
-    async def order(state):
-        await pay(state)
-
-    subgraph = only(bank.pay).compile(checkpointer=True)
-    inner = {"task": pay, "nested task": order, "subgraph with memory": subgraph.ainvoke}[shape]
-
-    async def node(state):
+    async def outer(state):
         await inner(state)
-        if errors:
+
+    subgraph, separate = only(function).compile(), only(function).compile(InMemorySaver())
+    return {
+        "task": inner,
+        "nested task": outer,
+        "subgraph": subgraph.ainvoke,
+        "memory": only(function).compile(checkpointer=True).ainvoke,
+        "thread": lambda state: separate.ainvoke(state, {"configurable": {"thread_id": "inner"}}),
+        "compute": lambda state: fa.compute("all", lambda: subgraph.ainvoke(state)),
+        "invoke": lambda state: invoke(separate, state, "inner"),
+    }[shape]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["node", "send", "entrypoint", "task"])
+@pytest.mark.parametrize(
+    "shape", ["task", "nested task", "subgraph", "memory", "thread", "compute", "invoke"]
+)
+@pytest.mark.parametrize("fails", ["never", "before", "inside", "after"])
+def test_a_retry_warns_once_if_and_only_if_it_repeats_a_call(kind, shape, fails, caplog):
+    """LangGraph keeps counting a node's tasks and subgraphs in a retry, so they look new."""
+    bank, errors = Bank(0), [ConnectionError(), ConnectionError()]
+
+    def reach(place):
+        if place == fails and errors:
             raise errors.pop()
 
-    policy = RetryPolicy(initial_interval=0, jitter=False)
-    if is_entrypoint:
-        graph = entrypoint(InMemorySaver(), retry_policy=policy)(node)
-    else:
-        graph = only(node, retry_policy=policy).compile(InMemorySaver())
+    async def pay(state):
+        await bank.pay(state)
+        reach("inside")
+
+    inner = nested(shape, pay)
+
+    async def pay_twice(state):
+        reach("before")
+        await inner(state)
+        await inner(state)
+        reach("after")
+
     with step_attempt():
-        asyncio.run(invoke(graph, {"log": []}, "thread"))
-    assert len(bank._events) == 1 + failures
-    assert caplog.text.count("new idempotency keys") == min(failures, 1)
+        asyncio.run(invoke(retried(kind, pay_twice), {"log": []}, "thread"))
+    assert len(bank._events) >= 2
+    assert caplog.text.count("new idempotency keys") == (len(bank._events) > 2)
+
+
+@pytest.mark.parametrize("place", ["list", "manager", "graph"])
+def test_watching_for_retries_keeps_the_callbacks_of_the_user(place):
+    """They are still called, and their list is not changed."""
+    collector = RunCollectorCallbackHandler()
+    graph = only(Bank(0).pay).compile(InMemorySaver())
+    manager = AsyncCallbackManager([collector])
+    config = {"callbacks": manager if place == "manager" else manager.handlers}
+    if place == "graph":
+        graph, config = graph.with_config(config), None
+    with step_attempt():
+        asyncio.run(invoke(graph, {"log": []}, "thread", config=config))
+    assert (len(collector.traced_runs), manager.handlers) == (1, [collector])
 
 
 def test_a_graph_that_is_invoked_twice_pays_twice():
