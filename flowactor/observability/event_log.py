@@ -55,6 +55,7 @@ from flowactor.observability.events import (
     StepsCutOff,
     StepStarted,
     StorageFailed,
+    WorkerOutdated,
     WorkflowBlocked,
     describe,
 )
@@ -84,6 +85,7 @@ EVENT_LEVELS: Final[dict[type[ObservedEvent], str]] = {
     RunFailed: "warning",
     StepAbandoned: "warning",
     StepsCutOff: "warning",
+    WorkerOutdated: "warning",
     RunSuspected: "warning",
     StepBlocked: "warning",
     WorkflowBlocked: "warning",

@@ -342,6 +342,18 @@ class WorkerLeft:
 
 
 @frozen
+class WorkerOutdated:
+    """A worker's version may be too old for a step that it executes. This is reported once for
+    each connection and step, so ``workflow_id`` names only the first run.
+    """
+
+    name: str
+    step: str
+    workflow_id: str
+    advice: str
+
+
+@frozen
 class StepBlocked:
     """The body has blocked its event loop for ``seconds``, at the line ``place`` of the user's
     code. Each line is reported once.
@@ -433,6 +445,7 @@ ObservedEvent = (
     | StepBlocked
     | WorkerJoined
     | WorkerLeft
+    | WorkerOutdated
     | ActorFailed
     | RequestFailed
     | NodeOverloaded

@@ -81,8 +81,8 @@ from flowactor.limits import (
     WORKER_SLOTS_MAX,
 )
 from flowactor.machine.failures import LogLine
-from flowactor.machine.level import STEP_HOLDERS
-from flowactor.observability.events import Observer, WorkerJoined, WorkerLeft
+from flowactor.machine.level import AGENT_KEYS, STEP_HOLDERS
+from flowactor.observability.events import Observer, WorkerJoined, WorkerLeft, WorkerOutdated
 from flowactor.ports import Connection
 from flowactor.protocol.worker_views import LabelView, WorkersView, WorkerView, summed_up
 from flowactor.protocol.workers import (
@@ -126,6 +126,7 @@ class _Link:
         heard_at: when the worker was last heard, by Trio's clock. Its lease counts from then.
         requests: how many requests for checkpoints have no answer yet.
         is_waiting: the node is checking a message, so it cannot hear the worker.
+        warned_steps: the steps for which the worker was reported as outdated.
     """
 
     def __init__(self, connection: Connection, join: Join, account: Account) -> None:
@@ -136,6 +137,7 @@ class _Link:
         self.held: set[str] = set()
         self.requests = 0
         self.is_waiting = False
+        self.warned_steps: Final[set[str]] = set()
         self._loading: Final = trio.Lock()
         self.joined_at: Final = trio.current_time()
         self.heard_at = self.joined_at
@@ -535,7 +537,23 @@ class WorkerPool:
             link.requests += 1
             if link.requests > FRAME_MESSAGES_MAX or abs(message.request) > REQUEST_NUMBER_MAX:
                 raise MalformedDataError("too many requests for checkpoints, or a number too large")
+            self._warn_if_outdated(link, remote.info)
             tasks.start_soon(link.answer, remote, message, remote.info)
+
+    def _warn_if_outdated(self, link: _Link, info: StepInfo) -> None:
+        """Report an old worker that uses checkpoints. Any such step may run an agent, but refusing
+        them all would stop steps that work.
+        """
+        if link.taker.level < AGENT_KEYS <= info.level and info.name not in link.warned_steps:
+            link.warned_steps.add(info.name)
+            advice = (
+                "upgrade this worker to flowactor 0.8.0 or later. If this step runs an agent, a"
+                " tool can act twice, because old and new workers give it different idempotency"
+                " keys"
+            )
+            self._observer(
+                WorkerOutdated(link.taker.join.name, info.name, info.workflow_id, advice)
+            )
 
     def _on_take(self, link: _Link, number: int) -> None:
         remote = self._offers.take(link.taker, number)
