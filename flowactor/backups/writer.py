@@ -19,6 +19,7 @@ from typing import Final, Self, TypeVar
 import trio
 from attrs import evolve
 
+from flowactor._support.disk_reserve import check_reserve
 from flowactor.backups import parts
 from flowactor.backups.catalog import delete_backup, prune
 from flowactor.backups.cells import cells_with
@@ -37,7 +38,6 @@ from flowactor.identity import ClusterId, GroupId
 from flowactor.placement.state import MANAGEMENT_GROUP
 from flowactor.raft import Entry, Snapshot
 from flowactor.storage import Image
-from flowactor.storage.reserve import check_reserve
 from flowactor.storage.snapshots import DIGEST_BYTES
 from flowactor.stores import Store, off_loop
 from flowactor.stores.directory import DirectoryStore

@@ -4,12 +4,12 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor._support.disk_reserve import reserve_of
 from flowactor.codec.record_layouts import record
 from flowactor.limits import (
     DISK_WARNING_BYTES_MAX,
     DISK_WARNING_PERCENT,
 )
-from flowactor.storage.reserve import reserve_of
 
 FREE_SPACE: Final = (
     "Delete finished runs, for example with `flowactor delete --where status=completed`, or enlarge"

@@ -25,12 +25,12 @@ from zlib import crc32
 import apsw
 from attrs import frozen
 
+from flowactor._support.disk_reserve import check_reserve
 from flowactor.errors import StorageCorrupt, WorldError
 from flowactor.ports import Disk, File, Worker
 from flowactor.storage.background_jobs import Slices, Work, ask
 from flowactor.storage.faults import KEEP, translated
 from flowactor.storage.file_names import remove_database
-from flowactor.storage.reserve import check_reserve
 
 STEP_PAGES: Final = 256
 """The pages copied in one step (1 MiB). It takes about 1 ms, during which no flush can begin."""

@@ -157,6 +157,7 @@ if TYPE_CHECKING:
     from flowactor.workflow.steps.heartbeats import heartbeat, last_heartbeat
     from flowactor.workflow.steps.hooks import Hook, Invocation
     from flowactor.workflow.steps.lifespans import Lifespan, Resources, resources
+    from flowactor.workflow.steps.running_calls import RunningCalls
     from flowactor.workflow.variables import Variable, variable
 else:
     import_on_first_use()
@@ -205,6 +206,7 @@ __all__ = [
     "RunHandle",
     "RunInfo",
     "RunOptions",
+    "RunningCalls",
     "SagaMarks",
     "Schedule",
     "ScheduleEvent",

@@ -58,7 +58,6 @@ from flowactor.workflow.steps.call_data import data_digest, has_old_digest, inpu
 from flowactor.workflow.steps.calls import StepInfo, current_step, described_by, outside_a_step
 from flowactor.workflow.steps.graph_tasks import GraphTask, announce_compute, graph_task
 from flowactor.workflow.steps.retry_advice import RetryAdvice
-from flowactor.workflow.steps.running_calls import RunningCalls, run_call
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _ESCAPES: Final = str.maketrans({"%": "%25", "/": "%2F", "#": "%23"})
@@ -159,6 +158,9 @@ class _Attempt:
         self.saved: positions.Position | None = None
         self.beat = 0
         self.recent: Final[dict[str, _Name]] = {}
+        # That module imports asyncio, which a process that only defines steps does not need.
+        from flowactor.workflow.steps.running_calls import RunningCalls
+
         self.running: Final = RunningCalls()
         self.skipped: Final[set[str]] = set()
         self.advice: Final[list[RetryAdvice]] = []
@@ -585,6 +587,8 @@ async def compute_in_step(name: str, function: object, args: tuple[Any, ...], re
     signature = signature_of(function, f"arguments of {where}", len(args))
     returns = signature and signature.returns
     scope = info.checkpoints.here()
+    from flowactor.workflow.steps.running_calls import run_call  # as in ``_Attempt``
+
     return await run_call(scope, name, partial(scope.compute, info, name, function, args, returns))
 
 
