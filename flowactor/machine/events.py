@@ -131,15 +131,17 @@ class KeptKey:
     """The idempotency key that a fork takes over from an unfinished call. Since level 11.
 
     Attributes:
-        arguments: a digest of the arguments with which the key was first used, if they are known.
+        digest: a digest of the arguments with which the key was used, if they are known.
         first_key: that of the ``EarlierCall``, if the origin is a fork that has not reached the
             call. Another call may have the same ``step`` then.
+        arguments: those arguments, if the fork needs them and has room for them.
     """
 
     step: StepKey
     key: str
-    arguments: NotPayload = b""
+    digest: NotPayload = b""
     first_key: str = ""
+    arguments: Payload = b""
 
 
 @record(736)

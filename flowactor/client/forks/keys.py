@@ -12,6 +12,7 @@ the second key.
 **A change must preserve** these rules (``tests/features/repair/test_kept_keys.py``):
 
 - A call that has completed, or that a saga has compensated, never passes on its key.
+- A key is passed on with its arguments, which ``workflow.engine.kept_arguments`` compares.
 - The keys depend only on the origin's history, so a retry that is repeated after a restore gets the
   same keys.
 """
@@ -87,16 +88,19 @@ class UnfinishedSteps:
                 continue
             sources = key_sources(call, is_listed=step in resumed or step in ended_earlier)
             if kept := next(filter(None, map(inherited.get, sources)), None):
-                keys.append(evolve(kept, step=step, first_key=""))
+                key = kept.key
             else:
                 run_id = caller if step in ended_earlier else self._run_id
                 key = self._key(step, key_prefix_of(run_id, self._level, call))
-                keys.append(KeptKey(step, key, digest_of(payload=call.arguments)))
-        unreached = [(x.key, x.first_key) for x in self._work.unclaimed if _is_resumable(x)]
-        unreached += [(step, prefix) for step, prefix in resumed.items() if step not in used]
-        for step, prefix in dict.fromkeys(unreached):
+            keys.append(_kept_key(step, key, call.arguments))
+        unclaimed = filter(_is_resumable, self._work.unclaimed)
+        unreached = {(call.key, call.first_key): call.arguments for call in unclaimed}
+        for step, first_key in resumed.items():
+            if step not in used:
+                unreached.setdefault((step, first_key), b"")
+        for (step, prefix), arguments in unreached.items():
             kept = inherited.get((step, prefix)) or inherited.get((step, ""))
-            kept = kept or KeptKey(step, self._key(step, prefix))
+            kept = kept or _kept_key(step, self._key(step, prefix), arguments)
             keys.append(evolve(kept, first_key=prefix if step in used else ""))
             used.add(step)
         return keys
@@ -135,6 +139,10 @@ class UnfinishedSteps:
             self._events[: self._events.index(forked) + forked.replayed],
             [command for activated in copied for command in activated.commands],
         )
+
+
+def _kept_key(step: StepKey, key: str, arguments: bytes) -> KeptKey:
+    return KeptKey(step, key, arguments and digest_of(payload=arguments), arguments=arguments)
 
 
 def _is_resumable(call: EarlierCall) -> bool:
@@ -183,9 +191,27 @@ def with_keys(plan: ForkPlan, steps: UnfinishedSteps, keys: Keys | None) -> Fork
         )
     if alike := steps.look_alikes(plan.own_earlier):
         logging.getLogger("flowactor").warning("%s: %s", forked.origin_id, about_look_alikes(alike))
-    kept = tuple(key for key in steps.last_keys() if key.step in passed_on)
+    # The fork's replay compares the arguments of the calls that it copies.
+    copied = {call.step for call in plan.commands if isinstance(call, ScheduleStep)}
+    kept = tuple(
+        evolve(key, arguments=b"") if key.step in copied and not key.first_key else key
+        for key in steps.last_keys()
+        if key.step in passed_on
+    )
     inbox = (evolve(forked, kept_keys=kept) if event is forked else event for event in plan.inbox)
     return evolve(plan, inbox=tuple(inbox))
+
+
+def without_kept_arguments(plan: ForkPlan) -> ForkPlan:
+    """Shrink a plan by leaving only the digests of the arguments that belong to its kept keys."""
+
+    def shrunk(event: RunEvent) -> RunEvent:
+        if not isinstance(event, Forked):
+            return event
+        return evolve(event, kept_keys=tuple(evolve(x, arguments=b"") for x in event.kept_keys))
+
+    kept = tuple(evolve(one, events=tuple(map(shrunk, one.events))) for one in plan.kept)
+    return evolve(plan, kept=kept, inbox=tuple(map(shrunk, plan.inbox)))
 
 
 def about_look_alikes(calls: Sequence[StepKey]) -> str:

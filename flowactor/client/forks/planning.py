@@ -71,7 +71,7 @@ from flowactor.client.forks.checkpoints import inherited_checkpoints, with_resum
 from flowactor.client.forks.compensations import Compensations, OldCompensations
 from flowactor.client.forks.effects import ForkPoint, check_repeats
 from flowactor.client.forks.finished_work import RunWork, names_of
-from flowactor.client.forks.keys import Keys, UnfinishedSteps, with_keys
+from flowactor.client.forks.keys import Keys, UnfinishedSteps, with_keys, without_kept_arguments
 from flowactor.codec.records import encode
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import AlreadyExists, InvalidInput, NotFound
@@ -235,6 +235,8 @@ def fork_request(
     check_repeats(origin.rows, plan, before)
     computed = sum(len(each.value) for each in plan.checkpoints)
     plan = _as_sent(plan)
+    if plan.keeps_keys and len(encode(plan)) > FORK_BYTES_MAX:
+        plan = without_kept_arguments(plan)
     if (size := len(encode(plan))) > FORK_BYTES_MAX:
         problem = f"the fork would keep {size} bytes of history, but the limit is {FORK_BYTES_MAX}"
         if computed:

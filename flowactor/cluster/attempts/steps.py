@@ -57,7 +57,7 @@ from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut, UnsealError
 from flowactor.identity import GroupId, RunId, StepKey, describe_key
 from flowactor.limits import LOOK_SECONDS, NANOSECONDS, STEP_GRACE_SECONDS
-from flowactor.machine.call_identities import digest_of, key_of_step
+from flowactor.machine.call_identities import key_of_step
 from flowactor.machine.events import KeptKey
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import TRACEBACKS, UPDATES
@@ -78,8 +78,6 @@ from flowactor.steps.outcomes import Body
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure, error_texts
 from flowactor.workflow.engine.tracebacks import attach
-from flowactor.workflow.logs import logger
-from flowactor.workflow.steps.calls import described_by
 from flowactor.workflow.steps.checkpoints import Checkpoints
 
 _LATE_SECONDS: Final = 4 * STEP_GRACE_SECONDS
@@ -642,18 +640,10 @@ def idempotency_key(run: RunState, step: StepKey, prefix: str) -> str:
 
 
 def _with_kept_key(info: StepInfo, call: StepCall, kept: KeptKey) -> StepInfo:
-    """Give an attempt the key of the call that it resumes. Warn if its arguments have changed."""
+    """Give an attempt the key of the call that it resumes."""
     # ``original_key`` keeps its prefix, because ``once`` must find its row after the next fork too.
     original = info.original_run_id or call.key_prefix or info.run_id
-    info = evolve(info, idempotency_key=kept.key, original_run_id=original)
-    if info.attempt == 1 and kept.arguments not in (b"", digest_of(payload=call.arguments)):
-        with described_by(info):
-            logger.warning(
-                "the retry calls %s with other arguments than before, but keeps its idempotency"
-                " key. The receiver may refuse the call, or return the result of the earlier one",
-                info.name,
-            )
-    return info
+    return evolve(info, idempotency_key=kept.key, original_run_id=original)
 
 
 def _nothing() -> None:

@@ -50,6 +50,8 @@ from flowactor.ext.django.task_signals import signals_named
 from flowactor.ext.django.task_values import ReturnValue, portable, portable_time
 from flowactor.extending import JSON_LIKE, decide_retry, encode_value, is_cut_off, is_retryable
 
+FILLED_IN: Final = ("job.run_after",)
+"""The run of a stored call sets this field to the current time, so it differs in a retry."""
 NOT_ENQUEUED: Final = datetime(1970, 1, 1, tzinfo=UTC)
 """The ``enqueued_at`` in a call that is stored, as by a schedule. Its run has the real time."""
 OUTDATED_KEY: Final = "flowactor.outdated_call"
@@ -231,7 +233,7 @@ def result_of(job: Job, result_id: str, progress: JobProgress) -> "TaskResult[..
 
 # One attempt is only the default. ``task_workflow`` calls this step with the retry policy from the
 # task's options, and ``decide_retry`` tells the engine whether a particular error is retryable.
-@fa.step(name="django_task", retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(name="django_task", retry=fa.RetryPolicy(maximum_attempts=1), may_change=FILLED_IN)
 def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
     """Call the task. It is retried if it asks for that, or if its options say so."""
     info = fa.step_info()

@@ -19,6 +19,7 @@ import attrs
 import flowactor as fa
 from flowactor.ext.django import conf, under_test
 from flowactor.ext.django.jobs import (
+    FILLED_IN,
     NOT_ENQUEUED,
     OUTDATED_KEY,
     Job,
@@ -113,10 +114,11 @@ def _step(options: TaskOptions) -> fa.Step[[Job], Any]:
 def _placed_step(label: str | None, *, process: bool) -> fa.Step[[Job], Any]:
     """``Step.options`` cannot change where a step runs, so each place has its own step."""
     step: fa.Step[[Job], Any] = run_task
+    body = run_task.function
     if process:
-        step = fa.step(name=run_task.name, on=label, process=True)(run_task.function)
+        step = fa.step(name=run_task.name, on=label, process=True, may_change=FILLED_IN)(body)
     elif label is not None:
-        step = fa.step(name=run_task.name, on=label)(run_task.function)
+        step = fa.step(name=run_task.name, on=label, may_change=FILLED_IN)(body)
     return step
 
 

@@ -297,6 +297,7 @@ class Lineage:
 
     def keep_key(self, fork: RunId, kept: KeptKey) -> None:
         """Store the idempotency key for the call with which the fork resumes ``kept.step``."""
+        kept = evolve(kept, arguments=b"")  # only the interpreter needs them
         self._origins.put(fork, _name_of(f"key {kept.first_key}", kept.step), kept)
 
     def kept_key_of(self, run_id: RunId, call: ScheduleStep) -> KeptKey | None:

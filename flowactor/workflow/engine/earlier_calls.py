@@ -74,7 +74,7 @@ if TYPE_CHECKING:
 
 
 class UndecidedCall(DeterminismViolation):
-    """A retry cannot tell whether a call repeats finished work."""
+    """A retry cannot tell whether a call repeats finished work, or the call whose key it gets."""
 
     def __init__(self, text: str, without_values: str) -> None:
         super().__init__(text)

@@ -434,3 +434,14 @@ def test_a_retried_task_keeps_its_key(stack, caplog):
         node.run(10)
     assert [key == EVENTS[0] for key in EVENTS] == [True, True, True, False]
     assert "new idempotency keys" in caplog.text
+
+
+def test_a_retried_stored_call_keeps_its_key(stack):
+    """Its run fills in the current time, which must not count as a changed argument."""
+    node = node_with(stack, {})
+    run = node.client.start(fa.call(charge_without_answer, 450))
+    node.run(10)
+    run.fork(keys="keep")
+    node.run(10)
+    first, second = EVENTS
+    assert first == second

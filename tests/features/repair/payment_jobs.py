@@ -22,7 +22,7 @@ async def _transfer(name: str, _time_ns: int = 0) -> None:
         raise ERRORS[name](name)
 
 
-transfer = fa.step(name="transfer", retry=ONCE)(_transfer)
+transfer = fa.step(name="transfer", retry=ONCE, may_change=["_time_ns"])(_transfer)
 transfer_remotely = fa.step(name="transfer_remotely", retry=ONCE, on="gpu")(_transfer)
 
 

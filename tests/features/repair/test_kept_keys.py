@@ -156,7 +156,7 @@ async def test_a_retry_that_would_lose_a_key_is_refused(tmp_path, autojump_clock
 @pytest.mark.long
 @pytest.mark.parametrize("shape", ["single", "child", "timestamps"])
 async def test_warnings(tmp_path, autojump_clock, caplog, shape):
-    """They report unrequested new keys after an unknown outcome, and new arguments for old keys."""
+    """They report unrequested new keys after an unknown outcome."""
     async with cluster(tmp_path, APP, 1) as nodes:
         for keys, error in product((None, "new", "keep"), (TimeoutError, fa.NonRetryableError)):
             ERRORS.update(bob=error)
@@ -166,8 +166,6 @@ async def test_warnings(tmp_path, autojump_clock, caplog, shape):
             await failed(run.fork(keys=keys))
             assert choices_seen() == (keys or "new",)
             assert ("new idempotency keys" in caplog.text) == (not keys and error is TimeoutError)
-            has_changed = (keys, shape) == ("keep", "timestamps")
-            assert ("other arguments than before" in caplog.text) == has_changed
 
 
 @pytest.mark.long

@@ -1,0 +1,81 @@
+"""Ensures that a kept idempotency key is only used with the arguments that it had before.
+
+A retry with ``keys="keep"`` gives the key of a failed call to the call that takes its place. If the
+fix has skipped Bob, that is the payment for Cid, which the bank would take for a repetition.
+
+So such a call is compared as in a replay. It gets the recorded arguments if its values are equal,
+or differ only where they ``may_change``. Otherwise the activation is discarded and the run is
+parked, which workflow code cannot catch. A replay needs none of this, because it adopts the
+arguments in the history (``recorded_commands``).
+
+``tests/features/repair/test_kept_arguments.py`` checks these rules.
+"""
+
+from typing import Final
+
+from flowactor.identity import StepKey, describe_key
+from flowactor.machine.call_identities import digest_of
+from flowactor.machine.commands import ScheduleStep
+from flowactor.machine.events import Forked, KeptKey
+from flowactor.machine.forks.lineage import key_sources
+from flowactor.workflow.engine import findings
+from flowactor.workflow.engine.earlier_calls import UndecidedCall
+from flowactor.workflow.engine.recorded_commands import is_same_call
+from flowactor.workflow.engine.signatures import Signature
+
+
+class KeptArguments:
+    """The arguments that belong to the keys which a fork keeps."""
+
+    def __init__(self, forked: Forked) -> None:
+        self._keys: Final = {(kept.step, kept.first_key): kept for kept in forked.kept_keys}
+        self._resumed: Final = {step for step, _ in forked.resumed}
+        self._conflict: tuple[ScheduleStep, KeptKey, Signature | None] | None = None
+
+    def adopted(self, call: ScheduleStep, signature: Signature | None) -> bytes | None:
+        """The recorded arguments, if they replace those of a new call. Notes any conflict."""
+        if call.earlier and call.earlier.outcome:  # its body does not run
+            return None
+        sources = key_sources(call, is_listed=call.step in self._resumed)
+        kept = next(filter(None, map(self._keys.get, sources)), None)
+        if kept is None or kept.arguments == call.arguments:
+            return None
+        if kept.arguments:
+            if is_same_call(signature, kept.arguments, call.arguments):
+                return kept.arguments
+        elif kept.digest == digest_of(payload=call.arguments):
+            return None
+        self._conflict = self._conflict or (call, kept, signature)
+        return None
+
+    def check(self) -> None:
+        """Raise ``UndecidedCall`` if a call would use a kept key with other arguments."""
+        if self._conflict is None:
+            return
+        call, kept, signature = self._conflict
+        if kept.arguments:
+            found = findings.of_call(signature, kept.arguments, call.arguments)
+        else:
+            why = "are too large to show or reuse" if kept.digest else "are no longer known"
+            problem = f"the earlier arguments {why}"
+            found = findings.Finding(problem, problem)
+        raise UndecidedCall(_reason(call.step, found), _reason(call.step, found.without_values()))
+
+
+def _reason(step: StepKey, found: findings.Finding) -> str:
+    lines = (
+        (
+            f"the retry has not run {describe_key(step)}, because it would use the idempotency key"
+            f" of an earlier call with other arguments: {found.difference}."
+        ),
+        found.advice,
+        (
+            "To keep the keys, deploy code that makes the same calls as before, and the run"
+            " continues. To skip an item, keep its call and return early inside the step."
+        ),
+        (
+            "To send the new arguments, first check whether the failed calls have had their effect."
+            ' Then terminate this run, and retry it with keys="new" (--keys new).'
+        ),
+    )
+    return "\n".join(filter(None, lines))
