@@ -38,6 +38,7 @@ def main(arguments):
         for page in pages:
             write_package(page, folder)
         (folder / "pandas.pyi").write_text(ANY_MODULE)  # it is too large to install for one recipe
+        (folder / "my_workflows.pyi").write_text(ANY_MODULE)  # it stands for the reader's own code
         packages = sorted(map(str, folder.iterdir()))
         paths = [str(path) for path in (ROOT, *(DOCS / "examples").glob("*/"))]
         (folder / "pyrightconfig.json").write_text(json.dumps({"extraPaths": paths}))

@@ -430,6 +430,7 @@ def test_finished_runs_are_deleted_to_free_space(operator):
 def test_an_embedded_node_grows_to_three_machines_and_back(operator):
     """Its open runs survive the growth, the loss of the first machine, and the way back."""
     save_files(DOCS / "operating/growing.md", operator.folder)
+    (operator.folder / "my_workflows.py").write_text("from orders import app\n")
     program = operator.folder / "service.py"
     program.write_text(operator.local(program.read_text()))
     admin = operator.folder / "certs/admin"
