@@ -135,6 +135,7 @@ class KeptKey:
         first_key: that of the ``EarlierCall``, if the origin is a fork that has not reached the
             call. Another call may have the same ``step`` then.
         arguments: those arguments, if the fork needs them and has room for them.
+        context: the call's context and captured data, as in ``CallNote``.
     """
 
     step: StepKey
@@ -142,6 +143,7 @@ class KeptKey:
     digest: NotPayload = b""
     first_key: str = ""
     arguments: Payload = b""
+    context: Payload = b""
 
 
 @record(736)

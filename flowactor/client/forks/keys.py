@@ -92,15 +92,16 @@ class UnfinishedSteps:
             else:
                 run_id = caller if step in ended_earlier else self._run_id
                 key = self._key(step, key_prefix_of(run_id, self._level, call))
-            keys.append(_kept_key(step, key, call.arguments))
+            context = call.note.context if call.note else b""
+            keys.append(_kept_key(step, key, call.arguments, context))
         unclaimed = filter(_is_resumable, self._work.unclaimed)
-        unreached = {(call.key, call.first_key): call.arguments for call in unclaimed}
+        unreached = {(x.key, x.first_key): (x.arguments, x.context) for x in unclaimed}
         for step, first_key in resumed.items():
             if step not in used:
-                unreached.setdefault((step, first_key), b"")
-        for (step, prefix), arguments in unreached.items():
+                unreached.setdefault((step, first_key), (b"", b""))
+        for (step, prefix), (arguments, context) in unreached.items():
             kept = inherited.get((step, prefix)) or inherited.get((step, ""))
-            kept = kept or _kept_key(step, self._key(step, prefix), arguments)
+            kept = kept or _kept_key(step, self._key(step, prefix), arguments, context)
             keys.append(evolve(kept, first_key=prefix if step in used else ""))
             used.add(step)
         return keys
@@ -141,8 +142,9 @@ class UnfinishedSteps:
         )
 
 
-def _kept_key(step: StepKey, key: str, arguments: bytes) -> KeptKey:
-    return KeptKey(step, key, arguments and digest_of(payload=arguments), arguments=arguments)
+def _kept_key(step: StepKey, key: str, arguments: bytes, context: bytes) -> KeptKey:
+    digest = arguments and digest_of(payload=arguments)
+    return KeptKey(step, key, digest, arguments=arguments, context=context)
 
 
 def _is_resumable(call: EarlierCall) -> bool:

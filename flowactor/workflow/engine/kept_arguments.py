@@ -38,6 +38,9 @@ class KeptArguments:
             return None
         sources = key_sources(call, is_listed=call.step in self._resumed)
         kept = next(filter(None, map(self._keys.get, sources)), None)
+        if kept is not None and _has_other_context(call, kept):
+            self._conflict = self._conflict or (call, kept, signature)
+            return None
         if kept is None or kept.arguments == call.arguments:
             return None
         if kept.arguments:
@@ -53,13 +56,23 @@ class KeptArguments:
         if self._conflict is None:
             return
         call, kept, signature = self._conflict
-        if kept.arguments:
+        if _has_other_context(call, kept):
+            problem = "its context or the captured data of its function has changed"
+            found = findings.Finding(problem, problem)
+        elif kept.arguments:
             found = findings.of_call(signature, kept.arguments, call.arguments)
         else:
             why = "are too large to show or reuse" if kept.digest else "are no longer known"
             problem = f"the earlier arguments {why}"
             found = findings.Finding(problem, problem)
         raise UndecidedCall(_reason(call.step, found), _reason(call.step, found.without_values()))
+
+
+def _has_other_context(call: ScheduleStep, kept: KeptKey) -> bool:
+    """A loop may name its item in ``fa.context``, or capture it in a lambda. Older histories have
+    recorded neither.
+    """
+    return bool(kept.context) and kept.context != (call.note.context if call.note else b"")
 
 
 def _reason(step: StepKey, found: findings.Finding) -> str:

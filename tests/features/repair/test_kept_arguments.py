@@ -8,7 +8,7 @@ import trio
 
 import flowactor as fa
 from flowactor.limits import FORK_BYTES_MAX
-from tests.cluster.harness import cluster
+from tests.cluster.harness import OUTSIDE, cluster
 from tests.codec.sealers import RING
 from tests.features.repair.payment_jobs import NAMES, ONCE, failed, for_each
 
@@ -147,3 +147,35 @@ async def test_large_arguments(tmp_path, autojump_clock, count):
         reason = await why_parked(await run.fork(keys="keep"))
     assert ("text was" if count == 1 else "too large") in reason
     assert len(set(job.calls)) == count
+
+
+def transfer(name=""):
+    name = name or fa.current_context()["name"]
+    if OUTSIDE.bump(name) == 1 and name == "bob":
+        raise TimeoutError(name)
+
+
+@pytest.mark.parametrize("is_skipped", [False, True])
+@pytest.mark.parametrize("through", ["lambda", "context"])
+async def test_an_item_outside_the_arguments(tmp_path, autojump_clock, through, is_skipped):
+    """The item is captured by a lambda or set as the context, so all calls have equal arguments."""
+    names = ["ann", "bob", "cid"]
+    OUTSIDE.reset()
+
+    @fa.workflow
+    async def payroll() -> None:
+        for name in names:
+            if through == "lambda":
+                await fa.compute("pay", lambda name=name: transfer(name), retry=ONCE)
+            else:
+                with fa.context(name=name):
+                    await fa.compute("pay", transfer, retry=ONCE)
+
+    async with cluster(tmp_path, fa.App([payroll]), 1, ring=RING) as nodes:
+        run = await failed(nodes.client(1).start(payroll))
+        if is_skipped:
+            names.remove("bob")
+        retry = await run.fork(keys="keep")
+        assert ("captured data" in await why_parked(retry)) is is_skipped
+    assert len(OUTSIDE.keys("bob")) == 1
+    assert (OUTSIDE.count("bob"), OUTSIDE.count("cid")) == ((1, 0) if is_skipped else (2, 1))
