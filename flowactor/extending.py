@@ -18,9 +18,9 @@ from flowactor.codec.payloads.json_like import JSON_LIKE
 from flowactor.codec.payloads.ordinary_code import call_as_ordinary_code
 from flowactor.errors import FlowactorError, InvalidInput, RetryAfter, WorkflowMisuse
 from flowactor.identity import UNIQUE_ID_PREFIX
-from flowactor.machine.failure_members import members_of
 from flowactor.machine.level import AGENT_KEYS, CHECKPOINT_POSITIONS, DELTAS, TASKS
 from flowactor.machine.replies import Started
+from flowactor.machine.values.failure_members import members_of
 from flowactor.observability.tracing import is_tracing
 from flowactor.protocol import outboxes
 from flowactor.protocol.run_views import RunView
@@ -29,7 +29,7 @@ from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.steps.stopping import CUT_OFF_CHECK
 from flowactor.workflow.definition import as_job, definition_of
 from flowactor.workflow.engine.context import current
-from flowactor.workflow.engine.failures import encode_failure
+from flowactor.workflow.engine.errors.failures import encode_failure
 from flowactor.workflow.engine.readings import MISSING_CODE, park
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.starting.calls import Call, adapt_calls

@@ -79,8 +79,8 @@ from flowactor.security.keys import Keys
 from flowactor.storage.file_locks import Locked
 from flowactor.workflow import App, RunOptions, Signature, definition_of
 from flowactor.workflow.discovery import collect_app
-from flowactor.workflow.engine.call_matching import AfterRepair
 from flowactor.workflow.engine.context import inside
+from flowactor.workflow.engine.retries.call_matching import AfterRepair
 from flowactor.workflow.functions import Startable
 from flowactor.workflow.names import ALL_LABELS
 from flowactor.workflow.starting.keywords import (

@@ -150,6 +150,22 @@ _MOVES: Final = (
     ),
     ("flowactor.workflow.streams", "flowactor.workflow.messaging.streams", ("Stream",)),
     ("flowactor.codec.payload_types", "flowactor.codec.payloads.types", ("TypeMismatch",)),
+    ("flowactor.machine.traces", "flowactor.machine.execution.traces", ("TraceContext",)),
+    (
+        "flowactor.workflow.engine.earlier_calls",
+        "flowactor.workflow.engine.retries.earlier_calls",
+        ("UndecidedCall",),
+    ),
+    (
+        "flowactor.workflow.engine.library_errors",
+        "flowactor.workflow.engine.errors.library_errors",
+        ("NotStored",),
+    ),
+    (
+        "flowactor.workflow.engine.shown_parts",
+        "flowactor.workflow.engine.errors.shown_parts",
+        ("ShownValue",),
+    ),
 )
 """The released module, the current module, and the classes."""
 

@@ -14,17 +14,21 @@ Some terms recur throughout the package:
   so a changed rule applies only once the group has reached its level.
 - Each workflow id hashes to a *slot*, and slots can move between groups.
 
-The modules are:
+The modules at the top are the machine itself and the records that enter and leave it:
 
-- ``entries``, ``operations``, ``requests``: a log entry and what it can contain.
-- ``events``, ``commands``: the input and the output of workflow code.
+- ``machine``, ``live_state``, ``level``: the entry point, the state in memory, and the level.
+- ``entries``, ``operations``, ``start_policy``: a log entry and what it can contain.
+- ``events``, ``commands``, ``failures``: the input and the output of workflow code.
 - ``replies``, ``state``, ``notices``, ``history``: the output for clients, readers, the node's
   tasks and replay.
-- ``live_state``, ``runs``, ``nodes``, ``load``: the open runs, their parts, and their owners.
-- ``advance``, ``steps``, ``holds``, ``continuation``, ``ownership``, ``sessions``, ``timers``,
-  ``cluster_variables``, ``alerts``, ``level``, ``traces``: the core rules.
-- ``actors``, ``dormancy``, ``forks``, ``interaction``, ``messages``, ``migration``, ``queues``,
-  ``retention``: one package for each feature, with its rules and its tables.
+
+The rules are in one package for each subject:
+
+- ``requests``, ``clients``: what clients ask for, and their sessions and variables.
+- ``execution``, ``runs``: how an open run makes progress, and the parts of its state.
+- ``owners``: which node executes each run.
+- ``actors``, ``alerts``, ``dormancy``, ``forks``, ``interaction``, ``messages``, ``migration``,
+  ``queues``, ``retention``: one feature each, with its rules and its tables.
 - ``values``: how users' values in records are found, sealed, shared and compared.
 - ``rows``: how tables are declared, read and written.
 
@@ -51,7 +55,6 @@ from typing import TYPE_CHECKING
 from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
-    from flowactor.machine.all_tables import TABLES
     from flowactor.machine.machine import Machine
     from flowactor.machine.migration.moves import MigrationPhase, SlotMigration
     from flowactor.machine.migration.slots import ALL_SLOTS, SlotPlacement, SlotState
@@ -74,6 +77,7 @@ if TYPE_CHECKING:
         StepsDue,
         VariableChanged,
     )
+    from flowactor.machine.rows.all_tables import TABLES
     from flowactor.machine.state import (
         Parking,
         PendingStep,

@@ -330,8 +330,8 @@ class FailRun:
     """End the run with an error.
 
     Attributes:
-        cleanup: the calls that cleaned up after the error (``workflow.engine.cleanups``).
-        causes: the failed calls that raised it (``workflow.engine.error_sources``).
+        cleanup: the calls that cleaned up after the error (``workflow.engine.retries.cleanups``).
+        causes: the failed calls that raised it (``workflow.engine.retries.error_sources``).
     """
 
     failure: Failure

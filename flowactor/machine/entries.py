@@ -23,7 +23,7 @@ from flowactor.codec.record_layouts import record
 from flowactor.errors import MalformedDataError
 from flowactor.identity import SessionId
 from flowactor.limits import SCHEMA_VERSION
-from flowactor.machine.alert_handlers import DeclareHandler
+from flowactor.machine.alerts.handlers import DeclareHandler
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.level import RaiseLevel
 from flowactor.machine.messages.operations import Deliver, Settle

@@ -486,11 +486,13 @@ DORMANT_RUNS: Final = 10
 
 ACCOUNTED_RETRIES: Final = 10
 """From this level on, a run records which calls caused its error, and a retry knows which finished
-calls belong to other items and which are closing calls (``workflow.engine.call_roles``).
+calls belong to other items and which are closing calls (``workflow.engine.retries.call_roles``).
 """
 
 FULL_DISKS: Final = 10
-"""From this level on, nodes report when their disks are nearly full (``machine.full_disks``)."""
+"""From this level on, nodes report when their disks are nearly full
+(``machine.owners.full_disks``).
+"""
 
 VOTERS_DECIDE: Final = 11
 """From this level on, only the apps of a group's voters influence its decisions. Below it, nodes

@@ -37,6 +37,7 @@ from flowactor.identity import ACTOR_VERSION, NodeId, RunId, Slot, TimerKey, slo
 from flowactor.limits import SWEEP_ROWS
 from flowactor.machine.dormancy.index import DormantRun, DormantRuns
 from flowactor.machine.events import RunEvent, TimerFired
+from flowactor.machine.execution.timers import DueItem, DueKind, DueQueue, due_items
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.lineage import Lineage
 from flowactor.machine.history import (
@@ -55,12 +56,10 @@ from flowactor.machine.interaction.signal_ids import SignalIds
 from flowactor.machine.interaction.streams import Streams
 from flowactor.machine.interaction.updates import Updates
 from flowactor.machine.level import QUEUE_APART, SIGNALS_BEFORE_THE_END, Level
-from flowactor.machine.load import Load
 from flowactor.machine.messages.awaited import Awaited
 from flowactor.machine.messages.lanes import Lanes
 from flowactor.machine.messages.outbox import GroupOutbox
 from flowactor.machine.migration.slots import SlotPlacements, SlotState
-from flowactor.machine.nodes import RegisteredNodes
 from flowactor.machine.notices import (
     InboxGrew,
     Notice,
@@ -72,6 +71,8 @@ from flowactor.machine.notices import (
     RunUnloaded,
     StepsDue,
 )
+from flowactor.machine.owners.load import Load
+from flowactor.machine.owners.nodes import RegisteredNodes
 from flowactor.machine.queues.queued_runs import QueuedRuns
 from flowactor.machine.queues.queued_steps import QueuedSteps
 from flowactor.machine.replies import RunStatus
@@ -96,7 +97,6 @@ from flowactor.machine.state import (
     RunState,
     RunSummary,
 )
-from flowactor.machine.timers import DueItem, DueKind, DueQueue, due_items
 from flowactor.machine.values.shared_values import outlives_base
 from flowactor.ports import RowWrite
 

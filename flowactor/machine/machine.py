@@ -28,18 +28,24 @@ from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, SessionId, Slot
 from flowactor.limits import DUE_AT_ONCE_MAX, LEVEL, MESSAGES_AT_ONCE_MAX
 from flowactor.machine.actors.lifecycle import KeyedActors
-from flowactor.machine.advance import apply_advance, whole_advance
-from flowactor.machine.alert_handlers import DeclareHandler
-from flowactor.machine.alerts import Alerts
-from flowactor.machine.cluster_variables import Variables
+from flowactor.machine.alerts.handlers import DeclareHandler
+from flowactor.machine.alerts.rules import Alerts
+from flowactor.machine.clients.cluster_variables import Variables
+from flowactor.machine.clients.sessions import Sessions, SessionState
 from flowactor.machine.dormancy.index import OfVersion
 from flowactor.machine.dormancy.rules import Dormancy
 from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
+from flowactor.machine.execution.advance import apply_advance, whole_advance
+from flowactor.machine.execution.holds import (
+    end_backoff,
+    end_delay,
+    keep_result,
+    step_aside_for_backoff,
+)
+from flowactor.machine.execution.steps import fail_attempt, join_queue, report_progress, return_slot
+from flowactor.machine.execution.timers import Deadlines, DueItem, DueKind, earliest
 from flowactor.machine.forks.imports import Imports
-from flowactor.machine.full_disks import FullDisks
-from flowactor.machine.handover import Handovers
 from flowactor.machine.history import HistoryJournal
-from flowactor.machine.holds import end_backoff, end_delay, keep_result, step_aside_for_backoff
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.level import DUE_IN_PORTIONS, Level, RaiseLevel
 from flowactor.machine.live_state import LiveState
@@ -75,7 +81,9 @@ from flowactor.machine.operations import (
     UnloadRuns,
     WakeRuns,
 )
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.owners.full_disks import FullDisks
+from flowactor.machine.owners.handover import Handovers
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.queues.declarations import Declarations, Declare, DeclareApp
 from flowactor.machine.replies import Ending, Moved, Reply
 from flowactor.machine.requests import (
@@ -91,10 +99,7 @@ from flowactor.machine.retention.sweeper import Sweeper
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.tables import LEVEL_ROW, META, META_KEY
-from flowactor.machine.sessions import Sessions, SessionState
 from flowactor.machine.state import RegisteredNode, RunState, RunSummary, StepState, VariableState
-from flowactor.machine.steps import fail_attempt, join_queue, report_progress, return_slot
-from flowactor.machine.timers import Deadlines, DueItem, DueKind, earliest
 from flowactor.machine.values.shared_values import SharedAdvance
 from flowactor.ports import RowReader, RowWrite
 

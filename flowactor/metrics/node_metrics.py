@@ -45,11 +45,11 @@ from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, NodeId
 from flowactor.limits import METRIC_SERIES_MAX, NANOSECONDS
 from flowactor.machine import Machine
 from flowactor.machine.dormancy.index import WithPromises
+from flowactor.machine.execution.timers import earliest
 from flowactor.machine.interaction.promises import OPEN_PROMISES
 from flowactor.machine.interaction.updates import PENDING_UPDATES
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.timers import earliest
 from flowactor.metrics.catalog import CATALOG
 from flowactor.metrics.exposition import (
     Counter,

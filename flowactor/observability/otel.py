@@ -2,8 +2,9 @@
 
 An error of the program's sampler or processor is logged. It never fails a request or a step.
 
-The OpenTelemetry API cannot choose span ids, which the span of a run needs (``machine.traces``). So
-this module copies the SDK's tracer with another ``id_generator``. Other providers get a flat tree.
+The OpenTelemetry API cannot choose span ids, which the span of a run needs
+(``machine.execution.traces``). So this module copies the SDK's tracer with another
+``id_generator``. Other providers get a flat tree.
 
 A run's span is recorded only when the run ends, perhaps on another node, but its children need a
 parent before that. So a ``SpanPlan`` describes a span from which every process derives the same id.
@@ -23,7 +24,7 @@ from attrs import frozen
 from opentelemetry import trace
 from opentelemetry.context import Context
 
-from flowactor.machine.traces import TraceContext
+from flowactor.machine.execution.traces import TraceContext
 from flowactor.observability.spans import (
     CANCELLED,
     Attributes,

@@ -5,7 +5,7 @@ from typing import Final
 
 from attrs import frozen
 
-from flowactor.machine.traces import TraceContext
+from flowactor.machine.execution.traces import TraceContext
 
 Attributes = Mapping[str, str | int]
 

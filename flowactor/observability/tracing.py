@@ -10,7 +10,7 @@ from collections.abc import Callable, Sized
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
-from flowactor.machine.traces import TraceContext
+from flowactor.machine.execution.traces import TraceContext
 from flowactor.observability.background import BackgroundQueue
 from flowactor.observability.spans import Attributes, EndedSpan, SpanPlan
 

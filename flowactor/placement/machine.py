@@ -14,10 +14,10 @@ from attrs import evolve, frozen
 
 from flowactor.codec import records
 from flowactor.identity import GroupId, NodeId, SessionId
+from flowactor.machine.clients.sessions import Sessions, SessionState
 from flowactor.machine.entries import Batch, ClientOperation
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Done, Rejected, Reply
-from flowactor.machine.sessions import Sessions, SessionState
 from flowactor.placement.groups import (
     advance,
     change_group,

@@ -20,7 +20,7 @@ import attrs
 from flowactor.errors import StorageRefused
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.limits import SCHEMA_VERSION
-from flowactor.machine.sessions import SESSION_REPLIES, SESSIONS
+from flowactor.machine.clients.sessions import SESSION_REPLIES, SESSIONS
 from flowactor.placement.settings import AUTOMATIC, Settings
 from flowactor.placement.state import (
     GroupMembers,

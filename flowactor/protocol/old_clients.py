@@ -34,7 +34,6 @@ from flowactor.codec.record_layouts import without_later_fields
 from flowactor.errors import NotFound, Refused
 from flowactor.identity import RunId, StepKey
 from flowactor.limits import PAGE_BYTES_MAX
-from flowactor.machine.call_identities import STABLE_KEYS, key_prefix_of
 from flowactor.machine.commands import (
     BeginMessage,
     Command,
@@ -44,6 +43,7 @@ from flowactor.machine.commands import (
     Send,
 )
 from flowactor.machine.events import CallDecided, Forked, RunStarted
+from flowactor.machine.execution.call_identities import STABLE_KEYS, key_prefix_of
 from flowactor.machine.failures import without_log
 from flowactor.machine.forks.plan import ForkPlan, unchecked, without_earlier, without_roles
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord

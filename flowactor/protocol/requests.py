@@ -31,6 +31,7 @@ from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
+from flowactor.machine.execution.traces import TRACES
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import RunDetails
 from flowactor.machine.level import (
@@ -50,7 +51,6 @@ from flowactor.machine.replies import Done, Received, Rejected, RunStatus, Start
 from flowactor.machine.requests import ClientRequest, CompareAndSetVariable, ForkRun, WriteVariable
 from flowactor.machine.retention.attributes import Filing
 from flowactor.machine.start_policy import StartPolicy
-from flowactor.machine.traces import TRACES
 from flowactor.placement.operations import ManagementBody
 from flowactor.placement.replies import Admitted, Created
 from flowactor.protocol.backups import BackupAnswer, BackupRequest
@@ -435,7 +435,7 @@ class Request:
         opened_ns: the log time at which the session was opened, for groups that see it for the
             first time.
         group: the group to ask; 0: the group that serves the id in ``body``.
-        trace: the context of the caller's span (``machine.traces``).
+        trace: the context of the caller's span (``machine.execution.traces``).
         hides_values: the caller must not see encrypted values. The client's node sets this.
         wait_ms: for a start: if the run ends within this time, the node may answer with ``Ended``.
     """

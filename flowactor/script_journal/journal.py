@@ -67,7 +67,7 @@ from flowactor.script_journal.process import SignalWatch, main_script
 from flowactor.script_journal.retries import VARIABLE, Stack, parse_variable
 from flowactor.storage.file_locks import Locked
 from flowactor.workflow import Call, Signature
-from flowactor.workflow.engine.call_matching import AfterRepair
+from flowactor.workflow.engine.retries.call_matching import AfterRepair
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _RESUMED: Final = (

@@ -66,7 +66,7 @@ from flowactor.script_journal.retries import (
     Stack,
 )
 from flowactor.workflow import Call, Signature
-from flowactor.workflow.engine.call_matching import AfterRepair, Doubt
+from flowactor.workflow.engine.retries.call_matching import AfterRepair, Doubt
 from flowactor.workflow.starting.same_input import is_same_input
 
 _COMPARED_MAX: Final = 1000

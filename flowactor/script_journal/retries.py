@@ -46,16 +46,16 @@ from attrs import evolve, frozen
 from flowactor.errors import InvalidInput
 from flowactor.machine.commands import Likeness
 from flowactor.machine.events import CallDecided, CallRole, EarlierCall
-from flowactor.workflow.engine.call_matching import (
+from flowactor.workflow.engine.retries.call_matching import (
     AfterRepair,
     Doubt,
     Evidence,
     Matching,
     TaskCursor,
 )
-from flowactor.workflow.engine.call_roles import MadeCall, roles_of
-from flowactor.workflow.engine.item_values import values_of
-from flowactor.workflow.engine.retry_questions import explanation, shown_call, shown_calls
+from flowactor.workflow.engine.retries.call_roles import MadeCall, roles_of
+from flowactor.workflow.engine.retries.item_values import values_of
+from flowactor.workflow.engine.retries.retry_questions import explanation, shown_call, shown_calls
 
 VARIABLE: Final = "FLOWACTOR_RETRY"
 BY_ARGUMENTS: Final = "arguments"

@@ -34,7 +34,7 @@ from flowactor.steps.loop_threads import scope_of
 from flowactor.steps.outcomes import Outcome, failure_of, perform
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import encode_failure, step_context
-from flowactor.workflow.engine.tracebacks import stopped_at
+from flowactor.workflow.engine.errors.tracebacks import stopped_at
 from flowactor.workflow.steps.calls import current_step
 
 

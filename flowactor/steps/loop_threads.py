@@ -39,7 +39,7 @@ from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of, perform
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import Lifespan, Resources, encode_failure, step_context
-from flowactor.workflow.engine.tracebacks import stopped_at
+from flowactor.workflow.engine.errors.tracebacks import stopped_at
 
 _NUMBERS: Final = count(1)
 """For the names of threads."""

@@ -23,7 +23,7 @@ from flowactor.errors import StepFailed
 from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure, Frame
 from flowactor.workflow import logger, step_context
-from flowactor.workflow.engine.failures import decode_failure, encode_failure
+from flowactor.workflow.engine.errors.failures import decode_failure, encode_failure
 from flowactor.workflow.steps.calls import Reporter, current_step
 
 _PLAIN: Final = (str, int, float, bool, bytes, type(None))

@@ -40,10 +40,10 @@ from flowactor.workflow import (
     decode_failure,
     find_divergence,
 )
-from flowactor.workflow.engine.earlier_calls import UndecidedCall
 from flowactor.workflow.engine.interpreter import UnhandledSignal, UnreadableValue
 from flowactor.workflow.engine.python_versions import python_advice
 from flowactor.workflow.engine.replay import unread_events
+from flowactor.workflow.engine.retries.earlier_calls import UndecidedCall
 
 __all__ = [
     "Replayed",

@@ -20,7 +20,7 @@ from flowactor.client.forks.keys import about_look_alikes
 from flowactor.errors import FlowactorError
 from flowactor.web.panels import RunPageData
 from flowactor.web.visit import Visit
-from flowactor.workflow.engine.retry_questions import shown_call
+from flowactor.workflow.engine.retries.retry_questions import shown_call
 
 _EVENTS_MAX: Final = 500
 """A longer history is only exported if the visitor asks for the lists."""

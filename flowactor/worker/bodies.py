@@ -40,8 +40,8 @@ from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.errors import MalformedDataError, WorkerLost
 from flowactor.identity import RunId
 from flowactor.limits import WORKER_RESULTS_BYTES_MAX
+from flowactor.machine.execution.traces import TraceContext
 from flowactor.machine.failures import Failure
-from flowactor.machine.traces import TraceContext
 from flowactor.observability.events import Observer, StepAbandoned, StepFinished, StepStarted
 from flowactor.observability.tracing import below
 from flowactor.protocol.workers import Begin, Ended, OutOfTime, Unknown

@@ -46,7 +46,6 @@ from flowactor._support.lazy_names import import_on_first_use
 if TYPE_CHECKING:
     from flowactor.codec.old_wording import worded
     from flowactor.codec.payloads.context import FAITHFUL_VALUES
-    from flowactor.machine.failure_members import members_of
     from flowactor.machine.level import (
         APP_ROLLBACKS,
         DUE_TIMES_STAY,
@@ -55,6 +54,7 @@ if TYPE_CHECKING:
         ONE_CRON,
         SCHEDULE_BOUNDS,
     )
+    from flowactor.machine.values.failure_members import members_of
     from flowactor.workflow.app import App, built_in
     from flowactor.workflow.attributes import Retention, set_attributes
     from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
@@ -90,7 +90,7 @@ if TYPE_CHECKING:
     )
     from flowactor.workflow.engine.command_matching import Mismatch, compare
     from flowactor.workflow.engine.context import CallUserCode
-    from flowactor.workflow.engine.failures import (
+    from flowactor.workflow.engine.errors.failures import (
         decode_failure,
         encode_failure,
         error_texts,

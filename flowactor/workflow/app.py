@@ -19,7 +19,7 @@ from flowactor.identity import (
     describe_version,
 )
 from flowactor.limits import ALERTS_CONCURRENCY, ALERTS_PER_SECOND, ENDLESS_NS
-from flowactor.machine.alert_handlers import Handler
+from flowactor.machine.alerts.handlers import Handler
 from flowactor.workflow.attributes import Retention, encode_retention
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
 from flowactor.workflow.failed_runs import FailedRun

@@ -5,7 +5,7 @@ from attrs import field, frozen
 from flowactor.codec.payloads.context_envelope import context_of
 from flowactor.machine.events import Alert
 from flowactor.machine.replies import RunStatus
-from flowactor.workflow.engine.failures import message_of
+from flowactor.workflow.engine.errors.failures import message_of
 
 
 @frozen

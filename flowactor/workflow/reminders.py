@@ -95,7 +95,7 @@ def delete_actor() -> None:
 
 def serve(occasion: str) -> None:
     """For built-in actors: identify this handler's later calls by an ``occasion`` that comes only
-    once, instead of by its message (see ``machine.call_identities``).
+    once, instead of by its message (see ``machine.execution.call_identities``).
     """
     task = current("serve").acting_task("serve")
     if task.cause is not None:

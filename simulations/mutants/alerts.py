@@ -5,7 +5,7 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.codec import records
-from flowactor.machine.alerts import Alerts
+from flowactor.machine.alerts.rules import Alerts
 from flowactor.machine.commands import Send
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.messages.operations import Lane

@@ -10,8 +10,8 @@ from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.user_code import untyped_calls
 from flowactor.codec.changes.descriptions import _Describer
 from flowactor.codec.changes.kept_fields import KeptFields
-from flowactor.machine import continuation
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.execution import continuation
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.simulation.scenario import Scenario
 from flowactor.workflow.keyed import key_types
 from simulations import swarm

@@ -16,7 +16,7 @@ from flowactor.machine.level import Level
 from flowactor.machine.migration.moves import MigrationPhase, SlotMigrations
 from flowactor.machine.migration.operations import ExpectSlots, FreezeSlots
 from flowactor.machine.migration.slots import SlotState
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.replies import Rejected
 from flowactor.machine.state import RunState
 from flowactor.node.membership import Membership

@@ -8,7 +8,7 @@ import flowactor as fa
 from flowactor.client.forks import planning
 from flowactor.client.forks.compensations import Compensations
 from flowactor.machine.actors.lifecycle import KeyedActors
-from flowactor.machine.cluster_variables import Variables
+from flowactor.machine.clients.cluster_variables import Variables
 from flowactor.machine.forks.lineage import Lineage
 from flowactor.machine.interaction.updates import Updates
 from flowactor.machine.level import LASTING_VERSIONS
@@ -17,7 +17,7 @@ from flowactor.machine.requests import ForkRun
 from flowactor.machine.rows.history import HistoryRows
 from flowactor.machine.start_policy import IfTaken
 from flowactor.simulation.scenario import Scenario
-from flowactor.workflow.engine.call_matching import Matching
+from flowactor.workflow.engine.retries.call_matching import Matching
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.steps.calls import SagaMarks
 from simulations import forked, swarm

@@ -8,11 +8,11 @@ from attrs import evolve, fields
 
 from flowactor.cluster.service import actors as actor_requests
 from flowactor.cluster.service.context import RequestContext
-from flowactor.machine import continuation
 from flowactor.machine.actors.failed_messages import FailedMessages
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.actors.reminders import Reminders
 from flowactor.machine.actors.rows import ClearedEntries
+from flowactor.machine.execution import continuation
 from flowactor.machine.interaction.updates import Updates
 from flowactor.machine.migration import rows as slot_rows
 from flowactor.machine.rows import history

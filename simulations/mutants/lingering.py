@@ -5,7 +5,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.cluster.attempts.step_reports import StepReports
-from flowactor.machine import steps
+from flowactor.machine.execution import steps
 from flowactor.machine.state import StepState
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth, Scenario

@@ -5,7 +5,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.library import QueueActor
-from flowactor.machine import holds, steps
+from flowactor.machine.execution import holds, steps
 from flowactor.machine.queues.declarations import Declarations
 from flowactor.machine.queues.queued_steps import QueuedSteps, name_in_queue
 from flowactor.simulation.faults import Crash

@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
-from flowactor.machine.alerts import Alerts
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.alerts.rules import Alerts
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.queues.declarations import Declarations
 from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.retention.index import RetentionIndex

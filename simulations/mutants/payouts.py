@@ -7,7 +7,7 @@ from attrs import evolve
 
 from flowactor.cluster.attempts.at_most_once import StartRecords
 from flowactor.concurrency import Promise
-from flowactor.machine import steps
+from flowactor.machine.execution import steps
 from flowactor.machine.state import PendingStep
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth, Scenario

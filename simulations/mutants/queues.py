@@ -7,7 +7,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.library import QueueActor, ScheduleActor, flow_context
-from flowactor.machine import holds
+from flowactor.machine.execution import holds
 from flowactor.machine.messages.exchange import MessageExchange
 from flowactor.machine.queues.declarations import Declarations
 from flowactor.machine.queues.queued_runs import QueuedRuns

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.limits import BULK_AT_ONCE
-from flowactor.machine import advance, holds, steps, timers
+from flowactor.machine.execution import advance, holds, steps, timers
 from flowactor.machine.forks.imports import Imports
 from flowactor.machine.forks.lineage import Lineage
 from flowactor.machine.live_state import LiveState

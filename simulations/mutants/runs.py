@@ -21,22 +21,23 @@ from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.user_code import Ticket, hosted_run
 from flowactor.codec.sealing import Sealer
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
-from flowactor.machine import Machine, advance, steps
+from flowactor.machine import Machine
+from flowactor.machine.clients.sessions import Sessions, SessionState
 from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.entries import Batch, ClientOperation
 from flowactor.machine.events import RunEvent
+from flowactor.machine.execution import advance, steps
+from flowactor.machine.execution.timers import Deadlines, DueItem, DueQueue
 from flowactor.machine.failures import Failure
 from flowactor.machine.live_state import LiveState
-from flowactor.machine.load import Load
 from flowactor.machine.notices import InboxGrew, Notice
 from flowactor.machine.operations import Advance, Consumed, InboxRef, Suspect
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.owners.load import Load
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.replies import Done, Reply, RunStatus
 from flowactor.machine.requests import SignalRun
 from flowactor.machine.requests.state import MachineState
-from flowactor.machine.sessions import Sessions, SessionState
 from flowactor.machine.state import PendingStep, RunState, StepState
-from flowactor.machine.timers import Deadlines, DueItem, DueQueue
 from flowactor.raft import Configuration
 from flowactor.workflow import Activated
 from flowactor.workflow.engine.interpreter import Activation, Interpreter

@@ -9,8 +9,8 @@ from attrs import evolve
 
 from flowactor.errors import StorageError, StorageFull, StoragePoisoned
 from flowactor.identity import GroupId
-from flowactor.machine.full_disks import FullDisks
 from flowactor.machine.operations import ReportDisk
+from flowactor.machine.owners.full_disks import FullDisks
 from flowactor.ports import Connection, Table
 from flowactor.raft import LogWrite
 from flowactor.simulation.faults import DiskFull

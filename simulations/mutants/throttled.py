@@ -4,7 +4,7 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.machine import steps
+from flowactor.machine.execution import steps
 from flowactor.machine.failures import Failure
 from flowactor.machine.state import PendingStep
 from simulations import swarm

@@ -460,7 +460,7 @@ async def test_a_query_reports_a_mismatch_before_its_run_is_parked(
     tmp_path, autojump_clock, monkeypatch
 ):
     """A query wakes a dormant run, and may ask again before the owner has parked that run."""
-    monkeypatch.setattr("flowactor.machine.ownership.Ownership.park", lambda *_: None)
+    monkeypatch.setattr("flowactor.machine.owners.ownership.Ownership.park", lambda *_: None)
     async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
         run = await c.client(1).start(Waiter.run, "signal")
         await until_dormant(c)

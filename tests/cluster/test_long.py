@@ -99,7 +99,7 @@ async def test_full_inbox_refuses_signals(tmp_path, autojump_clock, monkeypatch)
     continues, it handles those it accepted.
     """
     monkeypatch.setattr("flowactor.machine.requests.signal.INBOX_ITEMS_MAX", 50)
-    monkeypatch.setattr("flowactor.machine.ownership.Ownership.choose", _no_owner)
+    monkeypatch.setattr("flowactor.machine.owners.ownership.Ownership.choose", _no_owner)
     async with cluster(tmp_path, APP) as c:
         run = await c.client(1).start(Collects.run, 49, id="slow")
         assert (await run.describe()).status is RunStatus.PARKED

@@ -37,7 +37,7 @@ from flowactor.codec.payloads.kinds import KINDS
 from flowactor.codec.payloads.types import TAGGED, TypeMismatch, type_name
 from flowactor.errors import InvalidInput, MalformedDataError
 from flowactor.machine.failures import Failure
-from flowactor.workflow.engine.failures import checked_failure, decode_failure
+from flowactor.workflow.engine.errors.failures import checked_failure, decode_failure
 from tests.codec import undeclared
 from tests.codec.unusual_values import UNUSUAL
 

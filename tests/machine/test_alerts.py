@@ -6,7 +6,7 @@ import pytest
 
 from flowactor.identity import ALERT_QUEUE, QUEUE_TYPE
 from flowactor.limits import ALERT_BATCH_NS, ALERT_REPEAT_SECONDS, ALERTS_AT_ONCE_MAX, LEVEL
-from flowactor.machine.alert_handlers import DeclareHandler, Handler
+from flowactor.machine.alerts.handlers import DeclareHandler, Handler
 from flowactor.machine.commands import CancelStep, FailRun
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.heartbeats import ReportProgress

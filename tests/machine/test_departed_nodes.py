@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flowactor.identity import ACTOR_VERSION
-from flowactor.machine.alert_handlers import DeclareHandler, Handler
+from flowactor.machine.alerts.handlers import DeclareHandler, Handler
 from flowactor.machine.level import VOTERS_DECIDE, RaiseLevel
 from flowactor.machine.operations import AnnounceNode, ReportDisk
 from flowactor.machine.requests import StartRun

@@ -214,6 +214,6 @@ def test_a_node_without_runs_is_announced_without_reading_the_open_runs(group, m
     group.announce(1, ("T", 1))
     group.start("w")
     with monkeypatch.context() as patch:
-        patch.setattr("flowactor.machine.ownership.Ownership._in_order", None)
+        patch.setattr("flowactor.machine.owners.ownership.Ownership._in_order", None)
         for _ in range(2):
             assert len(group.announce(2, ("T", 1)).notices) == 1

@@ -7,12 +7,12 @@ from flowactor.codec import records
 from flowactor.machine import OperationRefused, StepsDue, StepState
 from flowactor.machine.commands import CancelStep, RetryRule, SetVariable
 from flowactor.machine.events import StepCompleted, StepEnded
+from flowactor.machine.execution.steps import backoff_ns
 from flowactor.machine.failures import Failure
 from flowactor.machine.history import AttemptFailed, AttemptStarted
 from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import Advance, ParkRun, ReassignRuns
 from flowactor.machine.requests import ResumeRun
-from flowactor.machine.steps import backoff_ns
 
 KEY = ((), "s", 0)
 MS = 1_000_000

@@ -11,7 +11,7 @@ from flowactor.machine import Parking, RunParked
 from flowactor.machine.commands import CompleteRun
 from flowactor.machine.level import QUOTED_IDS, RaiseLevel
 from flowactor.machine.operations import AnnounceNode, Suspect
-from flowactor.machine.ownership import _crash_advice
+from flowactor.machine.owners.ownership import _crash_advice
 from flowactor.machine.replies import Done, RunStatus
 from flowactor.machine.requests import ResumeRun
 

@@ -78,7 +78,9 @@ def test_versions_in_memory_are_bounded(monkeypatch, group):
     """If there are more variables than the cache can hold, it is cleared at a flush, and versions
     continue.
     """
-    monkeypatch.setattr("flowactor.machine.cluster_variables.VARIABLE_VERSIONS_CACHED_MAX", 9)
+    monkeypatch.setattr(
+        "flowactor.machine.clients.cluster_variables.VARIABLE_VERSIONS_CACHED_MAX", 9
+    )
     for number in range(10):
         group.ask(WriteVariable(f"v{number}", b"1"))
     group.flush()

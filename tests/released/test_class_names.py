@@ -8,6 +8,8 @@ import flowactor.flows
 import flowactor.sync
 import flowactor.testing
 from flowactor.codec.payloads.types import find_imported, type_name
+from flowactor.workflow.engine.errors.library_errors import NotStored
+from flowactor.workflow.engine.errors.shown_parts import ShownValue
 from tests.released.moved_classes_app import app
 from tests.released.surface import stored
 from tests.released.surface.integrations import RELEASES, pinned
@@ -35,3 +37,9 @@ def test_the_classes_of_later_releases_keep_their_stored_names(release):
 def test_a_history_with_moved_classes_replays():
     """A run of 2c508785 that passed classes which have since moved to its steps still replays."""
     flowactor.testing.assert_replays(app, DATA / "moved_classes.jsonl")
+
+
+def test_the_stand_ins_inside_errors_keep_their_stored_names():
+    """Workflow code finds them in the arguments of an error, and can pass them to a step."""
+    assert type_name(ShownValue) == "flowactor.workflow.engine.shown_parts.ShownValue"
+    assert type_name(NotStored) == "flowactor.workflow.engine.library_errors.NotStored"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flowactor.machine.timers import Deadlines
+from flowactor.machine.execution.timers import Deadlines
 from flowactor.simulation.scenario import Depth
 from simulations.swarm import run
 

@@ -30,7 +30,7 @@ from flowactor.machine.requests import StartRun
 from flowactor.protocol.requests import DescribeRun, Ended, GetResult
 from flowactor.protocol.run_views import CANCELLING, WAITING_FOR_A_WORKER, RunView, StepView
 from flowactor.workflow import decode_failure, summary
-from flowactor.workflow.engine.tracebacks import file_with_line
+from flowactor.workflow.engine.errors.tracebacks import file_with_line
 
 _NAMED_MAX: Final = 3
 ANSWER_SECONDS: Final = 1.0

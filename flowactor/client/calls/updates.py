@@ -21,7 +21,7 @@ from flowactor.machine.requests import UpdateRun
 from flowactor.ports import Entropy
 from flowactor.protocol.calls import GetUpdate, UpdateRunJson, UpdateState
 from flowactor.workflow import result_of
-from flowactor.workflow.engine.tracebacks import file_with_line
+from flowactor.workflow.engine.errors.tracebacks import file_with_line
 
 
 def update_id(given: object, entropy: Entropy) -> str:

@@ -21,9 +21,9 @@ from attrs import evolve
 from flowactor.client.forks.compensations import Compensations
 from flowactor.client.forks.effects import ForkPoint
 from flowactor.identity import RunId, StepKey
-from flowactor.machine.call_identities import key_prefix_of
 from flowactor.machine.commands import CancelStep, ScheduleStep
 from flowactor.machine.events import Forked, RunStarted, StepCompleted, StepEnded
+from flowactor.machine.execution.call_identities import key_prefix_of
 from flowactor.machine.forks.plan import ForkPlan
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
 from flowactor.machine.interaction.checkpoints import digest_of_arguments

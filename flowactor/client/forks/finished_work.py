@@ -1,5 +1,5 @@
 """The work that a run has finished, and the calls that a fork is told about so that it does not
-repeat that work. ``workflow.engine.earlier_calls`` matches them with the calls of the fork.
+repeat that work. ``workflow.engine.retries.earlier_calls`` matches them with the calls of the fork.
 
 For example, a run pays Ann, fails to pay Bob, pays Cid, and raises Bob's error. Its retry keeps the
 history up to Bob's payment, which is the *fork point*. The calls from there on become its *earlier
@@ -50,7 +50,6 @@ from flowactor.client.forks.effects import ForkPoint, RecordedEffect, effects_in
 from flowactor.codec.payloads.compact_form import comparable
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.identity import RunId, StepKey, describe_key
-from flowactor.machine.call_identities import key_prefix_of
 from flowactor.machine.commands import (
     CallNote,
     CancelStep,
@@ -72,6 +71,7 @@ from flowactor.machine.events import (
     StepCompleted,
     StepEnded,
 )
+from flowactor.machine.execution.call_identities import key_prefix_of
 from flowactor.machine.forks.failed_calls import failed_calls
 from flowactor.machine.history import Checkpoint
 from flowactor.machine.level import CHECKED_RETRIES, REUSED_CALLS
@@ -84,10 +84,10 @@ from flowactor.machine.messages.kinds import (
     payload_of,
 )
 from flowactor.machine.replies import Rejected, RunStatus
-from flowactor.workflow.engine.batch_calls import elements_of
-from flowactor.workflow.engine.call_roles import MadeCall, roles_of
-from flowactor.workflow.engine.item_values import context_in
 from flowactor.workflow.engine.replay import unread_events
+from flowactor.workflow.engine.retries.batch_calls import elements_of
+from flowactor.workflow.engine.retries.call_roles import MadeCall, roles_of
+from flowactor.workflow.engine.retries.item_values import context_in
 
 _NAMES_MAX: Final = 5
 _GENERATED_ID: Final = re.compile(r".*-[0-9a-f]{20}")

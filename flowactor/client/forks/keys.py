@@ -12,7 +12,7 @@ the second key.
 **A change must preserve** these rules (``tests/features/repair/test_kept_keys.py``):
 
 - A call that has completed, or that a saga has compensated, never passes on its key.
-- A key is passed on with its arguments, which ``workflow.engine.kept_arguments`` compares.
+- A key is passed on with its arguments, which ``workflow.engine.retries.kept_arguments`` compares.
 - The keys depend only on the origin's history, so a retry that is repeated after a restore gets the
   same keys.
 """
@@ -27,9 +27,14 @@ from attrs import evolve
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.finished_work import RunWork, names_of
 from flowactor.identity import RunId, StepKey
-from flowactor.machine.call_identities import STABLE_KEYS, digest_of, key_of_step, key_prefix_of
 from flowactor.machine.commands import CancelStep, ScheduleStep
 from flowactor.machine.events import EarlierCall, Forked, KeptKey, RunEvent, RunStarted, StepEnded
+from flowactor.machine.execution.call_identities import (
+    STABLE_KEYS,
+    digest_of,
+    key_of_step,
+    key_prefix_of,
+)
 from flowactor.machine.forks.lineage import key_sources
 from flowactor.machine.forks.plan import ForkPlan
 from flowactor.workflow.engine.replay import unread_events

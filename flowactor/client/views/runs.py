@@ -20,7 +20,7 @@ from flowactor.protocol.calls import FailedMessage
 from flowactor.protocol.requests import Ended, EventView
 from flowactor.protocol.run_views import RunView, StepView
 from flowactor.workflow import failure_lines, members_of, summary
-from flowactor.workflow.engine.tracebacks import frame_lines
+from flowactor.workflow.engine.errors.tracebacks import frame_lines
 
 _RENAMED: Final[Mapping[str, str]] = {
     "workflow_id": "id",

@@ -11,10 +11,10 @@ from flowactor.codec.cbor import HARMLESS_BYTES
 from flowactor.codec.payloads.api import at_level, check_collections
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.limits import LARGE_BYTES_MIN
+from flowactor.machine.clients.sessions import is_expired
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.replies import Ending, Moved, Rejected, Reply
 from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
-from flowactor.machine.sessions import is_expired
 from flowactor.machine.values.sealed_records import sealed
 from flowactor.protocol.requests import Answer, Request
 

@@ -63,6 +63,7 @@ from flowactor.identity import (
     slot_of,
 )
 from flowactor.limits import LOOK_SECONDS
+from flowactor.machine.clients.sessions import is_expired
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import (
@@ -72,7 +73,6 @@ from flowactor.machine.requests import (
     StartRun,
     WriteVariable,
 )
-from flowactor.machine.sessions import is_expired
 from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import Observer
 from flowactor.placement.operations import AdmitNode, ManagementBody, ManagementRequest

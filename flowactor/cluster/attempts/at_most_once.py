@@ -21,10 +21,10 @@ from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import StepKey
+from flowactor.machine.execution.steps import outcome_unknown
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgress
 from flowactor.machine.state import PendingStep, RunState
-from flowactor.machine.steps import outcome_unknown
 
 _INTERRUPTIONS: Final = (
     "flowactor.errors.StepTimedOut",

@@ -11,8 +11,8 @@ A run's turn is its *trial*, which has *passed* once the next suspect no longer 
 process dies while trials overlap, there is a *retrial*: the suspect that began last gets a higher
 retrial number, and therefore goes first next time.
 
-Each suspect gets points (``machine.ownership``), and is parked at 12 points without a recorded
-activation (``Advance``) in between:
+Each suspect gets points (``machine.owners.ownership``), and is parked at 12 points without a
+recorded activation (``Advance``) in between:
 
 - Workflow code or an async step that was *running* gets 4, or 2 if a thread's trial was in
   progress. Because of the GIL, rarely more than one runs. Worker threads without a trial get 1.

@@ -57,12 +57,12 @@ from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut, UnsealError
 from flowactor.identity import GroupId, RunId, StepKey, describe_key
 from flowactor.limits import LOOK_SECONDS, NANOSECONDS, STEP_GRACE_SECONDS
-from flowactor.machine.call_identities import key_of_step
 from flowactor.machine.events import KeptKey
+from flowactor.machine.execution.call_identities import key_of_step
+from flowactor.machine.execution.steps import outcome_unknown, wait_after_ns
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import TRACEBACKS, UPDATES
 from flowactor.machine.state import PendingStep, RunState
-from flowactor.machine.steps import outcome_unknown, wait_after_ns
 from flowactor.observability.events import (
     AttemptFailed,
     Observer,
@@ -77,7 +77,7 @@ from flowactor.steps.executor import IsolatedSteps
 from flowactor.steps.outcomes import Body
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure, error_texts
-from flowactor.workflow.engine.tracebacks import attach
+from flowactor.workflow.engine.errors.tracebacks import attach
 from flowactor.workflow.steps.checkpoints import Checkpoints
 
 _LATE_SECONDS: Final = 4 * STEP_GRACE_SECONDS

@@ -26,7 +26,7 @@ from attrs import define, evolve, field
 from flowactor.concurrency import Promise
 from flowactor.errors import DeadlineExceeded, Overloaded
 from flowactor.identity import SessionId
-from flowactor.machine.sessions import is_expired
+from flowactor.machine.clients.sessions import is_expired
 from flowactor.raft import RefusalReason
 
 Key = tuple[SessionId, int]

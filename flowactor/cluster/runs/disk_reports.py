@@ -1,5 +1,5 @@
 """Tells a group when this node's disk is nearly full. If too few voters have space, the group stops
-its runs while a reserve is left for cleaning up (``machine.full_disks``).
+its runs while a reserve is left for cleaning up (``machine.owners.full_disks``).
 """
 
 from collections.abc import Callable

@@ -21,7 +21,6 @@ from flowactor.limits import (
     LEVEL,
     OPERATION_BYTES_MAX,
 )
-from flowactor.machine.advance import level_of
 from flowactor.machine.commands import FailRun
 from flowactor.machine.events import (
     CallDecided,
@@ -31,6 +30,7 @@ from flowactor.machine.events import (
     TimerFired,
     is_actor_message,
 )
+from flowactor.machine.execution.advance import level_of
 from flowactor.machine.level import ENDLESS_LOOPS_FAIL, awaits_level
 from flowactor.machine.operations import Consumed, InboxRef
 from flowactor.machine.state import RunState

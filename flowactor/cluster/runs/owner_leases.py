@@ -52,7 +52,7 @@ from flowactor.limits import (
     RESEND_SECONDS,
     TICK_SECONDS,
 )
-from flowactor.machine.alert_handlers import DeclareHandler, Handler
+from flowactor.machine.alerts.handlers import DeclareHandler, Handler
 from flowactor.machine.level import (
     APP_ROLLBACKS,
     FAILURE_HANDLERS,

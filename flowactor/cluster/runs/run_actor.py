@@ -92,10 +92,10 @@ from flowactor.limits import (
     LARGE_BYTES_MIN,
     RESEND_SECONDS,
 )
-from flowactor.machine.advance import Terminal, is_overtaken, leaves_signals
 from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage, ScheduleStep
 from flowactor.machine.entries import kept_bytes
 from flowactor.machine.events import StepCompleted
+from flowactor.machine.execution.advance import Terminal, is_overtaken, leaves_signals
 from flowactor.machine.failures import CLEANED_UP
 from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.machine.level import IDLE_STEPS_LEAVE_QUEUES, PARKED_RUNS_RECOVER
@@ -939,7 +939,9 @@ class RunActor:
     # -- planned handovers ------------------------------------------------------------------------
 
     def _hand_over(self, run: RunState, tasks: Tasks) -> None:
-        """Release the run as soon as none of its attempts is in progress (``machine.handover``)."""
+        """Release the run as soon as none of its attempts is in progress
+        (``machine.owners.handover``).
+        """
         self._stop_dropped(run, tasks)
         self.ask_steps_to_finish()
         in_progress = self._steps_in_progress(run)

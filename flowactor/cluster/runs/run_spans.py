@@ -19,14 +19,14 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.workers.remote_attempts import RemoteAttempt
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
 from flowactor.machine.commands import ContinueAsNew, MarkPatch
-from flowactor.machine.failure_members import members_of
+from flowactor.machine.execution.traces import TRACES, TraceContext
 from flowactor.machine.failures import Failure
 from flowactor.machine.messages.kinds import SendCancel, SendSignal, SendTerminate, SendUpdate
 from flowactor.machine.notices import Advanced, MessageSent, Notice, RunClosed
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import StartRun
 from flowactor.machine.state import RunState, RunSummary
-from flowactor.machine.traces import TRACES, TraceContext
+from flowactor.machine.values.failure_members import members_of
 from flowactor.machine.values.sealed_records import opened_if_possible
 from flowactor.observability.spans import (
     CANCELLED,

@@ -35,12 +35,12 @@ from typing import Any, Final, NamedTuple
 from flowactor.cluster.service.range_sql import in_range
 from flowactor.codec import records
 from flowactor.limits import REQUEST_NUMBER_MAX
-from flowactor.machine.failure_members import may_be_group, member_types
 from flowactor.machine.messages.relations import BY_PARENT
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import text_of
 from flowactor.machine.retention.index import BY_NAME, BY_VALUE, phase_of
 from flowactor.machine.rows.tables import BY_END, BY_ID, BY_START, ENDED_EARLY, ERRORS_BY_START
+from flowactor.machine.values.failure_members import may_be_group, member_types
 from flowactor.protocol.selection import Criteria, ListPlace
 from flowactor.storage import Select
 

@@ -60,6 +60,7 @@ from flowactor.limits import (
     RESEND_SECONDS,
     TICK_SECONDS,
 )
+from flowactor.machine.clients.sessions import is_expired
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.level import CONTEXTS, SEARCHABLE_CONTEXTS
 from flowactor.machine.messages.operations import Lane
@@ -89,7 +90,6 @@ from flowactor.machine.requests.cancel_once import CancelOnce
 from flowactor.machine.requests.control import CancelRun, ResumeRun, RetryRun
 from flowactor.machine.requests.promise import SettlePromise
 from flowactor.machine.retention.attributes import with_attributes
-from flowactor.machine.sessions import is_expired
 from flowactor.machine.state import RunSummary
 from flowactor.machine.values.fingerprints import stored_form
 from flowactor.machine.values.sealed_records import plain_bytes, sealed, sealed_copy

@@ -71,7 +71,7 @@ from flowactor.protocol.calls import (
 )
 from flowactor.protocol.requests import Answer, PayloadAnswer, Request
 from flowactor.workflow import encode_failure, summary
-from flowactor.workflow.engine.failures import checked_failure
+from flowactor.workflow.engine.errors.failures import checked_failure
 from flowactor.workflow.engine.prechecks import PRECHECK, CheckPromise, CheckUpdate
 
 _ANSWER_SECONDS: Final = 0.5

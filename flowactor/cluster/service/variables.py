@@ -17,7 +17,7 @@ from flowactor.codec.payloads.api import check_collections
 from flowactor.errors import Unavailable
 from flowactor.identity import Slot
 from flowactor.limits import LARGE_BYTES_MIN, PAGE_ITEMS_MAX, SLOTS
-from flowactor.machine.cluster_variables import VARIABLES
+from flowactor.machine.clients.cluster_variables import VARIABLES
 from flowactor.machine.migration.slots import SlotState
 from flowactor.machine.replies import Done
 from flowactor.machine.requests import (

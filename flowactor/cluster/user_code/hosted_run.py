@@ -77,11 +77,11 @@ from flowactor.workflow import (
     compare,
     replay,
 )
-from flowactor.workflow.engine.earlier_calls import UndecidedCall
 from flowactor.workflow.engine.interpreter import UnhandledSignal, UnreadableValue
 from flowactor.workflow.engine.python_versions import PYTHON
 from flowactor.workflow.engine.readings import MISSING_CODE
 from flowactor.workflow.engine.replay import unread_events
+from flowactor.workflow.engine.retries.earlier_calls import UndecidedCall
 from flowactor.workflow.guards.set_order import unordered_code
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
 from flowactor.workflow.searchable import context_attributes

@@ -37,9 +37,9 @@ from flowactor.limits import (
     REQUEST_NUMBER_MAX,
     TEXT_BYTES_MAX,
 )
-from flowactor.machine.failure_members import members_of
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import TASKS
+from flowactor.machine.values.failure_members import members_of
 from flowactor.protocol.workers import Raised, Report, SaveCheckpoint
 from flowactor.steps import Outcome
 from flowactor.workflow import StepCall, encode_failure

@@ -17,7 +17,8 @@ A new owner reads the rows, and replays from the ``BeginMessage`` that has no ma
 1. Rows change only at ``EndMessage``. A query sees one consistent state: while it runs, the machine
    keeps the previous values of the rows that change.
 2. The number of a message is the first part of its task paths, so the run ids of children never
-   repeat. Idempotency keys and random numbers derive from ``machine.call_identities`` instead.
+   repeat. Idempotency keys and random numbers derive from ``machine.execution.call_identities``
+   instead.
 3. Actors become idle by log time, at the same entry on all nodes, and only with an empty inbox.
 4. A reminder is a row of the actor, and is handled only if that row is unchanged when it is due.
    One entry fires at most 64 reminders, so a backlog does not stall the group.

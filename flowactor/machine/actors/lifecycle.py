@@ -56,7 +56,6 @@ from flowactor.machine.actors.failed_messages import FailedMessages
 from flowactor.machine.actors.reminders import Reminders
 from flowactor.machine.actors.rows import PAST_ALL, REMINDER, ActorRows, reminder_key
 from flowactor.machine.actors.state import ACTORS, ActorState
-from flowactor.machine.advance import apply_advance, commit_advance
 from flowactor.machine.commands import (
     AnswerUpdate,
     BeginMessage,
@@ -72,6 +71,8 @@ from flowactor.machine.events import (
     handler_name,
     is_actor_message,
 )
+from flowactor.machine.execution.advance import apply_advance, commit_advance
+from flowactor.machine.execution.timers import DueKind, DueQueue, earliest
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import (
     DELTAS,
@@ -85,7 +86,7 @@ from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
 from flowactor.machine.operations import Advance, InboxRef
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.queues.counts import SCHEDULE_COUNTS, new_outcomes
 from flowactor.machine.queues.watch import ADMITTED, BuiltInWatch
 from flowactor.machine.replies import RunStatus
@@ -95,7 +96,6 @@ from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.machine.state import Parking, RunState, RunSummary
-from flowactor.machine.timers import DueKind, DueQueue, earliest
 from flowactor.machine.values.shared_values import block_start
 
 IDLE: Final = "idle"

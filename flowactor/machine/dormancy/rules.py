@@ -31,15 +31,15 @@ from flowactor.machine.dormancy.index import (
     OfVersion,
     WithPromises,
 )
+from flowactor.machine.execution.timers import DueItem
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.operations import UnloadRuns, WakeRuns
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import declare_table
 from flowactor.machine.rows.tables import META_KEY
 from flowactor.machine.state import RunState, StepState
-from flowactor.machine.timers import DueItem
 
 WAKE_PACE: Final = declare_table("wake_pace", (("name", "TEXT"),), (("spent_ns", "INTEGER"),))
 """One row, with the log time up to which wake-ups have been paid for."""

@@ -33,7 +33,7 @@ from flowactor.machine.level import IMPORTS, QUEUE_APART
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import RunImported
 from flowactor.machine.operations import Advance
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.retention.deletion import Deletion
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import declare_table

@@ -31,7 +31,7 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.identity import ACTOR_VERSION, UNIQUE_ID_PREFIX, RunId, Slot, slot_of
 from flowactor.limits import ID_USES_SECONDS, NANOSECONDS, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
 from flowactor.machine.actors.reminders import Reminders
-from flowactor.machine.call_identities import STABLE_KEYS
+from flowactor.machine.execution.call_identities import STABLE_KEYS
 from flowactor.machine.history import HistoryJournal
 from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.replies import Started

@@ -271,7 +271,7 @@ class TellOrigin:
 @record(1989)
 @frozen
 class StartAlert:
-    """Start the app's failure handler (``machine.alerts``). Only the machine sends this."""
+    """Start the app's failure handler (``machine.alerts.rules``). Only the machine sends this."""
 
     alert: Alert
 

@@ -33,8 +33,8 @@ from attrs import evolve
 
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, slot_of
 from flowactor.machine.actors.refusals import NEVER_ENDS
-from flowactor.machine.call_identities import STABLE_KEYS, identity_of_call
 from flowactor.machine.commands import Send
+from flowactor.machine.execution.call_identities import STABLE_KEYS, identity_of_call
 from flowactor.machine.forks.lineage import Starter
 from flowactor.machine.level import CHILD_IDS_REUSED, OWN_CHILDREN, version_in_reply
 from flowactor.machine.messages.kinds import Address, ParentClose, Rerun, StartChild, id_of_message

@@ -15,7 +15,7 @@ No group serves slots that are ``LEAVING`` or ``ARRIVING``. Their open runs are 
 groups: they have no owner, and nothing in them falls due.
 
 A freeze would cut off the steps in progress. So the source first gives them time to finish, while
-it still serves the slots (``machine.handover``).
+it still serves the slots (``machine.owners.handover``).
 
 The coordinator of a move decides only once between activation and release. It proposes a transition
 only after the previous one is visible in the state of its group. Duplicates and late operations are
@@ -70,7 +70,8 @@ from attrs import evolve, frozen
 from flowactor.codec import records
 from flowactor.identity import GroupId, RunId, SessionId, Slot
 from flowactor.limits import MOVE_PAGE_BYTES_MAX, MOVE_PAGE_ROWS_MAX, SLOTS
-from flowactor.machine.cluster_variables import Variables
+from flowactor.machine.clients.cluster_variables import Variables
+from flowactor.machine.clients.sessions import SESSIONS, Sessions
 from flowactor.machine.forks.imports import Imports
 from flowactor.machine.history import ELSEWHERE, HISTORY
 from flowactor.machine.level import MOVED_DECLARATIONS
@@ -90,12 +91,11 @@ from flowactor.machine.migration.operations import (
 from flowactor.machine.migration.rows import Place, copies, deletions
 from flowactor.machine.migration.slots import SlotPlacement, SlotPlacements, SlotState
 from flowactor.machine.notices import MoveWentOn, SlotsLeft
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.queues.declarations import DECLARATIONS, Declarations
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.schema import declare_table
 from flowactor.machine.rows.tables import RUNS
-from flowactor.machine.sessions import SESSIONS, Sessions
 from flowactor.machine.state import RunState
 from flowactor.ports import RowWrite
 

@@ -32,7 +32,7 @@ from typing import Any, Final
 from flowactor.identity import RunId, Slot
 from flowactor.machine.actors.failed_messages import FAILED_TOTALS
 from flowactor.machine.actors.reminders import REMINDERS
-from flowactor.machine.cluster_variables import VARIABLES
+from flowactor.machine.clients.cluster_variables import VARIABLES
 from flowactor.machine.dormancy.index import DORMANT_LISTS, DORMANT_TOTALS, WAKE_TIMES
 from flowactor.machine.forks.lineage import PAST_RUNS
 from flowactor.machine.history import HISTORY

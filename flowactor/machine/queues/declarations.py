@@ -44,7 +44,7 @@ from flowactor.machine.events import SignalReceived
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Address, TellQueue
 from flowactor.machine.migration.slots import SlotPlacements
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.queues.turns import TURNS, in_turn
 from flowactor.machine.replies import Done, Rejected

@@ -10,7 +10,7 @@ A queue is a keyed actor, possibly in another group, so a step talks to it throu
 Each attempt joins the queue like a queued run, under the id ``RUN_ID NAME``, and holds a slot until
 its outcome is recorded or it is cut off. The events are messages of the step's run, so they arrive
 in order and exactly once. The rules that decide when an attempt joins and begins are in
-``machine.steps``.
+``machine.execution.steps``.
 
 **Why.** A step could be started as a child, but then its retries would not pass the queue. Asking
 for admission in the owner would make a waiting step occupy a task, and lose its place in a crash.

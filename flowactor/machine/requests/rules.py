@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
-    from flowactor.machine import advance, holds, notices, steps
+    from flowactor.machine import notices
+    from flowactor.machine.execution import advance, holds, steps
 else:
     import_on_first_use()
 

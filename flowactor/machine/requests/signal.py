@@ -16,8 +16,8 @@ from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.limits import ENDS_REFUSED_MAX, INBOX_ITEMS_MAX
-from flowactor.machine.call_identities import STABLE_KEYS, new_cause, reuse_cause
 from flowactor.machine.events import SignalReceived
+from flowactor.machine.execution.call_identities import STABLE_KEYS, new_cause, reuse_cause
 from flowactor.machine.interaction.signal_ids import AcceptedSignal
 from flowactor.machine.level import OUTBOX_SIGNALS, REPEATABLE_SIGNALS, UPDATES
 from flowactor.machine.replies import Done, Ending, Rejected, Reply

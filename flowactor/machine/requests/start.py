@@ -31,8 +31,8 @@ from flowactor.identity import (
     RunId,
 )
 from flowactor.machine.actors.refusals import NOT_STARTED
-from flowactor.machine.call_identities import digest_of
 from flowactor.machine.events import Alert, RunStarted
+from flowactor.machine.execution.call_identities import digest_of
 from flowactor.machine.forks.plan import ForkStart
 from flowactor.machine.level import (
     DIGESTS_IN_ADVANCE,
@@ -63,7 +63,7 @@ from flowactor.security import Role
 
 if TYPE_CHECKING:
     from flowactor.machine.live_state import LiveState
-    from flowactor.machine.ownership import Ownership
+    from flowactor.machine.owners.ownership import Ownership
 
 _DEFAULT: Final = StartPolicy()
 # Attach to an open run, and replace a closed one.

@@ -10,12 +10,12 @@ from flowactor.machine.state import RunState
 
 if TYPE_CHECKING:
     from flowactor.machine.actors.lifecycle import KeyedActors
-    from flowactor.machine.alerts import Alerts
-    from flowactor.machine.cluster_variables import Variables
+    from flowactor.machine.alerts.rules import Alerts
+    from flowactor.machine.clients.cluster_variables import Variables
     from flowactor.machine.dormancy.rules import Dormancy
     from flowactor.machine.forks.imports import Imports
     from flowactor.machine.live_state import LiveState
-    from flowactor.machine.ownership import Ownership
+    from flowactor.machine.owners.ownership import Ownership
     from flowactor.machine.queues.declarations import Declarations
     from flowactor.machine.retention.deletion import Deletion
 

@@ -13,9 +13,9 @@ from attrs import frozen
 from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.limits import INBOX_ITEMS_MAX, UPDATES_PENDING_MAX
-from flowactor.machine.call_identities import reuse_cause
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import UpdateReceived
+from flowactor.machine.execution.call_identities import reuse_cause
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.updates import PendingUpdate
 from flowactor.machine.level import UPDATES

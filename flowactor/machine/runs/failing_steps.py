@@ -26,12 +26,12 @@ from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record
 from flowactor.identity import TASK_TYPE, RunId, StepKey
+from flowactor.machine.execution.timers import DueKind, DueQueue
 from flowactor.machine.retention.attributes import task_name
 from flowactor.machine.retention.index import FILING_RECORDS
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.tables import pack_key
 from flowactor.machine.state import PendingStep, RunState
-from flowactor.machine.timers import DueKind, DueQueue
 
 
 @record(2070)

@@ -4,7 +4,7 @@ A step is pending from the activation that calls it until it has an outcome. For
 ``RUNNING`` during its first attempt, ``BACKING_OFF`` after that has failed, and ``RUNNING`` again
 when its retry is due. A step that waits for a slot of a queue is ``QUEUED``.
 
-``machine.steps`` has the rules for these changes. This module stores the result: it keeps
+``machine.execution.steps`` has the rules for these changes. This module stores the result: it keeps
 ``RunState.steps``, the queue of due times and the table ``steps`` consistent with each other.
 
 Change ``due_ns`` only through ``change``, because the old value is needed to find the step in the
@@ -20,6 +20,7 @@ from attrs import frozen
 from flowactor.codec import records
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId, StepKey
+from flowactor.machine.execution.timers import DueKind, DueQueue
 from flowactor.machine.interaction.checkpoints import StepCheckpoints
 from flowactor.machine.interaction.heartbeats import StepProgress
 from flowactor.machine.queues.queued_steps import QueuedSteps, name_in_queue
@@ -37,7 +38,6 @@ from flowactor.machine.runs.failing_steps import FailingSteps
 from flowactor.machine.runs.holds import Holds
 from flowactor.machine.runs.part import RunLookup
 from flowactor.machine.state import PendingStep, RunState, StepState
-from flowactor.machine.timers import DueKind, DueQueue
 from flowactor.ports import RowWrite
 
 STEPS: Final = declare_table(
@@ -144,8 +144,8 @@ class PendingSteps:
     def release(self, run: RunState) -> None:
         """Record that the owner has begun none of the attempts that are due.
 
-        An owner promises this before a planned handover (``machine.handover``). The next owner can
-        then execute these same attempts, instead of treating them as interrupted.
+        An owner promises this before a planned handover (``machine.owners.handover``). The next
+        owner can then execute these same attempts, instead of treating them as interrupted.
         """
         for key, step in sorted(run.steps.items()):
             if step.state is StepState.RUNNING:

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from flowactor.identity import RunId, TimerKey
+from flowactor.machine.execution.timers import DueKind, DueQueue
 from flowactor.machine.rows.schema import RUN_ID, declare_table
 from flowactor.machine.rows.tables import INTEGER_MAX, pack_key, unpack_key
 from flowactor.machine.runs.part import RunLookup
 from flowactor.machine.state import RunState
-from flowactor.machine.timers import DueKind, DueQueue
 from flowactor.ports import RowWrite
 
 TIMERS: Final = declare_table(

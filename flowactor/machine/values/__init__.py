@@ -9,4 +9,5 @@ classes nor the encryption keys, so everything here works on encoded bytes.
 - ``repeated_values`` says which values may be deltas, and which must contain only their own data.
 - ``shared_values`` lets a history row refer to bytes that an earlier row already holds.
 - ``input_digests`` and ``fingerprints`` tell whether a repeated request carries the same values.
+- ``failure_members`` reads the members of a failure that was an exception group.
 """

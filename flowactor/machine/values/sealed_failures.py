@@ -15,8 +15,8 @@ from attrs import evolve
 from flowactor.codec.records import decode, encode
 from flowactor.codec.sealing import Sealer, is_sealed, key_id_of
 from flowactor.errors import MalformedDataError, UnsealError
-from flowactor.machine.failure_members import CONTAINS, member_types
 from flowactor.machine.failures import Failure
+from flowactor.machine.values.failure_members import CONTAINS, member_types
 
 _MESSAGE: Final = "(encrypted with the key "
 

@@ -40,7 +40,6 @@ from flowactor.identity import (
     describe_key,
 )
 from flowactor.machine import Applied, Machine, notices
-from flowactor.machine.advance import ENDS_TOO_EARLY
 from flowactor.machine.commands import (
     ArmTimer,
     CancelStep,
@@ -51,6 +50,7 @@ from flowactor.machine.commands import (
 )
 from flowactor.machine.entries import decode_batch
 from flowactor.machine.events import Reminder, StepCompleted, StepEnded, TimerFired
+from flowactor.machine.execution.advance import ENDS_TOO_EARLY
 from flowactor.machine.forks.plan_values import unpacked
 from flowactor.machine.level import FAILED_MESSAGES
 from flowactor.machine.migration.operations import ReleaseMove

@@ -2,7 +2,7 @@
 
 A step that a handler calls needs an idempotency key. That key must not depend on the order in which
 the handlers began, because messages can arrive in another order after a restore from a backup. So
-it is derived from the cause instead. ``machine.call_identities`` has an example.
+it is derived from the cause instead. ``machine.execution.call_identities`` has an example.
 """
 
 import random
@@ -10,8 +10,8 @@ from functools import cached_property
 from typing import Final
 
 from flowactor.codec.payloads.context_envelope import without_context
-from flowactor.machine.call_identities import digest_of
 from flowactor.machine.events import Reminder, ReplyReceived, SignalReceived, UpdateReceived
+from flowactor.machine.execution.call_identities import digest_of
 
 Message = SignalReceived | UpdateReceived | Reminder | ReplyReceived
 

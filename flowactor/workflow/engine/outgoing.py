@@ -41,7 +41,7 @@ from flowactor.machine.messages.kinds import (
 )
 from flowactor.machine.replies import Done, Rejected
 from flowactor.workflow.engine import call_sites
-from flowactor.workflow.engine.earlier_calls import as_recorded
+from flowactor.workflow.engine.retries.earlier_calls import as_recorded
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
 

@@ -42,7 +42,7 @@ from flowactor.machine.commands import MarkReading, ReadingKind
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import RECORDED_READINGS
 from flowactor.workflow.engine.context import ACTIVE
-from flowactor.workflow.engine.failures import decode_failure
+from flowactor.workflow.engine.errors.failures import decode_failure
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature
 

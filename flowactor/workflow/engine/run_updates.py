@@ -45,7 +45,7 @@ from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import is_ctrl_c
-from flowactor.workflow.engine.failures import encode_failure, without_traceback
+from flowactor.workflow.engine.errors.failures import encode_failure, without_traceback
 from flowactor.workflow.engine.read_only import read_only_view
 from flowactor.workflow.engine.readings import (
     park,

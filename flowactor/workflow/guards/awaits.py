@@ -54,7 +54,7 @@ from flowactor.limits import LEVEL
 from flowactor.machine.level import EVERY_AWAIT_IS_CHECKED, INSTALLED_LINES, MISUSE_IS_EXPLAINED
 from flowactor.workflow.contexts import resuming_context
 from flowactor.workflow.engine.context import ACTIVE
-from flowactor.workflow.engine.tracebacks import place_of
+from flowactor.workflow.engine.errors.tracebacks import place_of
 from flowactor.workflow.guards.call_values import Use, is_dropping, may_last, use_at
 from flowactor.workflow.guards.later_awaits import may_await_later
 

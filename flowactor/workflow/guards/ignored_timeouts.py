@@ -21,7 +21,7 @@ from types import FrameType
 from typing import Final, NamedTuple
 
 from flowactor._support.stack_frames import is_user
-from flowactor.workflow.engine.tracebacks import place_of
+from flowactor.workflow.engine.errors.tracebacks import place_of
 from flowactor.workflow.guards.sources import versions_of
 from flowactor.workflow.logs import is_replaying, logger
 

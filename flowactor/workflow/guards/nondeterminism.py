@@ -26,7 +26,7 @@ from flowactor._support.stack_frames import is_library, is_user
 from flowactor.codec.payloads.converter_registry import CONVERTER_ADVICE, is_in_converter
 from flowactor.errors import DeterminismViolation
 from flowactor.limits import NOTICED_ACTIVATIONS, NOTICED_CALLS
-from flowactor.workflow.engine.tracebacks import place_of
+from flowactor.workflow.engine.errors.tracebacks import place_of
 from flowactor.workflow.logs import logger
 
 _REPLACEMENTS: Final = {

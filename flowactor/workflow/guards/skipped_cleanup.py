@@ -4,7 +4,7 @@ import contextvars
 import sys
 from typing import Final
 
-from flowactor.workflow.engine.tracebacks import place_of
+from flowactor.workflow.engine.errors.tracebacks import place_of
 from flowactor.workflow.logs import logger
 
 _PLACE: Final[contextvars.ContextVar[str]] = contextvars.ContextVar("flowactor_cleanup")

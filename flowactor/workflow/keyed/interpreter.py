@@ -35,9 +35,9 @@ from flowactor.limits import (
     ACTOR_CACHE_BYTES_MAX,
     QUEUE_CACHE_BYTES_MAX,
 )
-from flowactor.machine.call_identities import STABLE_KEYS
 from flowactor.machine.commands import BeginMessage, Command
 from flowactor.machine.events import RunEvent, is_actor_message
+from flowactor.machine.execution.call_identities import STABLE_KEYS
 from flowactor.machine.history import Arrived, HistoryRecord
 from flowactor.machine.level import ACTOR_MESSAGE_LEVELS, KEYED_ACTORS
 from flowactor.machine.operations import Advance, Consumed, InboxRef

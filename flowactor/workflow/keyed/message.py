@@ -24,7 +24,6 @@ from flowactor.errors import InvalidInput, ReadOnlyViolation
 from flowactor.identity import BUILT_IN_TYPES, actor_of
 from flowactor.limits import LEVEL
 from flowactor.machine.actors.rows import ENTRY, reminder_key
-from flowactor.machine.call_identities import STABLE_KEYS
 from flowactor.machine.commands import (
     AnswerUpdate,
     BeginMessage,
@@ -40,6 +39,7 @@ from flowactor.machine.events import (
     UpdateReceived,
     handler_name,
 )
+from flowactor.machine.execution.call_identities import STABLE_KEYS
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import FAILED_MESSAGES, SEARCHABLE_CONTEXTS
 from flowactor.machine.replies import Done
@@ -48,7 +48,7 @@ from flowactor.workflow.definition import HandlerDefinition
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.causes import HandlerCause, Message, cause_of
 from flowactor.workflow.engine.context import CallUserCode
-from flowactor.workflow.engine.failures import encode_failure
+from flowactor.workflow.engine.errors.failures import encode_failure
 from flowactor.workflow.engine.interpreter import ActiveRun, Interpreter
 from flowactor.workflow.engine.outgoing import SentMessage
 from flowactor.workflow.engine.readings import (

@@ -28,7 +28,7 @@ from flowactor.identity import BUILT_IN_TYPES
 from flowactor.limits import PAYLOAD_BYTES_MAX
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, LAYOUT
 from flowactor.machine.level import NONE_ATTRIBUTES, TRACEBACKS
-from flowactor.workflow.engine.failures import encode_failure, error_texts
+from flowactor.workflow.engine.errors.failures import encode_failure, error_texts
 from flowactor.workflow.engine.read_only import fields_of
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.keyed.collections import (

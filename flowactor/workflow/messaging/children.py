@@ -35,8 +35,8 @@ from flowactor.machine.values.input_digests import digest_in_advance
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import definition_of, imported_definitions
 from flowactor.workflow.engine.context import inside
-from flowactor.workflow.engine.item_values import ANY_TARGET
 from flowactor.workflow.engine.outgoing import SentMessage
+from flowactor.workflow.engine.retries.item_values import ANY_TARGET
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.functions import Startable
 from flowactor.workflow.guards.awaits import must_await

@@ -33,7 +33,7 @@ from flowactor.machine.messages.kinds import (
 from flowactor.machine.replies import Rejected, RunStatus
 from flowactor.workflow.definition import HandlerKind, definition_of
 from flowactor.workflow.engine.context import inside
-from flowactor.workflow.engine.failures import summary
+from flowactor.workflow.engine.errors.failures import summary
 from flowactor.workflow.engine.outgoing import SentMessage
 from flowactor.workflow.engine.readings import (
     recorded_error,

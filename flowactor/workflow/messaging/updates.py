@@ -12,7 +12,7 @@ from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.failures import Frame
 from flowactor.workflow.definition import HandlerDefinition, HandlerKind, declare_handler
 from flowactor.workflow.engine.context import inside
-from flowactor.workflow.engine.failures import decode_failure, summary
+from flowactor.workflow.engine.errors.failures import decode_failure, summary
 from flowactor.workflow.engine.readings import (
     recorded_error,
     recorded_result,

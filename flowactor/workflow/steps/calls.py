@@ -28,7 +28,7 @@ from flowactor.machine.failures import Failure, Frame
 from flowactor.machine.level import FAITHFUL_FORKS, REUSED_CALLS
 from flowactor.workflow.contexts import CONTEXT, in_context
 from flowactor.workflow.engine.context import ACTIVE, current
-from flowactor.workflow.engine.failures import encode_failure
+from flowactor.workflow.engine.errors.failures import encode_failure
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.guards.awaits import StepBody
 from flowactor.workflow.steps.hooks import Hook, Invocation, await_in_hooks, call_in_hooks

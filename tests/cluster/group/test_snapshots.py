@@ -210,7 +210,7 @@ async def test_change_in_a_snapshot_whose_session_has_expired(
     """A follower's write is applied, but the follower only gets a snapshot in which the session is
     gone. Its client must not take that for a refusal, and write again.
     """
-    monkeypatch.setattr("flowactor.machine.sessions.EXPIRY_NS", 500_000_000)
+    monkeypatch.setattr("flowactor.machine.clients.sessions.EXPIRY_NS", 500_000_000)
     async with cluster(tmp_path, APP, compaction=EAGER) as c:
         leader = c.leader()
         away = next(n for n in c.running if n != leader)

@@ -24,9 +24,9 @@ from flowactor.codec.payloads.guard import with_work_limit
 from flowactor.codec.payloads.input_shape import excess_in_frame, excess_in_json, excess_in_payload
 from flowactor.codec.payloads.types import TypeMismatch
 from flowactor.errors import InvalidInput
-from flowactor.machine.failure_members import MEMBERS
 from flowactor.machine.failures import Failure
-from flowactor.workflow.engine.failures import checked_failure
+from flowactor.machine.values.failure_members import MEMBERS
+from flowactor.workflow.engine.errors.failures import checked_failure
 from tests.codec.payloads.colliding_keys import COLLIDING, MAP, pairs
 from tests.codec.processes import ROOT
 

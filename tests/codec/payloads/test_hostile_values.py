@@ -31,7 +31,7 @@ from flowactor.codec.payloads.types import TypeMismatch, type_name
 from flowactor.errors import InvalidInput, MalformedDataError
 from flowactor.limits import COLLECTIONS_MAX
 from flowactor.machine.failures import Failure, Frame
-from flowactor.workflow.engine.failures import checked_failure
+from flowactor.workflow.engine.errors.failures import checked_failure
 from tests.codec.fuzz import Blob, Totals
 from tests.codec.processes import ROOT
 

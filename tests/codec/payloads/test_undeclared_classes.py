@@ -23,7 +23,7 @@ from flowactor.codec.payloads import declared_classes
 from flowactor.codec.payloads import guard as payload_guard
 from flowactor.codec.payloads.types import TypeMismatch
 from flowactor.machine.failures import Failure
-from flowactor.workflow.engine.failures import checked_failure
+from flowactor.workflow.engine.errors.failures import checked_failure
 from tests.codec import undeclared as u
 from tests.codec.undeclared import RAN, name_of
 

@@ -20,8 +20,8 @@ import flowactor as fa
 from flowactor.machine.forks.decisions import is_about_end
 from flowactor.machine.replies import RunStatus
 from flowactor.script_journal import retries
-from flowactor.workflow.engine import earlier_calls
-from flowactor.workflow.engine.call_matching import Matching
+from flowactor.workflow.engine.retries import earlier_calls
+from flowactor.workflow.engine.retries.call_matching import Matching
 from tests.cluster.harness import cluster
 from tests.features.repair.batch_jobs import APP, LEDGER, TASK, Batch, Job, summarize
 from tests.features.repair.retrying import IDS, execute_script, settled, without_a_process

@@ -17,8 +17,8 @@ import trio
 import trio.testing
 
 import flowactor as fa
-from flowactor.workflow.engine.batch_calls import FinishedBatches
-from flowactor.workflow.engine.call_matching import Matching
+from flowactor.workflow.engine.retries.batch_calls import FinishedBatches
+from flowactor.workflow.engine.retries.call_matching import Matching
 from tests.cluster.harness import cluster
 from tests.features.repair import everyday_jobs as everyday
 from tests.features.repair.retrying import execute_script, settled, without_a_process

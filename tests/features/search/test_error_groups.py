@@ -1,7 +1,7 @@
 """A search by error type looks inside exception groups."""
 
 import flowactor as fa
-from flowactor.machine.failure_members import member_types
+from flowactor.machine.values.failure_members import member_types
 from flowactor.machine.values.sealed_failures import seal_failure
 from flowactor.workflow import encode_failure
 from tests.cluster.harness import cluster

@@ -15,8 +15,8 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 import flowactor as fa
 from flowactor.cluster.api.router import Router
 from flowactor.identity import slot_of
+from flowactor.machine.execution.traces import TraceContext
 from flowactor.machine.requests import StartRun
-from flowactor.machine.traces import TraceContext
 from tests.cluster import harness
 from tests.features.tracing.recorded_spans import cluster, provider, spans
 from tests.features.tracing.traced import (

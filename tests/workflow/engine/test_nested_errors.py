@@ -12,7 +12,7 @@ import pytest
 
 from flowactor.limits import FAILURE_BYTES_MAX, LEVEL
 from flowactor.workflow import decode_failure, encode_failure
-from flowactor.workflow.engine.failures import checked_failure
+from flowactor.workflow.engine.errors.failures import checked_failure
 
 
 class BatchFailed(Exception):

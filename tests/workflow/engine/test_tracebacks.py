@@ -15,8 +15,8 @@ from flowactor.machine.commands import FailRun
 from flowactor.machine.failures import Failure, Frame
 from flowactor.machine.level import TRACEBACKS
 from flowactor.workflow import compare, decode_failure, encode_failure, without_traceback
-from flowactor.workflow.engine.failures import failure_lines
-from flowactor.workflow.engine.tracebacks import file_with_line, frames_of
+from flowactor.workflow.engine.errors.failures import failure_lines
+from flowactor.workflow.engine.errors.tracebacks import file_with_line, frames_of
 from tests.workflow.driver import Driver
 
 

@@ -10,7 +10,7 @@ from flowactor.codec import records
 from flowactor.codec.payloads.context import ACTIVE
 from flowactor.limits import LEVEL
 from flowactor.machine.level import WRAPPED_ERRORS
-from flowactor.workflow.engine.failures import decode_failure, encode_failure
+from flowactor.workflow.engine.errors.failures import decode_failure, encode_failure
 
 
 class Declined(Exception):

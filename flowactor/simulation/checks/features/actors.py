@@ -23,9 +23,9 @@ from flowactor.limits import REMINDER_PAUSE_NS
 from flowactor.machine import Machine
 from flowactor.machine.actors.lifecycle import SKIPPED
 from flowactor.machine.actors.rows import PAST_ALL, REMINDER, StatePage, subject_of
-from flowactor.machine.advance import level_of
 from flowactor.machine.commands import AnswerUpdate, BeginMessage, EndMessage
 from flowactor.machine.events import Reminder, RunEvent, SignalReceived, is_actor_message
+from flowactor.machine.execution.advance import level_of
 from flowactor.machine.history import Arrived, HistoryRecord
 from flowactor.machine.notices import Advanced, MessageRedelivered, MessagesDiscarded
 from flowactor.machine.operations import InboxRef

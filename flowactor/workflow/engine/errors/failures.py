@@ -67,12 +67,17 @@ from flowactor.limits import (
     OPERATION_BYTES_MAX,
     TEXT_BYTES_MAX,
 )
-from flowactor.machine.failure_members import MEMBERS, members_of
 from flowactor.machine.failures import Failure, Frame, without_log
 from flowactor.machine.level import LIBRARY_ERRORS, NESTED_ERRORS, TRACEBACKS, WRAPPED_ERRORS
-from flowactor.workflow.engine import failure_fields, library_errors, nested_errors, tracebacks
+from flowactor.machine.values.failure_members import MEMBERS, members_of
+from flowactor.workflow.engine.errors import (
+    failure_fields,
+    library_errors,
+    nested_errors,
+    tracebacks,
+)
+from flowactor.workflow.engine.errors.shown_parts import restore_shown, shown_parts
 from flowactor.workflow.engine.run_level import has_level
-from flowactor.workflow.engine.shown_parts import restore_shown, shown_parts
 
 _CAUSES_MAX: Final = 16
 """A longer chain is a loop, or of no use to the reader."""

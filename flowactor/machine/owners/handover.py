@@ -24,7 +24,7 @@ from typing import Final
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration.moves import SlotMigrations
 from flowactor.machine.operations import FinishSteps, ReleaseRun
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.state import RunState
 
 

@@ -9,7 +9,6 @@ not affected.
 
 from attrs import evolve
 
-from flowactor.machine.call_identities import STABLE_KEYS
 from flowactor.machine.commands import ContinueAsNew
 from flowactor.machine.events import (
     CancelRequested,
@@ -18,6 +17,7 @@ from flowactor.machine.events import (
     SignalReceived,
     UpdateReceived,
 )
+from flowactor.machine.execution.call_identities import STABLE_KEYS
 from flowactor.machine.history import Arrived, Held, Released
 from flowactor.machine.level import FIRST_INPUTS, LONG_LIVES, SCHEDULED_TIMES
 from flowactor.machine.live_state import LiveState

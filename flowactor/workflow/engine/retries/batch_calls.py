@@ -20,7 +20,7 @@ from collections.abc import Container, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from flowactor.machine.events import EarlierCall
-from flowactor.workflow.engine.item_values import (
+from flowactor.workflow.engine.retries.item_values import (
     Values,
     arguments_in,
     context_in,

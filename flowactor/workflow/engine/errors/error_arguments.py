@@ -12,7 +12,11 @@ from attrs import frozen
 from flowactor.codec import records
 from flowactor.codec.payloads.types import TypeMismatch, bare, expected, is_tuple, is_union
 from flowactor.machine.failures import Failure
-from flowactor.workflow.engine.failures import checked_failure, decode_failure, encode_failure
+from flowactor.workflow.engine.errors.failures import (
+    checked_failure,
+    decode_failure,
+    encode_failure,
+)
 
 
 @frozen

@@ -18,7 +18,7 @@ from typing import Final
 from flowactor.identity import NodeId
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.operations import ReportDisk
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import declare_table
 

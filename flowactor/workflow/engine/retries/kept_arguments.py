@@ -14,13 +14,13 @@ arguments in the history (``recorded_commands``).
 from typing import Final
 
 from flowactor.identity import StepKey, describe_key
-from flowactor.machine.call_identities import digest_of
 from flowactor.machine.commands import ScheduleStep
 from flowactor.machine.events import Forked, KeptKey
+from flowactor.machine.execution.call_identities import digest_of
 from flowactor.machine.forks.lineage import key_sources
 from flowactor.workflow.engine import findings
-from flowactor.workflow.engine.earlier_calls import UndecidedCall
 from flowactor.workflow.engine.recorded_commands import is_same_call
+from flowactor.workflow.engine.retries.earlier_calls import UndecidedCall
 from flowactor.workflow.engine.signatures import Signature
 
 

@@ -36,7 +36,11 @@ from typing import Final, NamedTuple
 from attrs import define, field
 
 from flowactor.machine.events import CallRole, EarlierCall
-from flowactor.workflow.engine.item_values import is_string, values_in_order, values_of_payload
+from flowactor.workflow.engine.retries.item_values import (
+    is_string,
+    values_in_order,
+    values_of_payload,
+)
 
 _Path = tuple[int, ...]
 # (the kind of a call, the line that makes it)

@@ -50,8 +50,10 @@ from flowactor.machine.commands import (
     SetAttributes,
     SetVariable,
 )
-from flowactor.machine.continuation import continue_run
 from flowactor.machine.events import RunEvent, StepCompleted
+from flowactor.machine.execution.continuation import continue_run
+from flowactor.machine.execution.steps import cancel_step, schedule_step
+from flowactor.machine.execution.traces import child_trace, traced_commands
 from flowactor.machine.forks.reuse import reuse_message, reuse_step
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS
 from flowactor.machine.level import WAITING_PARENTS
@@ -62,8 +64,6 @@ from flowactor.machine.operations import Advance, Consumed, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.runs.inbox import waiting_signals
 from flowactor.machine.state import RunState, StepState
-from flowactor.machine.steps import cancel_step, schedule_step
-from flowactor.machine.traces import child_trace, traced_commands
 from flowactor.machine.values.shared_values import SharedAdvance, restored
 
 ENDS_TOO_EARLY: Final = "it ends the run while unseen signals are waiting"

@@ -55,17 +55,17 @@ from flowactor.machine.commands import CallNote, Likeness, ScheduleStep, Send
 from flowactor.machine.events import CallDecided, CallRole, EarlierCall
 from flowactor.machine.forks.decisions import END, parts_of, question, question_about_end
 from flowactor.machine.level import REUSED_CALLS
-from flowactor.workflow.engine.call_matching import (
+from flowactor.workflow.engine.recorded_commands import is_same_call
+from flowactor.workflow.engine.retries.call_matching import (
     AfterRepair,
     Doubt,
     Evidence,
     Matching,
     TaskCursor,
 )
-from flowactor.workflow.engine.calls_by_arguments import meaning_of
-from flowactor.workflow.engine.item_values import ANY_TARGET
-from flowactor.workflow.engine.recorded_commands import is_same_call
-from flowactor.workflow.engine.retry_questions import explanation, shown_calls
+from flowactor.workflow.engine.retries.calls_by_arguments import meaning_of
+from flowactor.workflow.engine.retries.item_values import ANY_TARGET
+from flowactor.workflow.engine.retries.retry_questions import explanation, shown_calls
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import Task
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
-from flowactor.workflow.engine.library_errors import NotStored, print_as
+from flowactor.workflow.engine.errors.library_errors import NotStored, print_as
 
 
 class ShownValue(str):  # noqa: SLOT000  # the codec stores its attribute

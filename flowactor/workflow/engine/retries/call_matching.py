@@ -85,8 +85,12 @@ from attrs import define, frozen
 from flowactor.codec.payloads.compact_form import comparable
 from flowactor.machine.commands import Likeness
 from flowactor.machine.events import CallDecided, CallRole, EarlierCall
-from flowactor.workflow.engine.batch_calls import FinishedBatches, elements_of, regrouped_elements
-from flowactor.workflow.engine.item_values import (
+from flowactor.workflow.engine.retries.batch_calls import (
+    FinishedBatches,
+    elements_of,
+    regrouped_elements,
+)
+from flowactor.workflow.engine.retries.item_values import (
     ANY_TARGET,
     HIDDEN_DATA,
     Values,

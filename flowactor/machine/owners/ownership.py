@@ -57,8 +57,9 @@ from flowactor.limits import (
     SUSPICION_MAX,
     SUSPICION_TRIED,
 )
+from flowactor.machine.execution.holds import rejoin, step_aside_if_parked
+from flowactor.machine.execution.steps import release_slots, restart_steps
 from flowactor.machine.history import OwnerAssigned, Parked, Resumed
-from flowactor.machine.holds import rejoin, step_aside_if_parked
 from flowactor.machine.level import (
     BALANCED_OWNERS,
     LONG_LIVES,
@@ -90,7 +91,6 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.schema import declare_table
 from flowactor.machine.state import Parking, RegisteredNode, RunState, StepState
-from flowactor.machine.steps import release_slots, restart_steps
 from flowactor.ports import RowReader, RowWrite
 
 VOTERS: Final = declare_table("voters", (("node", "INTEGER"),), order=4)

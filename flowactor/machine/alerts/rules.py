@@ -44,9 +44,10 @@ from flowactor.limits import (
     TASK_DEPLOY_SECONDS,
 )
 from flowactor.machine.actors.lifecycle import KeyedActors
-from flowactor.machine.alert_handlers import DeclareHandler, Handler
+from flowactor.machine.alerts.handlers import DeclareHandler, Handler
 from flowactor.machine.commands import Send
 from flowactor.machine.events import Alert
+from flowactor.machine.execution.timers import DueItem, DueKind, DueQueue
 from flowactor.machine.level import (
     FAILING_STEPS,
     FAILURE_HANDLERS,
@@ -65,7 +66,7 @@ from flowactor.machine.notices import (
     RunParked,
     RunResumed,
 )
-from flowactor.machine.ownership import Ownership
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.replies import Rejected, Reply, RunStatus
 from flowactor.machine.requests import StartRun
 from flowactor.machine.retention.attributes import Filing
@@ -74,7 +75,6 @@ from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.schema import declare_table
 from flowactor.machine.start_policy import QueuePlace, StartPolicy
 from flowactor.machine.state import PendingStep, RunState, RunSummary
-from flowactor.machine.timers import DueItem, DueKind, DueQueue
 
 if TYPE_CHECKING:
     from flowactor.machine.requests.state import MachineState

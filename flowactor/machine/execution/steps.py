@@ -51,6 +51,7 @@ from flowactor.limits import (
 )
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.events import StepEnded
+from flowactor.machine.execution.timers import DueKind
 from flowactor.machine.failures import CLEANED_UP, CLEANUP_LOST, CLEANUP_TIMED_OUT, Failure
 from flowactor.machine.history import AttemptFailed, AttemptStarted, Checkpoint
 from flowactor.machine.interaction.heartbeats import ReportProgress
@@ -67,7 +68,6 @@ from flowactor.machine.operations import FailAttempt, ReturnSlot
 from flowactor.machine.queues.queued_steps import QueuedStep, name_in_queue
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep, RunState, StepState
-from flowactor.machine.timers import DueKind
 from flowactor.machine.values.sealed_failures import is_sealed_failure
 from flowactor.machine.values.shared_values import joined, shared_checkpoint
 

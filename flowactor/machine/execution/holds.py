@@ -23,8 +23,10 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.identity import StepKey, TimerKey
-from flowactor.machine.advance import perform_command
 from flowactor.machine.events import RunStarted
+from flowactor.machine.execution.advance import perform_command
+from flowactor.machine.execution.steps import restart_steps, retry
+from flowactor.machine.execution.timers import DueKind
 from flowactor.machine.forks.plan import ForkStart
 from flowactor.machine.history import Held, Released
 from flowactor.machine.level import CHECKED_RETRIES, PARKED_JOBS_STEP_ASIDE, UNIQUE_WHILE_QUEUED
@@ -36,8 +38,6 @@ from flowactor.machine.queues.queued_runs import QueuedRun
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.machine.state import Hold, RunState, StepState
-from flowactor.machine.steps import restart_steps, retry
-from flowactor.machine.timers import DueKind
 
 _NONE: Final = Hold()
 """Stands in for the hold of a run that is not held."""

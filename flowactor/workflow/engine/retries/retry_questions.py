@@ -14,9 +14,9 @@ from itertools import islice, zip_longest
 from typing import Any, Final
 
 from flowactor.machine.events import EarlierCall
-from flowactor.workflow.engine.batch_calls import elements_of, regrouped_elements
-from flowactor.workflow.engine.call_matching import Doubt, Matching, TaskCursor
-from flowactor.workflow.engine.item_values import ANY_TARGET, arguments_in, context_in
+from flowactor.workflow.engine.retries.batch_calls import elements_of, regrouped_elements
+from flowactor.workflow.engine.retries.call_matching import Doubt, Matching, TaskCursor
+from flowactor.workflow.engine.retries.item_values import ANY_TARGET, arguments_in, context_in
 
 _SHOWN_CHARACTERS_MAX: Final = 200
 _LISTED_MAX: Final = 20
