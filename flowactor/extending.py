@@ -13,12 +13,11 @@ from flowactor.client.impatient import without_waiting
 from flowactor.client.messages import Message, send_message
 from flowactor.codec.deltas import apply_delta, base_number, make_delta
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.json_like import JSON_LIKE
 from flowactor.codec.payloads.ordinary_code import call_as_ordinary_code
 from flowactor.errors import FlowactorError, InvalidInput, RetryAfter, WorkflowMisuse
 from flowactor.identity import UNIQUE_ID_PREFIX
-from flowactor.machine.level import AGENT_KEYS, CHECKPOINT_POSITIONS, DELTAS, TASKS
+from flowactor.levels import AGENT_KEYS, CHECKPOINT_POSITIONS, DELTAS, DESCRIBED_VALUES, TASKS
 from flowactor.machine.replies import Started
 from flowactor.machine.values.failure_members import members_of
 from flowactor.observability.tracing import is_tracing

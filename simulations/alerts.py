@@ -9,7 +9,7 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.identity import DEBOUNCE_TYPE
-from flowactor.machine.level import FAILING_STEPS
+from flowactor.levels import FAILING_STEPS
 from flowactor.simulation.checks.features.secrecy import marker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Scenario, Start

@@ -15,8 +15,7 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.identity import RunId
-from flowactor.limits import ACTOR_ANSWER_SECONDS
-from flowactor.machine.level import (
+from flowactor.levels import (
     EXPIRING_UPDATE_IDS,
     FAITHFUL_FORKS,
     LASTING_VERSIONS,
@@ -24,6 +23,7 @@ from flowactor.machine.level import (
     REPEATED_CLEANUP,
     REUSED_CALLS,
 )
+from flowactor.limits import ACTOR_ANSWER_SECONDS
 from flowactor.machine.messages.kinds import id_of_message
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import ClockDrift, ClockJump, ClockOffset

@@ -9,7 +9,7 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.machine.level import ONLY_FAILURES_COUNT
+from flowactor.levels import ONLY_FAILURES_COUNT
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, Start
 from flowactor.simulation.world import World, current_world

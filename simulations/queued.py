@@ -13,10 +13,11 @@ from attrs import evolve
 import flowactor as fa
 from flowactor.flows import Hold, Next, NextAll, edge, flow
 from flowactor.identity import DEBOUNCE_TYPE, QUEUE_TYPE, SCHEDULE_TYPE
+from flowactor.levels import ISOLATED_NODES
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, Start
 from flowactor.simulation.world import World
-from flowactor.workflow import ISOLATED_NODES, has_level
+from flowactor.workflow import has_level
 from flowactor.workflow.starting.schedules import Overlap
 from simulations import careless, marked, metered, remote, workflows
 from simulations.families import moves_near

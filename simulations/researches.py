@@ -7,7 +7,7 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.machine.level import CHECKPOINT_POSITIONS, STEP_CHECKPOINTS
+from flowactor.levels import CHECKPOINT_POSITIONS, STEP_CHECKPOINTS
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Depth, Fork, Scenario, Start
 from flowactor.simulation.world import Effect, World, current_world

@@ -6,7 +6,7 @@ from typing import Final
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.machine.level import CONTEXTS
+from flowactor.levels import CONTEXTS
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Scenario, Start
 from flowactor.simulation.world import World, current_world

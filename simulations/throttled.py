@@ -6,7 +6,7 @@ from typing import Final
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.machine.level import RETRY_AFTER
+from flowactor.levels import RETRY_AFTER
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Scenario, Start
 from flowactor.simulation.world import World, current_world

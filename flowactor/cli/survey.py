@@ -11,7 +11,7 @@ from flowactor.cli.options import CONNECT_SECONDS, Security
 from flowactor.client import connect
 from flowactor.client.connection.request_sender import expect
 from flowactor.errors import FlowactorError, Refused, Unavailable
-from flowactor.machine.level import WORKERS
+from flowactor.levels import WORKERS
 from flowactor.protocol.group_health import GroupHealth, health_of_groups
 from flowactor.protocol.key_views import DescribeKeys, KeysView
 from flowactor.protocol.views import ClusterView

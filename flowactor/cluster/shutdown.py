@@ -27,6 +27,7 @@ from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.codec.records import encode
 from flowactor.errors import InvalidInput, Refused, Unavailable
 from flowactor.identity import NodeId
+from flowactor.levels import PLANNED_HANDOVERS
 from flowactor.limits import (
     ELECTION_TICKS_MAX,
     HAND_OVER_SECONDS,
@@ -34,7 +35,6 @@ from flowactor.limits import (
     RESEND_SECONDS,
     TICK_SECONDS,
 )
-from flowactor.machine.level import PLANNED_HANDOVERS
 from flowactor.machine.operations import DrainNode, FinishSteps
 from flowactor.machine.replies import Done
 

@@ -22,9 +22,9 @@ from flowactor.cluster.group.nursery import Tasks
 from flowactor.codec.records import encode
 from flowactor.errors import FlowactorError
 from flowactor.identity import GroupId, NodeId
+from flowactor.levels import PLANNED_HANDOVERS
 from flowactor.limits import DRAIN_SECONDS, LOOK_SECONDS, NANOSECONDS, RESEND_SECONDS
 from flowactor.machine import MigrationPhase
-from flowactor.machine.level import PLANNED_HANDOVERS
 from flowactor.machine.migration.operations import (
     CopyProgress,
     ForgetSlots,

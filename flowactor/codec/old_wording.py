@@ -11,10 +11,8 @@ parse.
 from typing import Final
 
 from flowactor.codec.payloads.context import level_in_effect
+from flowactor.levels import PLAIN_WORDING
 from flowactor.limits import LEVEL
-
-PLAIN_WORDING: Final = 7
-"""From this level on, the phrases below have their current form."""
 
 OLD_PHRASES: Final = {
     ", but at most": ",",

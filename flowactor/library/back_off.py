@@ -11,9 +11,9 @@ from typing import Final, ParamSpec, TypeVar
 from attrs import field, frozen
 
 from flowactor.errors import ConfigurationError
+from flowactor.levels import FAITHFUL_VALUES
 from flowactor.library.copies import isolated
 from flowactor.workflow import (
-    FAITHFUL_VALUES,
     has_level,
     must_await,
     noting_at_most_once,

@@ -22,7 +22,8 @@ from uuid import UUID
 
 import attrs
 
-from flowactor.workflow import ISOLATED_NODES, Log, Map, has_level
+from flowactor.levels import ISOLATED_NODES
+from flowactor.workflow import Log, Map, has_level
 
 T = TypeVar("T")
 

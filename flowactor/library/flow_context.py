@@ -25,9 +25,10 @@ from typing import Any, Final
 from attrs import frozen
 
 from flowactor.errors import ConfigurationError, InvalidInput
+from flowactor.levels import ISOLATED_NODES
 from flowactor.library.annotations import shown
 from flowactor.library.copies import isolated
-from flowactor.workflow import ISOLATED_NODES, has_level
+from flowactor.workflow import has_level
 
 Position = tuple[int, ...]
 """The place of a piece of work if everything ran one after another: ``(step, branch, step, ...)``.

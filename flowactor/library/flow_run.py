@@ -33,6 +33,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from flowactor.errors import FlowStalled, InvalidInput
+from flowactor.levels import ISOLATED_NODES
 from flowactor.library.branches import Branches
 from flowactor.library.copies import isolated
 from flowactor.library.facts import (
@@ -48,7 +49,7 @@ from flowactor.library.flow_context import Places, Position, SharedContext, part
 from flowactor.library.flow_edges import Transition
 from flowactor.library.flow_emit import EMIT
 from flowactor.library.flow_plan import FlowNode, FlowPlan, PlannedEdge
-from flowactor.workflow import ISOLATED_NODES, Nursery, has_level
+from flowactor.workflow import Nursery, has_level
 
 
 @define(eq=False)

@@ -63,9 +63,8 @@ from attrs import evolve
 
 from flowactor.errors import InvalidInput, NotFound, Refused
 from flowactor.identity import QUEUE_TYPE
+from flowactor.levels import APP_ROLLBACKS, KEY_LIMITS
 from flowactor.workflow import (
-    APP_ROLLBACKS,
-    KEY_LIMITS,
     Log,
     Map,
     Queue,

@@ -21,10 +21,8 @@ from typing import Any, Final
 
 from flowactor.errors import AlreadyExists, FlowactorError, InvalidInput, NotFound, Refused
 from flowactor.identity import SCHEDULE_TYPE
+from flowactor.levels import APP_ROLLBACKS, DUE_TIMES_STAY, SCHEDULE_BOUNDS
 from flowactor.workflow import (
-    APP_ROLLBACKS,
-    DUE_TIMES_STAY,
-    SCHEDULE_BOUNDS,
     Log,
     Map,
     RunHandle,

@@ -15,15 +15,8 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.errors import ConfigurationError, InvalidInput
-from flowactor.workflow import (
-    FAITHFUL_VALUES,
-    ONE_CRON,
-    Cron,
-    checked_cron,
-    has_level,
-    span_seconds,
-    worded,
-)
+from flowactor.levels import FAITHFUL_VALUES, ONE_CRON
+from flowactor.workflow import Cron, checked_cron, has_level, span_seconds, worded
 
 _TIME: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)")
 

@@ -24,6 +24,33 @@ from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.payloads.marks import NotPayload, Payload, StateRows
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import StepKey, TimerKey
+from flowactor.levels import (
+    ACCOUNTED_RETRIES,
+    ACTOR_MESSAGE_LEVELS,
+    AT_MOST_ONCE,
+    AWAITED_CLEANUP,
+    CHECKED_RETRIES,
+    COMPLETED_CALLS,
+    CONTINUE_AS_NEW,
+    CONTINUE_IN_NEW_VERSION,
+    FAITHFUL_FORKS,
+    FINGERPRINTS,
+    KEY_LIMITS,
+    KEYED_ACTORS,
+    MESSAGES,
+    ONLY_FAILURES_COUNT,
+    PARKED_JOBS_STEP_ASIDE,
+    PATCHES,
+    RECORDED_READINGS,
+    REPEATED_CLEANUP,
+    RETENTION,
+    REUSED_CALLS,
+    SEALED_VALUES,
+    SEARCHABLE_CONTEXTS,
+    STABLE_KEYS,
+    TASKS,
+    UPDATES,
+)
 from flowactor.machine.events import EarlierCall, RunEvent
 from flowactor.machine.failures import Failure
 from flowactor.machine.messages.kinds import Message, Wanted
@@ -47,8 +74,8 @@ class RetryRule:
     maximum_ns: int
     attempts_max: int
     non_retryable: tuple[str, ...] = ()
-    at_most_once: bool = since(6, default=False)
-    counts_only_failures: bool = since(6, default=False)
+    at_most_once: bool = since(AT_MOST_ONCE, default=False)
+    counts_only_failures: bool = since(ONLY_FAILURES_COUNT, default=False)
 
 
 class Likeness(enum.Enum):
@@ -100,24 +127,30 @@ class ScheduleStep:
     schedule_to_close_ns: int = 0
     local: bool = False
     site: str = field(default="", eq=False)
-    identity: NotPayload = since(7, default=b"", eq=False)
-    earlier: EarlierCall | None = since(8, default=None, eq=False)
-    place: QueuePlace | None = since(8, default=None)
-    cleanup_ns: int = since(8, default=0)
-    note: CallNote | None = since(9, default=None, eq=False)
-    is_job: bool = since(10, default=False, eq=False)
-    is_task: bool = since(10, default=False, eq=False)
+    identity: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
+    earlier: EarlierCall | None = since(REUSED_CALLS, default=None, eq=False)
+    place: QueuePlace | None = since(KEY_LIMITS, default=None)
+    cleanup_ns: int = since(AWAITED_CLEANUP, default=0)
+    note: CallNote | None = since(CHECKED_RETRIES, default=None, eq=False)
+    is_job: bool = since(PARKED_JOBS_STEP_ASIDE, default=False, eq=False)
+    is_task: bool = since(TASKS, default=False, eq=False)
 
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
         if self.is_job:
-            return 10
+            return PARKED_JOBS_STEP_ASIDE
         if self.note is not None:
-            return 9
-        if self.earlier is not None or self.place is not None or self.cleanup_ns:
-            return 8
-        return 6 if self.retry.at_most_once or self.retry.counts_only_failures else 1
+            return CHECKED_RETRIES
+        if self.earlier is not None:
+            return REUSED_CALLS
+        if self.place is not None:
+            return KEY_LIMITS
+        if self.cleanup_ns:
+            return AWAITED_CLEANUP
+        if self.retry.at_most_once:
+            return AT_MOST_ONCE
+        return ONLY_FAILURES_COUNT if self.retry.counts_only_failures else 1
 
 
 @record(22)
@@ -129,7 +162,7 @@ class CancelStep:
 
     step: StepKey
     site: str = field(default="", eq=False)
-    waits: bool = since(8, default=False)
+    waits: bool = since(AWAITED_CLEANUP, default=False)
 
 
 @record(23)
@@ -170,7 +203,7 @@ class AnswerUpdate:
     refused: bool = False
     name: str = ""
     site: str = field(default="", eq=False)
-    fingerprint: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
+    fingerprint: NotPayload = since(FINGERPRINTS, default=b"", eq=False)
 
 
 @record(561)
@@ -178,7 +211,7 @@ class AnswerUpdate:
 class CreatePromise:
     """``key`` is the secret part of the promise's token. ``expects`` names the type, for people."""
 
-    level = 4
+    level = UPDATES
 
     key: str
     expects: str = field(default="", eq=False)
@@ -203,19 +236,19 @@ class Send:
     message: Message
     wanted: Wanted = Wanted.ANY
     site: str = field(default="", eq=False)
-    identity: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
-    earlier: EarlierCall | None = since(8, default=None, eq=False)  # noqa: RUF009
-    given: Payload = since(8, default=b"", eq=False)  # noqa: RUF009
-    attributes: Attributes = since(8, default=(), eq=False)  # noqa: RUF009
-    note: CallNote | None = since(9, default=None, eq=False)  # noqa: RUF009
+    identity: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
+    earlier: EarlierCall | None = since(REUSED_CALLS, default=None, eq=False)
+    given: Payload = since(COMPLETED_CALLS, default=b"", eq=False)
+    attributes: Attributes = since(SEARCHABLE_CONTEXTS, default=(), eq=False)
+    note: CallNote | None = since(CHECKED_RETRIES, default=None, eq=False)
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
         if self.note is not None:
-            return 9
+            return CHECKED_RETRIES
         is_new = self.earlier or self.given or self.attributes
-        return 8 if is_new else getattr(self.message, "level", 4)
+        return REUSED_CALLS if is_new else getattr(self.message, "level", MESSAGES)
 
 
 @record(540)
@@ -223,7 +256,7 @@ class Send:
 class MarkPatch:
     """The run takes the new code path of this patch. Only replays read it."""
 
-    level = 4
+    level = PATCHES
 
     name: str
     site: str = field(default="", eq=False)
@@ -256,13 +289,13 @@ class MarkUndo:
     error: tuple[str, str]
     is_finished: bool
     site: str = field(default="", eq=False)
-    sealed_error: Failure | None = since(6, default=None)  # noqa: RUF009
-    covered: tuple[tuple[tuple[int, ...], int, int, int], ...] = since(8, default=())
+    sealed_error: Failure | None = since(SEALED_VALUES, default=None)
+    covered: tuple[tuple[tuple[int, ...], int, int, int], ...] = since(REUSED_CALLS, default=())
 
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
-        return 8 if self.covered else 6
+        return REUSED_CALLS if self.covered else FAITHFUL_FORKS
 
 
 class ReadingKind(enum.Enum):
@@ -281,7 +314,7 @@ class ReadingKind(enum.Enum):
 class MarkReading:
     """How the code has read an event (``workflow.engine.readings``). Only replays use it."""
 
-    level = 10
+    level = RECORDED_READINGS
 
     kind: ReadingKind
     subject: str
@@ -299,7 +332,7 @@ Marks = MarkPatch | MarkUndo | MarkReading
 class SetAttributes:
     """Change the attributes by which the run is found."""
 
-    level = 4
+    level = RETENTION
 
     changes: Attributes
     site: str = field(default="", eq=False)
@@ -310,7 +343,7 @@ class SetAttributes:
 class SendValue:
     """Append the payload ``value`` to a stream of the run."""
 
-    level = 4
+    level = UPDATES
 
     stream: str
     value: Payload
@@ -336,8 +369,8 @@ class FailRun:
 
     failure: Failure
     site: str = field(default="", eq=False)
-    cleanup: tuple[StepKey, ...] = since(8, default=(), eq=False)
-    causes: tuple[StepKey, ...] = since(10, default=(), eq=False)
+    cleanup: tuple[StepKey, ...] = since(REPEATED_CLEANUP, default=(), eq=False)
+    causes: tuple[StepKey, ...] = since(ACCOUNTED_RETRIES, default=(), eq=False)
 
 
 @record(28)
@@ -347,7 +380,7 @@ class RunEndedCancelled:
 
     reason: str
     site: str = field(default="", eq=False)
-    cleanup: tuple[StepKey, ...] = since(8, default=(), eq=False)
+    cleanup: tuple[StepKey, ...] = since(REPEATED_CLEANUP, default=(), eq=False)
 
 
 @record(601)
@@ -361,8 +394,8 @@ class BeginMessage:
     number: int
     event: RunEvent
     site: str = field(default="", eq=False)
-    level: int = since(6, default=4)
-    identity: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
+    level: int = since(ACTOR_MESSAGE_LEVELS, default=KEYED_ACTORS)
+    identity: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
 
 
 @record(602)
@@ -388,9 +421,9 @@ class EndMessage:
     writes: StateRows = ()
     failure: Failure | None = None
     site: str = field(default="", eq=False)
-    level: int = since(6, default=4)
-    identity: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
-    attributes: Attributes = since(8, default=(), eq=False)  # noqa: RUF009
+    level: int = since(ACTOR_MESSAGE_LEVELS, default=KEYED_ACTORS)
+    identity: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
+    attributes: Attributes = since(SEARCHABLE_CONTEXTS, default=(), eq=False)
 
 
 @record(610)
@@ -406,13 +439,13 @@ class ContinueAsNew:
     arguments: Payload
     unread: int = 0
     site: str = field(default="", eq=False)
-    version: int = since(6, default=0)
-    signals: tuple[str, ...] = since(6, default=(), eq=False)
+    version: int = since(CONTINUE_IN_NEW_VERSION, default=0)
+    signals: tuple[str, ...] = since(CONTINUE_IN_NEW_VERSION, default=(), eq=False)
 
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
-        return 6 if self.version else 4
+        return CONTINUE_IN_NEW_VERSION if self.version else CONTINUE_AS_NEW
 
 
 Command = (

@@ -19,6 +19,24 @@ from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.payloads.marks import NotPayload, Payload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey, TimerKey
+from flowactor.levels import (
+    ACCOUNTED_RETRIES,
+    CHECKED_RETRIES,
+    CONTINUE_AS_NEW,
+    CONTINUE_IN_NEW_VERSION,
+    FAILED_MESSAGES,
+    FAILING_STEPS,
+    FAILURE_HANDLERS,
+    KEPT_KEYS,
+    REPAIR,
+    RESUMED_STEPS,
+    REUSED_CALLS,
+    RUN_LEVELS,
+    SCHEDULED_TIMES,
+    STABLE_KEYS,
+    TASK_NAMES,
+    TRACES,
+)
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import Done, Rejected, RunStatus
 
@@ -77,15 +95,15 @@ class EarlierCall:
     target: str = ""
     run_id: str = ""
     first_key: str = ""
-    is_checked: bool = since(9, default=False)
-    context: Payload = since(9, default=b"")  # noqa: RUF009
-    is_handling: bool = since(9, default=False)
-    is_known: bool = since(9, default=False)
-    is_unique: bool = since(9, default=False)
-    is_kept: bool = since(9, default=False)
-    has_checkpoints: bool = since(9, default=False)
-    role: CallRole = since(10, default=CallRole.NONE)  # noqa: RUF009
-    needs_decision: bool = since(10, default=False)
+    is_checked: bool = since(CHECKED_RETRIES, default=False)
+    context: Payload = since(CHECKED_RETRIES, default=b"")
+    is_handling: bool = since(CHECKED_RETRIES, default=False)
+    is_known: bool = since(CHECKED_RETRIES, default=False)
+    is_unique: bool = since(CHECKED_RETRIES, default=False)
+    is_kept: bool = since(CHECKED_RETRIES, default=False)
+    has_checkpoints: bool = since(CHECKED_RETRIES, default=False)
+    role: CallRole = since(ACCOUNTED_RETRIES, default=CallRole.NONE)
+    needs_decision: bool = since(ACCOUNTED_RETRIES, default=False)
 
     @property
     def is_message(self) -> bool:
@@ -122,7 +140,7 @@ class Origin:
     started_ns: int
     # The seed of the origin's random numbers. For a fork of a fork, it is the first run's id.
     seed: RunId
-    earlier: tuple[EarlierCall, ...] = since(8, default=())
+    earlier: tuple[EarlierCall, ...] = since(REUSED_CALLS, default=())
 
 
 @record(2310)
@@ -163,10 +181,10 @@ class Forked:
     run_id: RunId
     origin_id: str
     origin_run_id: RunId
-    resumed: tuple[tuple[StepKey, RunId], ...] = since(6, default=())
-    earlier: tuple[EarlierCall, ...] = since(8, default=())
-    replayed: int = since(9, default=0)
-    kept_keys: tuple[KeptKey, ...] = since(11, default=())
+    resumed: tuple[tuple[StepKey, RunId], ...] = since(RESUMED_STEPS, default=())
+    earlier: tuple[EarlierCall, ...] = since(REUSED_CALLS, default=())
+    replayed: int = since(CHECKED_RETRIES, default=0)
+    kept_keys: tuple[KeptKey, ...] = since(KEPT_KEYS, default=())
 
 
 @record(2000)
@@ -204,8 +222,8 @@ class Alert:
     reason: str
     failure: Failure | None
     context: Payload
-    step: str = since(9, default="")
-    task: str = since(10, default="")
+    step: str = since(FAILING_STEPS, default="")
+    task: str = since(TASK_NAMES, default="")
 
 
 @record(10)
@@ -223,14 +241,14 @@ class RunStarted:
     """
 
     arguments: StartInput
-    level: int = since(2, default=1)
-    position: int = since(4, default=0)
-    origin: Origin | None = since(4, default=None)  # a field
-    scheduled: str = since(6, default="")
-    earlier_signals: tuple[str, ...] = since(6, default=())
-    identity: NotPayload = since(7, default=b"", eq=False)
-    generation: int = since(7, default=0, eq=False)
-    alert: Alert | None = since(8, default=None)
+    level: int = since(RUN_LEVELS, default=1)
+    position: int = since(CONTINUE_AS_NEW, default=0)
+    origin: Origin | None = since(REPAIR, default=None)
+    scheduled: str = since(SCHEDULED_TIMES, default="")
+    earlier_signals: tuple[str, ...] = since(CONTINUE_IN_NEW_VERSION, default=())
+    identity: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
+    generation: int = since(STABLE_KEYS, default=0, eq=False)
+    alert: Alert | None = since(FAILURE_HANDLERS, default=None)
 
 
 @record(11)
@@ -269,9 +287,9 @@ class SignalReceived:
 
     name: str
     arguments: Payload
-    trace: str = since(4, default="")
-    cause: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
-    id: str = since(7, default="", eq=False)
+    trace: str = since(TRACES, default="")
+    cause: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
+    id: str = since(STABLE_KEYS, default="", eq=False)
 
 
 @record(550)
@@ -284,8 +302,8 @@ class UpdateReceived:
     id: str
     name: str
     arguments: Payload
-    trace: str = since(4, default="")
-    cause: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
+    trace: str = since(TRACES, default="")
+    cause: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
 
 
 @record(560)
@@ -325,7 +343,7 @@ class ReplyReceived:
     outcome: Outcome
     # The keyed actor's handler that gets the reply. Empty if code is waiting for the reply.
     on_end: str = ""
-    cause: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
+    cause: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
 
 
 @record(600)
@@ -340,8 +358,8 @@ class Reminder:
     arguments: Payload
     due_ns: int
     set_by: int
-    redelivered: bool = since(6, default=False)
-    cause: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
+    redelivered: bool = since(FAILED_MESSAGES, default=False)
+    cause: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
 
 
 RunEvent = (

@@ -7,6 +7,7 @@ from attrs import evolve, frozen
 from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
+from flowactor.levels import FAILING_STEPS, ONLY_FAILURES_COUNT, RETRY_AFTER, TRACEBACKS
 
 
 @record(16)
@@ -57,12 +58,12 @@ class Failure:
     cause: "Failure | None" = None
     notes: tuple[str, ...] = ()
     retryable: bool = True
-    traceback: tuple[Frame, ...] = since(3, default=(), eq=False)
-    was_handled: bool = since(3, default=False)
-    was_cut_off: bool = since(6, default=False)
-    retry_after_ns: int | None = since(6, default=None)
-    retry_at_ns: int = since(6, default=0)
-    log: tuple[LogLine, ...] = since(9, default=(), eq=False)
+    traceback: tuple[Frame, ...] = since(TRACEBACKS, default=(), eq=False)
+    was_handled: bool = since(TRACEBACKS, default=False)
+    was_cut_off: bool = since(ONLY_FAILURES_COUNT, default=False)
+    retry_after_ns: int | None = since(RETRY_AFTER, default=None)
+    retry_at_ns: int = since(RETRY_AFTER, default=0)
+    log: tuple[LogLine, ...] = since(FAILING_STEPS, default=(), eq=False)
 
 
 def without_log(failure: Failure) -> Failure:

@@ -19,6 +19,7 @@ from flowactor.codec import records
 from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, StepKey
+from flowactor.levels import REPAIR, SIGNALS_BEFORE_THE_END, TRACES
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
 from flowactor.machine.operations import Advance
@@ -58,7 +59,7 @@ class Opened:
     version: int
     owner: NodeId
     deadline_ns: int
-    trace: str = since(4, default="")
+    trace: str = since(TRACES, default="")
 
 
 @record(71)
@@ -168,8 +169,8 @@ class Closed:
 
     status: RunStatus
     reason: str
-    unread: tuple[str, ...] = since(2, default=())
-    never_began: bool = since(4, default=False)
+    unread: tuple[str, ...] = since(SIGNALS_BEFORE_THE_END, default=())
+    never_began: bool = since(REPAIR, default=False)
 
 
 HistoryRecord = (

@@ -34,6 +34,7 @@ from typing import Any
 from flowactor.codec import records
 from flowactor.codec.old_wording import worded
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, Slot, TimerKey, slot_of
+from flowactor.levels import QUEUE_APART, SIGNALS_BEFORE_THE_END
 from flowactor.limits import SWEEP_ROWS
 from flowactor.machine.dormancy.index import DormantRun, DormantRuns
 from flowactor.machine.events import RunEvent, TimerFired
@@ -55,7 +56,7 @@ from flowactor.machine.interaction.promises import Promises
 from flowactor.machine.interaction.signal_ids import SignalIds
 from flowactor.machine.interaction.streams import Streams
 from flowactor.machine.interaction.updates import Updates
-from flowactor.machine.level import QUEUE_APART, SIGNALS_BEFORE_THE_END, Level
+from flowactor.machine.level import Level
 from flowactor.machine.messages.awaited import Awaited
 from flowactor.machine.messages.lanes import Lanes
 from flowactor.machine.messages.outbox import GroupOutbox

@@ -26,6 +26,7 @@ from typing import assert_never
 
 from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, SessionId, Slot
+from flowactor.levels import DUE_IN_PORTIONS
 from flowactor.limits import DUE_AT_ONCE_MAX, LEVEL, MESSAGES_AT_ONCE_MAX
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.alerts.handlers import DeclareHandler
@@ -47,7 +48,7 @@ from flowactor.machine.execution.timers import Deadlines, DueItem, DueKind, earl
 from flowactor.machine.forks.imports import Imports
 from flowactor.machine.history import HistoryJournal
 from flowactor.machine.interaction.heartbeats import ReportProgress
-from flowactor.machine.level import DUE_IN_PORTIONS, Level, RaiseLevel
+from flowactor.machine.level import Level, RaiseLevel
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.exchange import MessageExchange
 from flowactor.machine.messages.operations import Deliver, Delivered, Settle

@@ -15,6 +15,14 @@ from attrs import frozen
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
+from flowactor.levels import (
+    ENDLESS_LOOPS_FAIL,
+    PARKED_RUNS_RECOVER,
+    RECORDED_READINGS,
+    SIGNALS_BEFORE_THE_END,
+    SOLE_SUSPECTS,
+    SUSPECTS,
+)
 from flowactor.machine.commands import Command
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.failures import Failure
@@ -66,9 +74,9 @@ class Advance:
     now_ns: int
     consumed: tuple[Consumed, ...]
     commands: tuple[Command, ...]
-    last_turn: int | None = since(2, default=None)
-    loop_turns: int = since(2, default=0)
-    python: int = since(10, default=0)
+    last_turn: int | None = since(SIGNALS_BEFORE_THE_END, default=None)
+    loop_turns: int = since(ENDLESS_LOOPS_FAIL, default=0)
+    python: int = since(RECORDED_READINGS, default=0)
 
 
 @record(734)
@@ -120,7 +128,7 @@ class ParkRun:
     run_id: RunId
     epoch: int
     reason: str
-    is_mismatch: bool = since(6, default=False)
+    is_mismatch: bool = since(PARKED_RUNS_RECOVER, default=False)
 
 
 @record(1000)
@@ -150,8 +158,8 @@ class Suspect:
     run_id: RunId
     step: str
     weight: int
-    is_shared: bool = since(10, default=False)
-    retrial: int = since(10, default=0)
+    is_shared: bool = since(SOLE_SUSPECTS, default=False)
+    retrial: int = since(SOLE_SUSPECTS, default=0)
 
 
 @record(55)
@@ -169,7 +177,7 @@ class AnnounceNode:
     incarnation: str
     workflows: tuple[tuple[str, int], ...]
     disk: str = ""
-    suspects: tuple[Suspect, ...] = since(2, default=())
+    suspects: tuple[Suspect, ...] = since(SUSPECTS, default=())
 
 
 @record(56)

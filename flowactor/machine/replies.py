@@ -7,6 +7,7 @@ from attrs import frozen
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, RunId
+from flowactor.levels import OVERLOAD_RETRIES, UPDATES
 from flowactor.machine.failures import Failure
 
 
@@ -36,7 +37,7 @@ class Done:
     """
 
     changed: bool = True
-    run_id: str = since(4, default="")
+    run_id: str = since(UPDATES, default="")
 
 
 @record(61)
@@ -82,8 +83,8 @@ class Rejected:
     code: str
     message: str
     outcome_unknown: bool = False
-    cause: Failure | None = since(4, default=None)  # noqa: RUF009  # a field
-    try_again: bool = since(6, default=False)
+    cause: Failure | None = since(UPDATES, default=None)
+    try_again: bool = since(OVERLOAD_RETRIES, default=False)
 
 
 @record(80)

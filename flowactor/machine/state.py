@@ -18,6 +18,7 @@ from attrs import Factory, define, field, frozen
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import BUILT_IN_TYPES, NodeId, RunId, Slot, StepKey, TimerKey, slot_of
+from flowactor.levels import PARKED_JOBS_STEP_ASIDE
 from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
@@ -81,7 +82,7 @@ class Hold:
     until_ns: int = 0
     has_new_owner: bool = False
     queue: str = ""
-    is_aside: bool = since(10, default=False)
+    is_aside: bool = since(PARKED_JOBS_STEP_ASIDE, default=False)
 
     @property
     def is_in_line(self) -> bool:

@@ -25,8 +25,8 @@ from flowactor.cluster.bootstrap import (
 from flowactor.concurrency import single_error
 from flowactor.errors import ConfigurationError, DeadlineExceeded, Refused, Unavailable
 from flowactor.identity import ClusterId
+from flowactor.levels import MACHINES
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, RESEND_SECONDS
-from flowactor.machine.level import MACHINES
 from flowactor.node.directories import LOST_DATA
 from flowactor.node.key_checks import check_new_node
 from flowactor.node_config import NodeConfig, World

@@ -25,7 +25,7 @@ from typing import Final
 
 from flowactor.codec.sealing import KEY_LACKING, Sealer
 from flowactor.errors import ConfigurationError
-from flowactor.machine.level import SEALED_VALUES
+from flowactor.levels import SEALED_VALUES
 from flowactor.observability.connection_events import KeysProblem
 from flowactor.observability.events import Observer
 from flowactor.placement.state import Topology

@@ -30,15 +30,15 @@ from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Promise
 from flowactor.errors import ConfigurationError, Refused, StorageError, StorageFull, StorageRefused
 from flowactor.identity import NodeId
+from flowactor.levels import AGREED_LEVEL, DISK_MARKS
 from flowactor.limits import RESEND_SECONDS
-from flowactor.machine.level import AGREED_LEVEL
 from flowactor.node.key_checks import PeerKeys, check_new_node
 from flowactor.node_config import World
 from flowactor.observability.events import Observer, StorageFailed
 from flowactor.placement.operations import FoundCluster
 from flowactor.placement.state import NodeState, Topology
 from flowactor.ports import Disk
-from flowactor.protocol.peer_messages import MARKS_LEVEL, Marked
+from flowactor.protocol.peer_messages import Marked
 from flowactor.protocol.views import ClusterView
 from flowactor.storage import OUTDATED, DirectoryMark, remember
 from flowactor.transport.addresses import shifted
@@ -143,7 +143,7 @@ class Membership:
             disk=self.identity.disk,
             founding=self._bootstrap.digest,
         )
-        extras = {"mark": self.disk_marks.own} if world.level >= MARKS_LEVEL else {}
+        extras = {"mark": self.disk_marks.own} if world.level >= DISK_MARKS else {}
         if self._zone and self._topology is None:  # the other founders plan the first groups by it
             extras["zone"] = self._zone.encode().hex()
         self._sealer.refresh()

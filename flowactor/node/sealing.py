@@ -14,7 +14,7 @@ from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import ConfigurationError
 from flowactor.identity import GroupId
-from flowactor.machine.level import SEALED_VALUES
+from flowactor.levels import SEALED_VALUES
 from flowactor.node.key_checks import EncryptionMarker, key_facts
 from flowactor.placement.level_hold import is_level_held
 from flowactor.placement.state import Topology

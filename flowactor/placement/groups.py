@@ -19,8 +19,8 @@ from attrs import evolve
 
 from flowactor.codec.old_wording import worded
 from flowactor.identity import GroupId, NodeId, Slot
+from flowactor.levels import MOVES_AFTER_A_SPLIT
 from flowactor.limits import NAME_BYTES_MAX, SLOTS, TEXT_BYTES_MAX
-from flowactor.machine.level import MOVES_AFTER_A_SPLIT
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement import planner
 from flowactor.placement.layout import MemberLayout

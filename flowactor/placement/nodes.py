@@ -18,8 +18,8 @@ from attrs import evolve
 
 from flowactor.codec.old_wording import worded
 from flowactor.identity import NodeId
+from flowactor.levels import MACHINES
 from flowactor.limits import NAME_BYTES_MAX, NANOSECONDS
-from flowactor.machine.level import MACHINES
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement.groups import set_members
 from flowactor.placement.operations import (

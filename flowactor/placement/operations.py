@@ -19,7 +19,7 @@ from attrs import frozen
 
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId, SessionId, Slot
-from flowactor.machine.level import AGREED_LEVEL
+from flowactor.levels import AGREED_LEVEL
 from flowactor.machine.operations import OpenSession
 from flowactor.placement.terms import MoveId, MovePhase, Pin
 from flowactor.security import Role

@@ -17,7 +17,7 @@ from attrs import frozen
 
 from flowactor.codec.old_wording import worded
 from flowactor.identity import GroupId, NodeId
-from flowactor.machine.level import MACHINES
+from flowactor.levels import MACHINES
 from flowactor.placement.state import (
     MANAGEMENT_GROUP,
     Liveness,

@@ -33,7 +33,7 @@ from typing import Final
 from attrs import field, frozen
 
 from flowactor.identity import GroupId, NodeId
-from flowactor.machine.level import MACHINES
+from flowactor.levels import MACHINES
 from flowactor.machine.migration.moves import MigrationPhase
 from flowactor.machine.migration.operations import (
     ActivateSlots,

@@ -7,7 +7,7 @@ import attrs
 from attrs import frozen
 
 from flowactor.codec.record_layouts import record, since
-from flowactor.machine.level import MACHINES
+from flowactor.levels import MACHINES
 
 VALUE_MAX: Final = 1_000_000
 """No setting needs more. It keeps sums of settings within the integers of SQLite."""

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from flowactor.identity import NodeId
-from flowactor.machine.level import MACHINES
+from flowactor.levels import MACHINES
 from flowactor.placement.settings import AUTOMATIC
 from flowactor.placement.state import MANAGEMENT_GROUP, NodeState, Topology
 from flowactor.placement.terms import Tolerance

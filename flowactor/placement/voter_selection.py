@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from flowactor.identity import NodeId
-from flowactor.machine.level import MACHINES
+from flowactor.levels import MACHINES
 from flowactor.placement.state import GroupMembers, Liveness, NodeRecord, NodeState, Topology
 from flowactor.placement.terms import Pin
 from flowactor.placement.tolerance import has_zones, needed_zones, replicas_of, zone_limit

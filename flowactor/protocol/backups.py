@@ -14,7 +14,7 @@ from attrs import frozen
 from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import ClusterId, GroupId, NodeId
-from flowactor.machine.level import BACKUPS
+from flowactor.levels import BACKUPS
 from flowactor.raft import Entry, Snapshot
 from flowactor.security import Role
 

@@ -12,8 +12,8 @@ from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
 from flowactor.identity import RunId
+from flowactor.levels import ACCOUNTED_RETRIES, CHECKED_RETRIES, KEPT_KEYS, REPAIR
 from flowactor.machine.forks.plan import KEEPING_KEYS
-from flowactor.machine.level import ACCOUNTED_RETRIES, CHECKED_RETRIES, KEPT_KEYS, REPAIR
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import (
     CONTROLS,

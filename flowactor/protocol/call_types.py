@@ -6,7 +6,7 @@ from attrs import frozen
 
 from flowactor.codec.json.typed_input import TypedInput
 from flowactor.codec.record_layouts import record
-from flowactor.machine.level import CALL_TYPES
+from flowactor.levels import CALL_TYPES
 from flowactor.security import Role
 
 START: Final = "start"

@@ -19,15 +19,15 @@ from flowactor.codec.payloads.api import payload_to_json
 from flowactor.codec.payloads.marks import NotPayload, Payload, StateRows
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
-from flowactor.machine.commands import AnswerUpdate
-from flowactor.machine.failures import Failure
-from flowactor.machine.level import (
+from flowactor.levels import (
     CHECKED_CALLS,
     EXPLAINED_WAITS,
     FAILED_MESSAGES,
     FAITHFUL_FORKS,
     UPDATES,
 )
+from flowactor.machine.commands import AnswerUpdate
+from flowactor.machine.failures import Failure
 from flowactor.security import Role
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record, since
+from flowactor.levels import TASK_NAMES
 
 
 class Cause(enum.Enum):
@@ -74,7 +75,7 @@ class FailingRuns:
     message: str
     key: str
     is_actor: bool
-    task: str = since(10, default="")
+    task: str = since(TASK_NAMES, default="")
 
 
 def combined_failing(found: Iterable[FailingRuns]) -> list[FailingRuns]:

@@ -10,9 +10,9 @@ from attrs import frozen
 
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
+from flowactor.levels import INSPECTION, LOGS_BY_TYPE, MACHINES
 from flowactor.limits import LOG_LINES_MAX
 from flowactor.machine.failures import LogLine
-from flowactor.machine.level import MACHINES
 from flowactor.protocol.key_views import DescribeKeys
 from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.protocol.worker_views import DescribeWorkers
@@ -40,12 +40,12 @@ class ReadLogs:
     everywhere: bool = True
     # Keeps an account that is restricted to some workflow types from reading the lines of an
     # earlier run that had the same ids but another type.
-    workflow_type: str = since(5, default="")
+    workflow_type: str = since(LOGS_BY_TYPE, default="")
 
     @property
     def level(self) -> int:
         """The lowest level of a node that can answer."""
-        return 5 if self.workflow_type else 4
+        return LOGS_BY_TYPE if self.workflow_type else INSPECTION
 
 
 @record(657)
@@ -69,7 +69,7 @@ class DescribeHosts:
     """The clocks and disks of the nodes."""
 
     needs = Role.READER
-    level = 4
+    level = INSPECTION
 
     everywhere: bool = True
 

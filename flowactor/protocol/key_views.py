@@ -5,7 +5,7 @@ from attrs import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.codec.sealing import Sealer
 from flowactor.identity import NodeId
-from flowactor.machine.level import NODE_CHECKS
+from flowactor.levels import NODE_CHECKS
 from flowactor.security import Role
 from flowactor.security.keys import fingerprint
 

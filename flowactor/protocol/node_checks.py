@@ -4,7 +4,7 @@ from attrs import frozen
 
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
-from flowactor.machine.level import MACHINES, NODE_CHECKS
+from flowactor.levels import MACHINES, NODE_CHECKS
 from flowactor.security import Role
 
 

@@ -33,6 +33,15 @@ from flowactor.codec.payloads.forms import with_payloads
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.errors import NotFound, Refused
 from flowactor.identity import RunId, StepKey
+from flowactor.levels import (
+    ACCOUNTED_RETRIES,
+    CHECKED_RETRIES,
+    FAILING_STEPS,
+    FAITHFUL_FORKS,
+    REUSED_CALLS,
+    SCHEDULED_TIMES,
+    STABLE_KEYS,
+)
 from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine.commands import (
     BeginMessage,
@@ -43,18 +52,10 @@ from flowactor.machine.commands import (
     Send,
 )
 from flowactor.machine.events import CallDecided, Forked, RunStarted
-from flowactor.machine.execution.call_identities import STABLE_KEYS, key_prefix_of
+from flowactor.machine.execution.call_identities import key_prefix_of
 from flowactor.machine.failures import without_log
 from flowactor.machine.forks.plan import ForkPlan, unchecked, without_earlier, without_roles
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
-from flowactor.machine.level import (
-    ACCOUNTED_RETRIES,
-    CHECKED_RETRIES,
-    FAILING_STEPS,
-    FAITHFUL_FORKS,
-    REUSED_CALLS,
-    SCHEDULED_TIMES,
-)
 from flowactor.machine.messages.kinds import Postpone, StartChild
 from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Rejected

@@ -1,19 +1,15 @@
 """Messages between nodes: one record each, many to a frame."""
 
-from typing import Final
-
 from attrs import frozen
 
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
+from flowactor.levels import CLOCK_REPORTS
 from flowactor.protocol.requests import Request, Response
 from flowactor.raft import Snapshot
 from flowactor.raft import messages as raft
-
-MARKS_LEVEL: Final = 2
-"""The first level whose nodes support ``Marked`` and state their mark in their hello."""
 
 
 @record(310)
@@ -137,14 +133,14 @@ class Heartbeat:
     """
 
     asks: bool
-    wall_ns: int = since(2, 0)
+    wall_ns: int = since(CLOCK_REPORTS, 0)
 
 
 @record(322)
 @frozen
 class Marked:
     """The latest marks of data directories that the sender knows, including its own. Only for peers
-    of ``MARKS_LEVEL`` or later.
+    of ``DISK_MARKS`` or later.
 
     A *mark* is a counter in a data directory. Peers remember it, so they can detect a node that was
     started from an old copy of its directory.

@@ -24,26 +24,29 @@ from attrs import evolve, frozen
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.codec.payloads.forms import with_payloads
 from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
-from flowactor.machine.execution.traces import TRACES
-from flowactor.machine.failures import Failure
-from flowactor.machine.forks.imported import RunDetails
-from flowactor.machine.level import (
+from flowactor.levels import (
+    DESCRIBED_VALUES,
+    FAILING_FILTER,
+    FAILING_STEPS,
     HEALTH_REPORTS,
     IMPORTS,
     QUEUE_APART,
+    REPAIR,
     REPEATABLE_SIGNALS,
     RETENTION,
     SEALED_VALUES,
+    TRACES,
     UPDATE_TURNS,
     WAITING_STARTS,
 )
+from flowactor.machine.failures import Failure
+from flowactor.machine.forks.imported import RunDetails
 from flowactor.machine.messages.operations import Deliver, Delivered
 from flowactor.machine.migration.operations import CopyProgress
 from flowactor.machine.operations import OpenSession
@@ -91,8 +94,8 @@ class StartJson:
     version: int
     arguments: str
     timeout_ns: int = 0
-    filing: Filing | None = since(4, default=None)  # noqa: RUF009  # a field
-    policy: StartPolicy | None = since(4, default=None)  # noqa: RUF009  # a field
+    filing: Filing | None = since(RETENTION, default=None)
+    policy: StartPolicy | None = since(REPAIR, default=None)
 
     @property
     def level(self) -> int:
@@ -181,12 +184,12 @@ class ListRuns:
     workflow_type: str
     offset: int
     limit: int
-    failing: bool = since(3, default=False)
+    failing: bool = since(FAILING_FILTER, default=False)
 
     @property
     def level(self) -> int:
         """The lowest level of a node that can answer."""
-        return 3 if self.failing else 1
+        return FAILING_FILTER if self.failing else 1
 
 
 @record(207)
@@ -510,7 +513,7 @@ class Ended:
     result: Payload = b""
     failure: Failure | None = None
     reason: str = ""
-    withheld: Rejected | None = since(SEALED_VALUES, default=None)  # noqa: RUF009
+    withheld: Rejected | None = since(SEALED_VALUES, default=None)
 
 
 class _Decodable:
@@ -547,7 +550,7 @@ class EventView(_Decodable):
     detail: str
     node: NodeId
     payload: Payload = b""
-    failure: Failure | None = since(9, default=None)  # noqa: RUF009  # a field
+    failure: Failure | None = since(FAILING_STEPS, default=None)
 
     @property
     def value(self) -> Any:
@@ -632,7 +635,7 @@ class HistoryPart:
     next_after: int
     next_offset: int
     stamps: tuple[tuple[int, NodeId], ...] = since(IMPORTS, default=())
-    details: RunDetails | None = since(IMPORTS, default=None)  # noqa: RUF009  # a field
+    details: RunDetails | None = since(IMPORTS, default=None)
 
 
 @record(252)

@@ -7,8 +7,21 @@ from attrs import frozen
 from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId
+from flowactor.levels import (
+    EXPLAINED_WAITS,
+    FAILED_MESSAGES,
+    FORK_STATUSES,
+    INSPECTION,
+    KEY_LIMITS,
+    MESSAGES,
+    QUIETER_REPORTS,
+    REPAIR,
+    REPEATABLE_CANCELLATIONS,
+    RETENTION,
+    UPDATES,
+    WORKERS,
+)
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import EXPLAINED_WAITS
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Attribute, Filing, decode_attributes, task_name
 from flowactor.protocol.calls import (
@@ -20,8 +33,6 @@ from flowactor.protocol.selection import VersionCount
 
 WAITING_FOR_A_WORKER: Final = "waiting for a worker"
 CANCELLING: Final = "cancelling"
-FORK_STATUSES: Final = 7
-"""From this level on, every node can read a ``fork_status`` in the lists that it merges."""
 
 
 @record(232)
@@ -42,11 +53,11 @@ class StepView:
     state: str
     due_ns: int
     last_failure: Failure | None = None
-    label: str = since(6, default="")
-    worker: str = since(6, default="")
-    queue: str = since(8, default="")
-    queue_key: str = since(8, default="")
-    is_recovering: bool = since(10, default=False)
+    label: str = since(WORKERS, default="")
+    worker: str = since(WORKERS, default="")
+    queue: str = since(KEY_LIMITS, default="")
+    queue_key: str = since(KEY_LIMITS, default="")
+    is_recovering: bool = since(QUIETER_REPORTS, default=False)
 
 
 @record(233)
@@ -92,18 +103,18 @@ class RunView:
     # Describes a mismatch between the code and the run's history, if one was found.
     diverged: str = ""
     large: tuple[tuple[str, int], ...] = ()
-    calls: CallsView = since(4, default=CallsView())  # noqa: RUF009  # a field
-    family: FamilyView = since(4, default=FamilyView())  # noqa: RUF009  # a field
-    repair: RepairView = since(4, default=RepairView())  # noqa: RUF009  # a field
+    calls: CallsView = since(UPDATES, default=CallsView())
+    family: FamilyView = since(MESSAGES, default=FamilyView())
+    repair: RepairView = since(REPAIR, default=RepairView())
     # The run's search attributes and retention.
-    filing: Filing | None = since(4, default=None)  # noqa: RUF009  # a field
-    replayed: int = since(4, default=0)
-    replay_total: int = since(4, default=0)
-    failed_messages: int = since(6, default=0)
+    filing: Filing | None = since(RETENTION, default=None)
+    replayed: int = since(INSPECTION, default=0)
+    replay_total: int = since(INSPECTION, default=0)
+    failed_messages: int = since(FAILED_MESSAGES, default=0)
     fork_status: str = since(FORK_STATUSES, default="")
     fork_id: str = since(FORK_STATUSES, default="")
     fork_run_id: str = since(FORK_STATUSES, default="")
-    cancel_requested: bool = since(8, default=False)
+    cancel_requested: bool = since(REPEATABLE_CANCELLATIONS, default=False)
     error_type: str = since(EXPLAINED_WAITS, default="")
     needs_resume: bool = since(EXPLAINED_WAITS, default=False)
     in_line: tuple[tuple[str, str, str], ...] = since(EXPLAINED_WAITS, default=())

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record, since
-from flowactor.machine.level import (
+from flowactor.levels import (
     EXPLAINED_WAITS,
     FAILING_STEPS,
     QUEUE_APART,

@@ -11,7 +11,7 @@ from typing import Final
 from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record, since
-from flowactor.machine.level import FAILING_STEPS, RUN_STATISTICS, TASK_NAMES
+from flowactor.levels import FAILING_STEPS, RUN_STATISTICS, TASK_NAMES
 from flowactor.security import Role
 
 BUCKETS_MAX: Final = 200

@@ -27,7 +27,7 @@ from flowactor.codec.changes.descriptions import description_of
 from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads.api import adopted_arguments, at_level
-from flowactor.codec.payloads.context import DESCRIBED_VALUES, blob_advice
+from flowactor.codec.payloads.context import blob_advice
 from flowactor.codec.payloads.context_envelope import (
     has_context,
     split_json,
@@ -48,6 +48,14 @@ from flowactor.errors import (
     by_code,
 )
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
+from flowactor.levels import (
+    CONTEXTS,
+    DESCRIBED_VALUES,
+    FAILING_STEPS,
+    FAITHFUL_FORKS,
+    SEALED_VALUES,
+    UPDATES,
+)
 from flowactor.limits import (
     ATTRIBUTES_MAX,
     LEVEL,
@@ -61,7 +69,6 @@ from flowactor.machine.actors.refusals import NOT_STARTED
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.forks.plan import ForkedFrom, ForkPlan
-from flowactor.machine.level import CONTEXTS, FAILING_STEPS, FAITHFUL_FORKS, SEALED_VALUES, UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.machine.retention.attributes import Filing, check_filing

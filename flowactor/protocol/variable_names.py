@@ -2,8 +2,8 @@
 
 from attrs import frozen
 
-from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.record_layouts import record
+from flowactor.levels import DESCRIBED_VALUES
 from flowactor.security import Role
 
 

@@ -15,6 +15,18 @@ from attrs import frozen
 
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
+from flowactor.levels import (
+    CLUSTER_REPORTS,
+    FAILING_STEPS,
+    FULL_DISKS,
+    HEALTH_REPORTS,
+    MACHINES,
+    MESSAGES,
+    OUTBOX_REPORTS,
+    RESTORE_REPORTS,
+    SEALED_VALUES,
+    WORKERS,
+)
 from flowactor.placement.terms import Tolerance
 from flowactor.protocol.disk_space import DiskSpace
 from flowactor.protocol.findings import FailingRuns, Finding, combined_failing
@@ -62,11 +74,11 @@ class NodeView:
     role: str = ""
     pin: str = ""
     groups: tuple[GroupId, ...] = ()
-    machine: NodeId = since(8, default=0)
-    zone: str = since(8, default="")
-    disk_trouble: str = since(9, default="")
-    missing: tuple[tuple[int, str], ...] = since(9, default=())
-    low_space: DiskSpace | None = since(10, default=None)  # noqa: RUF009  # a field
+    machine: NodeId = since(MACHINES, default=0)
+    zone: str = since(MACHINES, default="")
+    disk_trouble: str = since(HEALTH_REPORTS, default="")
+    missing: tuple[tuple[int, str], ...] = since(HEALTH_REPORTS, default=())
+    low_space: DiskSpace | None = since(FULL_DISKS, default=None)
 
 
 @record(239)
@@ -107,12 +119,12 @@ class GroupView:
     runs: int = 0
     owned: tuple[tuple[NodeId, int], ...] = ()
     by_leader: bool = False
-    undelivered: int = since(4, default=0)
-    waited_ms: int = since(4, default=0)
-    findings: tuple[Finding, ...] = since(6, default=())
-    outboxes: tuple[OutboxView, ...] = since(7, default=())
-    stalled_seconds: int = since(9, default=0)
-    failing: tuple[FailingRuns, ...] = since(9, default=())
+    undelivered: int = since(MESSAGES, default=0)
+    waited_ms: int = since(MESSAGES, default=0)
+    findings: tuple[Finding, ...] = since(CLUSTER_REPORTS, default=())
+    outboxes: tuple[OutboxView, ...] = since(OUTBOX_REPORTS, default=())
+    stalled_seconds: int = since(HEALTH_REPORTS, default=0)
+    failing: tuple[FailingRuns, ...] = since(FAILING_STEPS, default=())
 
 
 @record(245)
@@ -131,10 +143,10 @@ class ReplicasView:
     node: NodeId
     groups: tuple[GroupView, ...]
     workflows: tuple[tuple[NodeId, tuple[tuple[str, int], ...]], ...]
-    disk_trouble: str = since(9, default="")
-    missing: tuple[tuple[int, str], ...] = since(9, default=())
-    unreached: tuple[NodeId, ...] = since(9, default=())
-    low_space: DiskSpace | None = since(10, default=None)  # noqa: RUF009  # a field
+    disk_trouble: str = since(HEALTH_REPORTS, default="")
+    missing: tuple[tuple[int, str], ...] = since(HEALTH_REPORTS, default=())
+    unreached: tuple[NodeId, ...] = since(HEALTH_REPORTS, default=())
+    low_space: DiskSpace | None = since(FULL_DISKS, default=None)
 
 
 @record(243)
@@ -221,15 +233,15 @@ class ClusterView:
     placements: tuple[PlacementView, ...] = ()
     moves: tuple[MoveView, ...] = ()
     settings: tuple[tuple[str, int], ...] = ()
-    level: int = since(6, default=0)
-    level_supported: int = since(6, default=0)
-    level_held: bool = since(6, default=False)
-    remote_groups: tuple[GroupView, ...] = since(6, default=())
-    workers: WorkersView | None = since(6, default=None)  # noqa: RUF009  # a field
-    keys: KeysView | None = since(6, default=None)  # noqa: RUF009  # a field
-    origin: str = since(7, default="")
-    restores: tuple[RestoreView, ...] = since(7, default=())
-    tolerance: Tolerance | None = since(8, default=None)  # noqa: RUF009  # a field
+    level: int = since(CLUSTER_REPORTS, default=0)
+    level_supported: int = since(CLUSTER_REPORTS, default=0)
+    level_held: bool = since(CLUSTER_REPORTS, default=False)
+    remote_groups: tuple[GroupView, ...] = since(CLUSTER_REPORTS, default=())
+    workers: WorkersView | None = since(WORKERS, default=None)
+    keys: KeysView | None = since(SEALED_VALUES, default=None)
+    origin: str = since(RESTORE_REPORTS, default="")
+    restores: tuple[RestoreView, ...] = since(RESTORE_REPORTS, default=())
+    tolerance: Tolerance | None = since(MACHINES, default=None)
 
     @property
     def outboxes(self) -> tuple[OutboxView, ...]:

@@ -11,7 +11,7 @@ from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
-from flowactor.machine.level import WORKERS
+from flowactor.levels import OVERLOAD_REPORTS, WORKERS
 from flowactor.security import Role
 
 
@@ -114,7 +114,7 @@ class WorkersView:
     workers: tuple[WorkerView, ...] = ()
     labels: tuple[LabelView, ...] = ()
     silent: tuple[NodeId, ...] = ()
-    overloads: tuple[Overload, ...] = since(8, default=())
+    overloads: tuple[Overload, ...] = since(OVERLOAD_REPORTS, default=())
 
 
 def summed_up(

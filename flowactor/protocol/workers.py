@@ -28,6 +28,7 @@ from attrs import frozen
 
 from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
+from flowactor.levels import ATTEMPT_DETAILS, AWAITED_CLEANUP
 from flowactor.machine.failures import Failure, Frame
 
 WORKER_FACT: Final = "worker"
@@ -241,11 +242,11 @@ class Begin:
     level: int
     run_level: int
     original_run_id: str
-    cleanup_ms: int = since(8, default=0)
-    label: str = since(10, default="")
-    in_process: bool = since(10, default=False)
-    is_last_attempt: bool = since(10, default=False)
-    task: str = since(10, default="")
+    cleanup_ms: int = since(AWAITED_CLEANUP, default=0)
+    label: str = since(ATTEMPT_DETAILS, default="")
+    in_process: bool = since(ATTEMPT_DETAILS, default=False)
+    is_last_attempt: bool = since(ATTEMPT_DETAILS, default=False)
+    task: str = since(ATTEMPT_DETAILS, default="")
 
 
 @record(1302)

@@ -22,6 +22,7 @@ from flowactor.codec import records
 from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
+from flowactor.levels import ACCOUNTED_RETRIES, CHECKED_RETRIES
 from flowactor.protocol.requests import Ended
 from flowactor.storage.file_locks import FileLock
 
@@ -47,8 +48,8 @@ class CallBegun:
     command: Payload
     name: str
     arguments: Payload
-    is_handling: bool = since(9, default=False)
-    is_rerun: bool = since(10, default=False)
+    is_handling: bool = since(CHECKED_RETRIES, default=False)
+    is_rerun: bool = since(ACCOUNTED_RETRIES, default=False)
 
 
 @record(2004)

@@ -25,9 +25,9 @@ from attrs import evolve
 
 from flowactor.concurrency.bridge import AsyncioLoop, EventLoop, current_loop
 from flowactor.errors import Unavailable
+from flowactor.levels import ONLY_FAILURES_COUNT
 from flowactor.limits import WATCH_SECONDS
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import ONLY_FAILURES_COUNT
 from flowactor.steps.block_watch import BlockWatch, WatchedAsyncio, WatchedLoop, WatchedTrio
 from flowactor.steps.jobs import Job
 from flowactor.steps.loop_threads import scope_of

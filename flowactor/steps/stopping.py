@@ -33,9 +33,9 @@ from attrs import evolve, frozen
 
 from flowactor._support.python_exit import at_start_of_exit
 from flowactor.errors import Unavailable
+from flowactor.levels import ONLY_FAILURES_COUNT
 from flowactor.limits import LOOK_SECONDS
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import ONLY_FAILURES_COUNT
 from flowactor.steps.outcomes import Outcome
 from flowactor.workflow import StepCall, StepInfo, encode_failure
 

@@ -12,7 +12,7 @@ from attrs import frozen
 
 from flowactor.client.search import type_names
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, describe_version
-from flowactor.machine.level import RANGE_SEARCHES
+from flowactor.levels import RANGE_SEARCHES
 from flowactor.protocol.views import ClusterView
 from flowactor.web.visit import Visit
 

@@ -56,6 +56,7 @@ from flowactor.concurrency.bridge.event_loops import shielded
 from flowactor.concurrency.bridge.green_threads import refuse_starved_threads
 from flowactor.concurrency.bridge.inherited_context import InheritedContext
 from flowactor.errors import CallerError, ConfigurationError
+from flowactor.levels import WORKERS
 from flowactor.limits import (
     CONNECT_TIMEOUT_SECONDS,
     LEVEL,
@@ -68,7 +69,6 @@ from flowactor.limits import (
     WORKER_SLOTS,
     WORKER_SLOTS_MAX,
 )
-from flowactor.machine.level import WORKERS
 from flowactor.observability import EventSink, Observer, ignore
 from flowactor.ports import Clock, Connection, Entropy, Transport
 from flowactor.protocol.requests import Answer, Request

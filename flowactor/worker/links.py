@@ -26,7 +26,6 @@ import trio
 
 from flowactor.codec import records
 from flowactor.codec.changes.envelope import without_descriptions
-from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.forms import with_payloads
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import has_mock_clock
@@ -37,6 +36,7 @@ from flowactor.errors import (
     Refused,
     Unavailable,
 )
+from flowactor.levels import DESCRIBED_VALUES
 from flowactor.limits import (
     LINK_STABLE_SECONDS,
     LOOK_SECONDS,

@@ -45,15 +45,6 @@ from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.codec.old_wording import worded
-    from flowactor.codec.payloads.context import FAITHFUL_VALUES
-    from flowactor.machine.level import (
-        APP_ROLLBACKS,
-        DUE_TIMES_STAY,
-        ISOLATED_NODES,
-        KEY_LIMITS,
-        ONE_CRON,
-        SCHEDULE_BOUNDS,
-    )
     from flowactor.machine.values.failure_members import members_of
     from flowactor.workflow.app import App, built_in
     from flowactor.workflow.attributes import Retention, set_attributes
@@ -163,13 +154,6 @@ else:
     import_on_first_use()
 
 __all__ = [
-    "APP_ROLLBACKS",
-    "DUE_TIMES_STAY",
-    "FAITHFUL_VALUES",
-    "ISOLATED_NODES",
-    "KEY_LIMITS",
-    "ONE_CRON",
-    "SCHEDULE_BOUNDS",
     "Activated",
     "Activation",
     "ActorRef",

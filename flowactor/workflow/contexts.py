@@ -24,8 +24,8 @@ from flowactor.codec.payloads.context_envelope import (
     with_context,
 )
 from flowactor.errors import InvalidInput
+from flowactor.levels import CONTEXTS
 from flowactor.limits import CONTEXT_BYTES_MAX
-from flowactor.machine.level import CONTEXTS
 from flowactor.workflow.engine.context import ACTIVE
 
 CONTEXT: Final[ContextVar[Context]] = ContextVar("flowactor_context", default=NO_CONTEXT)

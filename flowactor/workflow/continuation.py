@@ -10,10 +10,9 @@ from functools import partial
 from typing import Final, Never, Protocol, TypeVar, TypeVarTuple, overload
 
 from flowactor.codec.changes.kept_fields import FieldWouldBeLost
-from flowactor.codec.payloads.context import NAMED_VALUES
 from flowactor.errors import WorkflowMisuse
+from flowactor.levels import CONTINUE_AS_NEW, CONTINUE_IN_NEW_VERSION, NAMED_VALUES
 from flowactor.machine.commands import ContinueAsNew
-from flowactor.machine.level import CONTINUE_IN_NEW_VERSION
 from flowactor.workflow.cancellation import ContinuedAsNew
 from flowactor.workflow.contexts import attach_context
 from flowactor.workflow.definition import DEFINITION
@@ -28,7 +27,7 @@ _NOT_ITS_RUN: Final = (
     "continue_as_new takes self.run and its arguments; start other workflows as children"
 )
 _MOVE_PATCH: Final = "flowactor.continue-in-new-version"
-_PAYLOAD_LEVEL: Final = 4
+_PAYLOAD_LEVEL: Final = CONTINUE_AS_NEW
 """The arguments are encoded in the form of the level that introduced continue-as-new."""
 
 

@@ -7,11 +7,11 @@ from attrs import evolve
 import flowactor as fa
 from flowactor.client.forks import planning
 from flowactor.client.forks.compensations import Compensations
+from flowactor.levels import LASTING_VERSIONS
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.clients.cluster_variables import Variables
 from flowactor.machine.forks.lineage import Lineage
 from flowactor.machine.interaction.updates import Updates
-from flowactor.machine.level import LASTING_VERSIONS
 from flowactor.machine.messages import starts
 from flowactor.machine.requests import ForkRun
 from flowactor.machine.rows.history import HistoryRows

@@ -7,6 +7,7 @@ from attrs import asdict, evolve, frozen
 import flowactor as fa
 from flowactor.codec.changes import envelope as description_envelope
 from flowactor.codec.payloads import context as payload_context
+from flowactor.levels import DESCRIBED_VALUES
 from flowactor.limits import LEVEL
 from flowactor.simulation.scenario import Scenario, Start
 from simulations import swarm
@@ -24,7 +25,7 @@ class _BeforeDescriptions(Scenario):
 
     def level_of(self, node: int, life: int) -> int:
         is_old = super().level_of(node, life) < LEVEL
-        return payload_context.DESCRIBED_VALUES - 1 if is_old else LEVEL
+        return DESCRIBED_VALUES - 1 if is_old else LEVEL
 
 
 @fa.workflow

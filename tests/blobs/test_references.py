@@ -12,7 +12,7 @@ from flowactor.cluster.workers.values import _reported_payload
 from flowactor.codec.blob_ids import find_blob_ids, is_shown_blob
 from flowactor.codec.json.api import from_api_json, to_api_json
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.context import BLOB_ADVICE
+from flowactor.levels import BLOB_ADVICE
 from flowactor.limits import LEVEL, PAYLOAD_BYTES_MAX
 
 BLOB = fa.Blob("fablob_" + "ab" * 16, 1234, "fablobkey_" + "5" * 64)

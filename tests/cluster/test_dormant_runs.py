@@ -14,6 +14,7 @@ from flowactor.cluster.runs import unloading
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.unloading import UnloadPolicy
 from flowactor.identity import slot_of
+from flowactor.levels import DORMANT_RUNS
 from flowactor.limits import (
     DEPLOY_SAMPLE_RUNS,
     IDLE_RUNS_MAX,
@@ -22,7 +23,7 @@ from flowactor.limits import (
     WAKES_AT_ONCE_MAX,
 )
 from flowactor.machine.dormancy.rules import Dormancy
-from flowactor.machine.level import DORMANT_RUNS, LEVEL
+from flowactor.machine.level import LEVEL
 from flowactor.observability.events import SnapshotInstalled
 from flowactor.placement.operations import CreateGroup
 from flowactor.protocol.problems import problems_of

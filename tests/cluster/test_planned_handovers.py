@@ -9,8 +9,8 @@ import trio
 
 import flowactor as fa
 from flowactor.identity import slot_of
+from flowactor.levels import PLANNED_HANDOVERS
 from flowactor.limits import DRAIN_SECONDS
-from flowactor.machine.level import PLANNED_HANDOVERS
 from flowactor.observability.events import StepsCutOff
 from flowactor.placement.operations import AbortMove, CreateGroup, MoveSlots
 from tests.cluster.harness import cluster

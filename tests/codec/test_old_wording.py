@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 import flowactor as fa
-from flowactor.codec.old_wording import OLD_PHRASES, PLAIN_WORDING
+from flowactor.codec.old_wording import OLD_PHRASES
+from flowactor.levels import PLAIN_WORDING
 from tests.workflow.driver import Driver
 
 

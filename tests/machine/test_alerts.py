@@ -5,12 +5,13 @@ from random import Random
 import pytest
 
 from flowactor.identity import ALERT_QUEUE, QUEUE_TYPE
+from flowactor.levels import FAILING_STEPS, FAILURE_HANDLERS
 from flowactor.limits import ALERT_BATCH_NS, ALERT_REPEAT_SECONDS, ALERTS_AT_ONCE_MAX, LEVEL
 from flowactor.machine.alerts.handlers import DeclareHandler, Handler
 from flowactor.machine.commands import CancelStep, FailRun
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.heartbeats import ReportProgress
-from flowactor.machine.level import FAILING_STEPS, FAILURE_HANDLERS, RaiseLevel
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import DrainNode, ParkRun
 from flowactor.machine.queues.declarations import Declare
 from flowactor.machine.queues.declared import Declaration

@@ -5,8 +5,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flowactor.identity import ACTOR_VERSION
+from flowactor.levels import VOTERS_DECIDE
 from flowactor.machine.alerts.handlers import DeclareHandler, Handler
-from flowactor.machine.level import VOTERS_DECIDE, RaiseLevel
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import AnnounceNode, ReportDisk
 from flowactor.machine.requests import StartRun
 from flowactor.machine.retention.attributes import DeclareRetention, Keep

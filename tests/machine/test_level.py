@@ -4,12 +4,13 @@ import pytest
 
 from flowactor.codec import records
 from flowactor.errors import StorageRefused
+from flowactor.levels import SIGNALS_BEFORE_THE_END
 from flowactor.limits import ENDS_REFUSED_MAX, LEVEL
 from flowactor.machine import Machine, OperationRefused, StepState
 from flowactor.machine.commands import CompleteRun
 from flowactor.machine.events import RunStarted
 from flowactor.machine.history import Closed
-from flowactor.machine.level import SIGNALS_BEFORE_THE_END, RaiseLevel
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import InboxRef
 from flowactor.machine.replies import Done, Ending, Rejected, RunStatus
 from flowactor.machine.requests import CancelRun, PauseRun, RetryRun, SignalRun, TerminateRun

@@ -4,8 +4,9 @@ from collections import Counter
 
 import pytest
 
+from flowactor.levels import BALANCED_OWNERS
 from flowactor.machine.commands import ArmTimer, CompleteRun
-from flowactor.machine.level import BALANCED_OWNERS, RaiseLevel
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.notices import OwnerBalanced
 from flowactor.machine.operations import DrainNode
 from flowactor.machine.requests import SignalRun, StartRun

@@ -2,9 +2,10 @@
 
 import pytest
 
+from flowactor.levels import PARKED_RUNS_RECOVER
 from flowactor.limits import SUSPICION_MAX
 from flowactor.machine import OperationRefused, Parking
-from flowactor.machine.level import PARKED_RUNS_RECOVER, RaiseLevel
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import AnnounceNode, DrainNode, ParkRun, RecoverRun, Suspect
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import PauseRun, ResumeRun, TerminateRun

@@ -3,12 +3,13 @@
 import pytest
 
 from flowactor.identity import UNIQUE_ID_PREFIX, slot_of
+from flowactor.levels import OUTBOX_SIGNALS, REPEATABLE_SIGNALS
 from flowactor.limits import ID_USES_SECONDS, LEVEL, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
 from flowactor.machine import TABLES
 from flowactor.machine.commands import CompleteRun, ContinueAsNew, Send
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.events import SignalReceived
-from flowactor.machine.level import OUTBOX_SIGNALS, REPEATABLE_SIGNALS, RaiseLevel
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.messages.kinds import SendSignal
 from flowactor.machine.migration import rows as migrated_rows
 from flowactor.machine.operations import OpenSession

@@ -5,7 +5,7 @@ message.
 import pytest
 
 from flowactor.codec.payloads.api import encode_exact
-from flowactor.codec.payloads.forms import EXACT_VALUES
+from flowactor.levels import EXACT_VALUES
 from flowactor.machine import Parking, RunClosed, RunOpened
 from flowactor.machine.commands import CompleteRun
 from flowactor.machine.entries import ClientOperation

@@ -6,10 +6,11 @@ from copy import copy
 import pytest
 
 from flowactor.codec import records
+from flowactor.levels import QUOTED_IDS
 from flowactor.limits import LEVEL, SUSPICION_MAX
 from flowactor.machine import Parking, RunParked
 from flowactor.machine.commands import CompleteRun
-from flowactor.machine.level import QUOTED_IDS, RaiseLevel
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import AnnounceNode, Suspect
 from flowactor.machine.owners.ownership import _crash_advice
 from flowactor.machine.replies import Done, RunStatus

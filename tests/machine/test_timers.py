@@ -6,12 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flowactor.levels import DUE_IN_PORTIONS
 from flowactor.limits import DUE_AT_ONCE_MAX
 from flowactor.machine import InboxGrew, RunClosed
 from flowactor.machine.commands import ArmTimer, CancelTimer, CompleteRun
 from flowactor.machine.events import TimerFired
 from flowactor.machine.execution.timers import DueKind, DueQueue
-from flowactor.machine.level import DUE_IN_PORTIONS, RaiseLevel
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import ParkRun, ReassignRuns
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import SignalRun

@@ -1,8 +1,9 @@
 """Stand-alone replicated variables."""
 
+from flowactor.levels import LASTING_VERSIONS
 from flowactor.machine import VariableChanged, VariableState
 from flowactor.machine.entries import ClientOperation
-from flowactor.machine.level import LASTING_VERSIONS, RaiseLevel
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.replies import Done, Written
 from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
 

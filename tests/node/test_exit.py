@@ -11,7 +11,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.machine.level import ONLY_FAILURES_COUNT
+from flowactor.levels import ONLY_FAILURES_COUNT
 from tests.cluster.harness import InlineDisk, TrioClock, cluster
 from tests.cluster.upgrading import upgrade
 from tests.cluster.wires import Wires

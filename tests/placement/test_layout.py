@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flowactor.machine.level import MACHINES
+from flowactor.levels import MACHINES
 from flowactor.placement.groups import follow_plan
 from flowactor.placement.operations import (
     AddMember,

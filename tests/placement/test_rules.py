@@ -3,8 +3,8 @@
 import pytest
 
 from flowactor.errors import StorageRefused
+from flowactor.levels import MOVES_AFTER_A_SPLIT
 from flowactor.limits import SLOTS
-from flowactor.machine.level import MOVES_AFTER_A_SPLIT
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement.machine import ManagementMachine
 from flowactor.placement.notices import (

@@ -10,10 +10,10 @@ from random import Random
 from attrs import Factory, define
 
 from flowactor.codec import records
+from flowactor.levels import MACHINES
 from flowactor.limits import SLOTS
 from flowactor.machine import MigrationPhase
 from flowactor.machine.entries import decode_batch, encode_batch
-from flowactor.machine.level import MACHINES
 from flowactor.machine.migration.operations import (
     ActivateSlots,
     ExpectSlots,

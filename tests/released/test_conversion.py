@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.machine.level import ROWID_TABLES
+from flowactor.levels import ROWID_TABLES
 from flowactor.storage.rowid_tables import has_rowid
 from tests.cluster.harness import cluster
 from tests.released.opening import opened, unpack

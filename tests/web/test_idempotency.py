@@ -12,8 +12,8 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.levels import FINGERPRINTS
 from flowactor.limits import LEVEL
-from flowactor.machine.values.fingerprints import FINGERPRINTS
 from tests.cluster.harness import cluster
 
 

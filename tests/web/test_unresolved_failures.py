@@ -4,7 +4,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.machine.level import UNRESOLVED_FAILURES
+from flowactor.levels import UNRESOLVED_FAILURES
 from tests.cluster.harness import cluster
 from tests.web.clocks import page_clock
 from tests.web.reading import get, links, section, words

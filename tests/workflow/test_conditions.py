@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 import flowactor as fa
-from flowactor.machine.level import CONDITIONS_ONE_BY_ONE, EDGE_DURATIONS
+from flowactor.levels import CONDITIONS_ONE_BY_ONE, EDGE_DURATIONS
 from tests.workflow.driver import Driver
 from tests.workflow.flows import echo
 

@@ -9,7 +9,7 @@ import pytest
 
 import flowactor as fa
 from flowactor.client.connection.options import checked_options
-from flowactor.codec.payloads.context import FAITHFUL_VALUES
+from flowactor.levels import FAITHFUL_VALUES
 from tests.workflow.driver import Driver
 
 LONG: dict[str, Any] = {

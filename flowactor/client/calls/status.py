@@ -5,7 +5,7 @@ from attrs import evolve
 
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.concurrency import single_error
-from flowactor.machine.level import WORKERS
+from flowactor.levels import WORKERS
 from flowactor.protocol.key_views import DescribeKeys, KeysView
 from flowactor.protocol.requests import Answer, DescribeCluster
 from flowactor.protocol.views import ClusterView

@@ -28,8 +28,8 @@ from flowactor.client.forks.planning import (
 from flowactor.client.selection import Selection
 from flowactor.errors import Refused
 from flowactor.identity import StepKey
+from flowactor.levels import ACCOUNTED_RETRIES
 from flowactor.machine.events import CallRole, EarlierCall
-from flowactor.machine.level import ACCOUNTED_RETRIES
 
 T = TypeVar("T")
 

@@ -21,13 +21,13 @@ from attrs import evolve
 from flowactor.client.forks.compensations import Compensations
 from flowactor.client.forks.effects import ForkPoint
 from flowactor.identity import RunId, StepKey
+from flowactor.levels import RESUMED_STEPS
 from flowactor.machine.commands import CancelStep, ScheduleStep
 from flowactor.machine.events import Forked, RunStarted, StepCompleted, StepEnded
 from flowactor.machine.execution.call_identities import key_prefix_of
 from flowactor.machine.forks.plan import ForkPlan
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
 from flowactor.machine.interaction.checkpoints import digest_of_arguments
-from flowactor.machine.level import RESUMED_STEPS
 from flowactor.workflow import Activated
 
 

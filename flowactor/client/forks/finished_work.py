@@ -50,6 +50,7 @@ from flowactor.client.forks.effects import ForkPoint, RecordedEffect, effects_in
 from flowactor.codec.payloads.compact_form import comparable
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.identity import RunId, StepKey, describe_key
+from flowactor.levels import CHECKED_RETRIES, REUSED_CALLS
 from flowactor.machine.commands import (
     CallNote,
     CancelStep,
@@ -74,7 +75,6 @@ from flowactor.machine.events import (
 from flowactor.machine.execution.call_identities import key_prefix_of
 from flowactor.machine.forks.failed_calls import failed_calls
 from flowactor.machine.history import Checkpoint
-from flowactor.machine.level import CHECKED_RETRIES, REUSED_CALLS
 from flowactor.machine.messages.kinds import (
     AwaitEnd,
     SendUpdate,

@@ -27,14 +27,10 @@ from attrs import evolve
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.finished_work import RunWork, names_of
 from flowactor.identity import RunId, StepKey
+from flowactor.levels import STABLE_KEYS
 from flowactor.machine.commands import CancelStep, ScheduleStep
 from flowactor.machine.events import EarlierCall, Forked, KeptKey, RunEvent, RunStarted, StepEnded
-from flowactor.machine.execution.call_identities import (
-    STABLE_KEYS,
-    digest_of,
-    key_of_step,
-    key_prefix_of,
-)
+from flowactor.machine.execution.call_identities import digest_of, key_of_step, key_prefix_of
 from flowactor.machine.forks.lineage import key_sources
 from flowactor.machine.forks.plan import ForkPlan
 from flowactor.workflow.engine.replay import unread_events

@@ -76,6 +76,7 @@ from flowactor.codec.records import encode
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import AlreadyExists, InvalidInput, NotFound
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, TimerKey, describe_key
+from flowactor.levels import FAITHFUL_FORKS
 from flowactor.limits import FORK_BYTES_MAX
 from flowactor.machine import commands, events
 from flowactor.machine.commands import CreatePromise, FailRun, ScheduleStep, Send
@@ -86,7 +87,6 @@ from flowactor.machine.forks.failed_calls import call_failed_by, failed_calls, r
 from flowactor.machine.forks.plan import ForkedFrom, ForkPlan, KeptActivation, without_earlier
 from flowactor.machine.forks.plan_values import packed
 from flowactor.machine.history import Arrived, Held, Opened, Released
-from flowactor.machine.level import FAITHFUL_FORKS
 from flowactor.machine.messages.kinds import (
     AwaitEnd,
     SendCancel,

@@ -16,6 +16,7 @@ from attrs import evolve
 from flowactor.codec.payloads.input_shape import excess_in_frame
 from flowactor.codec.records import encode
 from flowactor.errors import FlowactorError, MalformedDataError, Unavailable
+from flowactor.levels import OVERLOAD_RETRIES, TRACEBACKS
 from flowactor.limits import (
     CLIENT_ANSWER_BYTES_MAX,
     CLIENT_REQUESTS_MAX,
@@ -24,7 +25,6 @@ from flowactor.limits import (
     FRAME_BYTES_MAX,
     LEVEL,
 )
-from flowactor.machine.level import OVERLOAD_RETRIES, TRACEBACKS
 from flowactor.machine.replies import Rejected
 from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import Observer

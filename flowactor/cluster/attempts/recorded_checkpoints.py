@@ -13,9 +13,9 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.large_sealing import RunBySize
 from flowactor.codec.sealing import is_sealed, plain_size
 from flowactor.errors import InvalidInput, Refused, UnsealError
+from flowactor.levels import STEP_CHECKPOINTS
 from flowactor.machine.history import Checkpoint
 from flowactor.machine.interaction.checkpoints import digest_of_arguments
-from flowactor.machine.level import STEP_CHECKPOINTS
 from flowactor.machine.state import PendingStep, RunState
 from flowactor.machine.values.sealed_records import opened
 from flowactor.steps.reports import CheckpointPage

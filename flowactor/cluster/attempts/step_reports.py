@@ -26,17 +26,16 @@ from flowactor.cluster.runs.earlier_values import EarlierValues
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.user_code import UserCode
 from flowactor.codec.changes.envelope import without_descriptions
-from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.forms import with_payloads
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.errors import UnsealError
 from flowactor.identity import RunId, StepKey
+from flowactor.levels import DESCRIBED_VALUES, FAILING_STEPS
 from flowactor.limits import DELTA_BYTES_MIN, NANOSECONDS
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgress
-from flowactor.machine.level import FAILING_STEPS
 from flowactor.machine.operations import FailAttempt, KeepResult, ReturnSlot
 from flowactor.machine.state import RunState, StepState
 from flowactor.machine.values.sealed_records import plain_bytes, sealed

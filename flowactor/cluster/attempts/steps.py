@@ -56,12 +56,12 @@ from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut, UnsealError
 from flowactor.identity import GroupId, RunId, StepKey, describe_key
+from flowactor.levels import TRACEBACKS, UPDATES
 from flowactor.limits import LOOK_SECONDS, NANOSECONDS, STEP_GRACE_SECONDS
 from flowactor.machine.events import KeptKey
 from flowactor.machine.execution.call_identities import key_of_step
 from flowactor.machine.execution.steps import outcome_unknown, wait_after_ns
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import TRACEBACKS, UPDATES
 from flowactor.machine.state import PendingStep, RunState
 from flowactor.observability.events import (
     AttemptFailed,

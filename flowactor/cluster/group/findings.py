@@ -29,6 +29,7 @@ from flowactor.codec.sealing import Sealer
 from flowactor.codec.truncation import shortened
 from flowactor.errors import InvalidInput, RetryAfter, UnsealError
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, SCHEDULE_TYPE, RunId, actor_of
+from flowactor.levels import APP_ROLLBACKS
 from flowactor.limits import (
     ACTOR_PAGE_ROWS,
     FINDINGS_MAX,
@@ -42,7 +43,6 @@ from flowactor.machine import Machine
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, PAST_ALL, ActorRows, reminder_key
 from flowactor.machine.dormancy.index import FailingWith, OfVersion
 from flowactor.machine.forks.decisions import doubtful_call
-from flowactor.machine.level import APP_ROLLBACKS
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.queues.scheduled_times import time_in_id
 from flowactor.machine.queues.watch import ADMITTED

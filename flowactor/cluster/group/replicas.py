@@ -31,10 +31,10 @@ from flowactor.codec.records import decode, encode
 from flowactor.concurrency import TURN, Promise
 from flowactor.errors import StorageError, StorageFull
 from flowactor.identity import GroupId, NodeId
+from flowactor.levels import ROWID_TABLES
 from flowactor.limits import RESEND_SECONDS
 from flowactor.machine import ALL_SLOTS, Machine, MoveWentOn
 from flowactor.machine import TABLES as EXECUTION_TABLES
-from flowactor.machine.level import ROWID_TABLES
 from flowactor.observability.events import Observer, Recovered
 from flowactor.placement.machine import ManagementMachine
 from flowactor.placement.reconciler import OpenReplica

@@ -33,6 +33,7 @@ from flowactor.codec.records import encode, join
 from flowactor.concurrency import TURN, Promise
 from flowactor.errors import InvalidInput, Refused, Unavailable, WorldError
 from flowactor.identity import NodeId
+from flowactor.levels import DISK_MARKS
 from flowactor.limits import (
     BEAT_SECONDS,
     CONNECT_TIMEOUT_SECONDS,
@@ -43,7 +44,6 @@ from flowactor.limits import (
 from flowactor.observability.events import ForeignCluster, LinkDown, LinkUp, Observer
 from flowactor.ports import Connection, Transport
 from flowactor.protocol.peer_messages import (
-    MARKS_LEVEL,
     GroupMessage,
     Heartbeat,
     Marked,
@@ -188,7 +188,7 @@ class PeerConnections:
         encoded = encode(marked)
         for link in self._links.values():
             is_chosen = to is None or link.peer in to
-            if is_chosen and link.connection is not None and link.level >= MARKS_LEVEL:
+            if is_chosen and link.connection is not None and link.level >= DISK_MARKS:
                 link.outbox.put(encoded)
 
     def connected(self, peer: NodeId) -> bool:

@@ -8,8 +8,8 @@ from typing import Final
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec.records import encode
 from flowactor.identity import NodeId
+from flowactor.levels import FULL_DISKS
 from flowactor.limits import DISK_RESERVE_BYTES_MAX, RESEND_SECONDS, TICK_SECONDS
-from flowactor.machine.level import FULL_DISKS
 from flowactor.machine.operations import ReportDisk
 from flowactor.observability.events import Observer, StorageFailed
 from flowactor.protocol.disk_space import FREE_SPACE, DiskSpace

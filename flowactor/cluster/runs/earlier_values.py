@@ -52,9 +52,9 @@ from flowactor.codec.similar_values import (
 )
 from flowactor.errors import Unavailable, UnsealError
 from flowactor.identity import ACTOR_VERSION, RunId
+from flowactor.levels import DELTAS, VALUES_IN_PARTS
 from flowactor.limits import DELTA_BYTES_MIN, OPERATION_BYTES_MAX
 from flowactor.machine.interaction.heartbeats import ReportProgress
-from flowactor.machine.level import DELTAS, VALUES_IN_PARTS
 from flowactor.machine.operations import Advance
 from flowactor.machine.requests import ImportRun
 from flowactor.machine.values.record_values import Conversion, converted

@@ -13,6 +13,7 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.user_code import Activate, Activated
 from flowactor.codec.sealing import plain_size
 from flowactor.identity import StepKey
+from flowactor.levels import ENDLESS_LOOPS_FAIL
 from flowactor.limits import (
     ACTIVATION_BYTES_MAX,
     ACTOR_MESSAGES_MAX,
@@ -31,7 +32,7 @@ from flowactor.machine.events import (
     is_actor_message,
 )
 from flowactor.machine.execution.advance import level_of
-from flowactor.machine.level import ENDLESS_LOOPS_FAIL, awaits_level
+from flowactor.machine.level import awaits_level
 from flowactor.machine.operations import Consumed, InboxRef
 from flowactor.machine.state import RunState
 

@@ -40,21 +40,14 @@ from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.catching_up import CatchUp
 from flowactor.codec.changes.envelope import without_descriptions
-from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.forms import with_payloads
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import GroupId, NodeId
-from flowactor.limits import (
-    LEVEL,
-    NANOSECONDS,
-    RESEND_SECONDS,
-    TICK_SECONDS,
-)
-from flowactor.machine.alerts.handlers import DeclareHandler, Handler
-from flowactor.machine.level import (
+from flowactor.levels import (
     APP_ROLLBACKS,
+    DESCRIBED_VALUES,
     FAILURE_HANDLERS,
     KEY_LIMITS,
     KEYED_ACTORS,
@@ -62,8 +55,15 @@ from flowactor.machine.level import (
     REVISED_SCHEDULES,
     SEALED_VALUES,
     SUSPECTS,
-    RaiseLevel,
 )
+from flowactor.limits import (
+    LEVEL,
+    NANOSECONDS,
+    RESEND_SECONDS,
+    TICK_SECONDS,
+)
+from flowactor.machine.alerts.handlers import DeclareHandler, Handler
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import AnnounceNode, ReassignRuns
 from flowactor.machine.queues.declarations import Declare, DeclareApp
 from flowactor.machine.retention.attributes import DeclareRetention

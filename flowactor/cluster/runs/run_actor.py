@@ -85,6 +85,7 @@ from flowactor.codec.records import as_string, encode
 from flowactor.concurrency import Mailbox, MailboxClosed
 from flowactor.errors import Overloaded, Unavailable, UnsealError
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, describe_key
+from flowactor.levels import IDLE_STEPS_LEAVE_QUEUES, PARKED_RUNS_RECOVER
 from flowactor.limits import (
     CODE_TRIES_MAX,
     DISK_RESERVE_RESULT_BYTES_MAX,
@@ -98,7 +99,6 @@ from flowactor.machine.events import StepCompleted
 from flowactor.machine.execution.advance import Terminal, is_overtaken, leaves_signals
 from flowactor.machine.failures import CLEANED_UP
 from flowactor.machine.forks.decisions import doubtful_call
-from flowactor.machine.level import IDLE_STEPS_LEAVE_QUEUES, PARKED_RUNS_RECOVER
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
 from flowactor.machine.operations import (
     Advance,

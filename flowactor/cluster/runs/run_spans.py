@@ -18,8 +18,9 @@ from attrs import evolve
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.workers.remote_attempts import RemoteAttempt
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
+from flowactor.levels import TRACES
 from flowactor.machine.commands import ContinueAsNew, MarkPatch
-from flowactor.machine.execution.traces import TRACES, TraceContext
+from flowactor.machine.execution.traces import TraceContext
 from flowactor.machine.failures import Failure
 from flowactor.machine.messages.kinds import SendCancel, SendSignal, SendTerminate, SendUpdate
 from flowactor.machine.notices import Advanced, MessageSent, Notice, RunClosed

@@ -28,6 +28,7 @@ from attrs import frozen
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec.records import encode
 from flowactor.identity import NodeId, RunId
+from flowactor.levels import DORMANT_RUNS
 from flowactor.limits import (
     BACKLOG_UNLOADS_PER_TICK,
     CHEAP_REPLAY_ACTIVATIONS,
@@ -41,7 +42,6 @@ from flowactor.limits import (
     WAITING_RUNS_KEPT_PER_VOTER,
     WAITING_RUNS_PER_VOTER,
 )
-from flowactor.machine.level import DORMANT_RUNS
 from flowactor.machine.operations import UnloadRuns
 from flowactor.machine.state import RunState
 from flowactor.workflow import App

@@ -30,7 +30,6 @@ from flowactor.cluster.service.revealing import placeholder
 from flowactor.cluster.user_code import CodeSource, UserCode, query_rows
 from flowactor.codec import records
 from flowactor.codec.payloads.api import adopted_arguments, decode_payload, encode_payload
-from flowactor.codec.payloads.context import NAMED_VALUES
 from flowactor.codec.payloads.context_envelope import context_of, with_context
 from flowactor.codec.payloads.guard import caller_role
 from flowactor.codec.sealing import plain_size
@@ -44,12 +43,12 @@ from flowactor.identity import (
     actor_of,
     slot_of,
 )
+from flowactor.levels import KEYED_ACTORS, NAMED_VALUES
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, RESEND_SECONDS
 from flowactor.machine import Machine, RunState
 from flowactor.machine.actors.failed_messages import KeptMessage
 from flowactor.machine.actors.rows import REMINDER, StatePage
 from flowactor.machine.events import Reminder, ReplyReceived, SignalReceived, handler_name
-from flowactor.machine.level import KEYED_ACTORS
 from flowactor.machine.requests import RunControl, SignalRun, SkipMessage, UpdateRun
 from flowactor.machine.runs.inbox import waiting_signals
 from flowactor.machine.values.sealed_records import plain_bytes

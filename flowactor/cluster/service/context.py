@@ -53,6 +53,7 @@ from flowactor.identity import (
     describe_types,
     describe_version,
 )
+from flowactor.levels import CONTEXTS, SEARCHABLE_CONTEXTS
 from flowactor.limits import (
     LARGE_BYTES_MIN,
     LOOK_SECONDS,
@@ -62,7 +63,6 @@ from flowactor.limits import (
 )
 from flowactor.machine.clients.sessions import is_expired
 from flowactor.machine.entries import ClientOperation
-from flowactor.machine.level import CONTEXTS, SEARCHABLE_CONTEXTS
 from flowactor.machine.messages.operations import Lane
 from flowactor.machine.operations import OpenSession, WakeRuns
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS

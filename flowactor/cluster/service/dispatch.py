@@ -25,7 +25,7 @@ from flowactor.cluster.service.context import (
     handler_table,
 )
 from flowactor.errors import Unavailable
-from flowactor.machine.level import SEALED_VALUES
+from flowactor.levels import SEALED_VALUES
 from flowactor.machine.values.record_values import holds_values
 from flowactor.protocol.requests import Answer, Body, ClusterRequest, Read, Request
 

@@ -46,12 +46,12 @@ from flowactor.errors import (
     UpdateFailed,
 )
 from flowactor.identity import RunId, describe_version
+from flowactor.levels import UPDATES
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 from flowactor.machine import Machine
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.updates import PendingUpdate
-from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Done, Rejected, RunStatus
 from flowactor.machine.requests import SettlePromise, SignalRun, UpdateRun
 from flowactor.machine.requests.update import same_update

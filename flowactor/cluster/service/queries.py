@@ -49,8 +49,8 @@ from flowactor.codec.sealing import HEAD
 from flowactor.concurrency import Promise
 from flowactor.errors import InvalidInput, NotFound, StorageError, Unavailable
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey
+from flowactor.levels import EXPLAINED_WAITS, REPEATABLE_CANCELLATIONS, TASK_NAMES, WORKERS
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
-from flowactor.machine.level import EXPLAINED_WAITS, REPEATABLE_CANCELLATIONS, TASK_NAMES, WORKERS
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.machine.values.record_values import Conversion, converted
 from flowactor.machine.values.sealed_failures import names_a_key

@@ -29,11 +29,11 @@ from flowactor.codec import records
 from flowactor.codec.sealing import plain_size
 from flowactor.errors import DeterminismViolation, InvalidInput
 from flowactor.identity import NodeId, SessionId
+from flowactor.levels import COPIED_DELTAS, QUEUE_APART
 from flowactor.limits import BULK_KEPT_SECONDS, DELTA_BYTES_MIN, NANOSECONDS
 from flowactor.machine.commands import FailRun, ScheduleStep, Send
 from flowactor.machine.forks.failed_calls import failed_calls, repair_advice
 from flowactor.machine.forks.plan_values import PlanValues, packed, plain_values
-from flowactor.machine.level import COPIED_DELTAS, QUEUE_APART
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import ForkRun, ImportRun, StartRun

@@ -14,8 +14,8 @@ from flowactor.errors import (
     Unavailable,
 )
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES
+from flowactor.levels import WORKERS
 from flowactor.limits import LONG_HISTORY_EVENTS
-from flowactor.machine.level import WORKERS
 from flowactor.machine.state import RunSummary, StepState
 from flowactor.protocol.requests import (
     Answer,

@@ -36,13 +36,14 @@ from flowactor.errors import (
     UnsealError,
 )
 from flowactor.identity import ACTOR_VERSION, NodeId
+from flowactor.levels import FINGERPRINTS
 from flowactor.limits import CHEAP_REPLAY_ACTIVATIONS, LARGE_BYTES_MIN, START_WAIT_SECONDS_MAX
 from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Ending, Moved, Rejected, RunStatus, Started
 from flowactor.machine.requests import CancelOnce, ClaimRetry, RunControl, SignalRun, StartRun
 from flowactor.machine.state import RunSummary
-from flowactor.machine.values.fingerprints import FINGERPRINTS, fingerprint_of
+from flowactor.machine.values.fingerprints import fingerprint_of
 from flowactor.protocol import validation
 from flowactor.protocol.requests import (
     Answer,

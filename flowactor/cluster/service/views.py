@@ -21,6 +21,7 @@ from flowactor.identity import (
     describe_key,
     slot_of,
 )
+from flowactor.levels import FORK_STATUSES, IMPORTS
 from flowactor.limits import (
     ACTOR_PAGE_ROWS,
     CHILDREN_SHOWN_MAX,
@@ -35,7 +36,7 @@ from flowactor.machine.events import (
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import RunDetails
 from flowactor.machine.interaction.promises import token_of
-from flowactor.machine.level import IMPORTS, level_awaited
+from flowactor.machine.level import level_awaited
 from flowactor.machine.messages.kinds import describe_message
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 from flowactor.machine.replies import RunStatus
@@ -49,7 +50,7 @@ from flowactor.protocol.calls import (
 )
 from flowactor.protocol.family import ChildView, FamilyView, MessageView
 from flowactor.protocol.repair_views import RepairView
-from flowactor.protocol.run_views import CANCELLING, FORK_STATUSES, RunView, StepView
+from flowactor.protocol.run_views import CANCELLING, RunView, StepView
 from flowactor.workflow import (
     message_of,
 )

@@ -21,10 +21,10 @@ from flowactor.cluster.user_code.interface import (
 )
 from flowactor.errors import DeterminismViolation
 from flowactor.identity import BUILT_IN_TYPES
+from flowactor.levels import RECORDED_READINGS
 from flowactor.machine.actors.rows import StatePage
 from flowactor.machine.commands import ScheduleStep
 from flowactor.machine.execution.call_identities import digest_of
-from flowactor.machine.level import RECORDED_READINGS
 from flowactor.machine.operations import Advance
 from flowactor.machine.values.record_values import converted_rows
 from flowactor.machine.values.sealed_records import opening

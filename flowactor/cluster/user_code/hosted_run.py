@@ -54,12 +54,12 @@ from flowactor.errors import (
     by_code,
 )
 from flowactor.identity import StepKey
+from flowactor.levels import RECORDED_READINGS, SEARCHABLE_CONTEXTS
 from flowactor.machine.commands import Command, ScheduleStep, Send
 from flowactor.machine.entries import encode_kept
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
 from flowactor.machine.history import HistoryRecord
-from flowactor.machine.level import RECORDED_READINGS, SEARCHABLE_CONTEXTS
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.values.record_values import Conversion, converted

@@ -32,10 +32,10 @@ from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads.api import with_parameters
 from flowactor.errors import FlowactorError, InvalidInput
 from flowactor.identity import ACTOR_VERSION, actor_of
+from flowactor.levels import COMPLETED_CALLS
 from flowactor.limits import FILLED_BYTES_MAX
 from flowactor.machine import Machine
 from flowactor.machine.commands import Command, Send
-from flowactor.machine.level import COMPLETED_CALLS
 from flowactor.machine.messages.kinds import Postpone, SendSignal, StartChild
 from flowactor.machine.values.input_digests import input_digest
 from flowactor.workflow import App, Signature, WorkflowDefinition

@@ -49,7 +49,6 @@ from flowactor.cluster.workers.remote_attempts import CountAttempt, RemoteAttemp
 from flowactor.cluster.workers.values import value_bytes
 from flowactor.codec import records
 from flowactor.codec.changes.envelope import without_descriptions
-from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.forms import with_payloads
 from flowactor.codec.payloads.input_shape import excess_in_frame
 from flowactor.codec.truncation import shortened
@@ -61,6 +60,7 @@ from flowactor.errors import (
     Unavailable,
 )
 from flowactor.identity import NodeId
+from flowactor.levels import AGENT_KEYS, DESCRIBED_VALUES, STEP_HOLDERS
 from flowactor.limits import (
     CONNECT_TIMEOUT_SECONDS,
     FRAME_BYTES_MAX,
@@ -81,7 +81,6 @@ from flowactor.limits import (
     WORKER_SLOTS_MAX,
 )
 from flowactor.machine.failures import LogLine
-from flowactor.machine.level import AGENT_KEYS, STEP_HOLDERS
 from flowactor.observability.events import Observer, WorkerJoined, WorkerLeft, WorkerOutdated
 from flowactor.ports import Connection
 from flowactor.protocol.worker_views import LabelView, WorkersView, WorkerView, summed_up

@@ -50,6 +50,7 @@ from flowactor.errors import (
     Refused,
     WorkerLost,
 )
+from flowactor.levels import AWAITED_CLEANUP, STEP_CHECKPOINTS, TASKS
 from flowactor.limits import (
     CHECKPOINTS_BYTES_MAX,
     FRAMES_INNER_MAX,
@@ -59,7 +60,6 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import AWAITED_CLEANUP, STEP_CHECKPOINTS, TASKS
 from flowactor.protocol.workers import (
     JSON,
     Begin,

@@ -22,12 +22,13 @@ from flowactor.codec.changes.envelope import split_description
 from flowactor.codec.json.api import from_api_json, to_api_json
 from flowactor.codec.json.numbers import with_plain_floats
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.context import COMPACT_VALUES, blob_advice
+from flowactor.codec.payloads.context import blob_advice
 from flowactor.codec.payloads.guard import with_work_limit
 from flowactor.codec.payloads.types import TypeMismatch
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.codec.truncation import shortened
 from flowactor.errors import InvalidInput, MalformedDataError
+from flowactor.levels import COMPACT_VALUES, TASKS
 from flowactor.limits import (
     FAILURE_BYTES_MAX,
     HEARTBEAT_BYTES_MAX,
@@ -38,7 +39,6 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import TASKS
 from flowactor.machine.values.failure_members import members_of
 from flowactor.protocol.workers import Raised, Report, SaveCheckpoint
 from flowactor.steps import Outcome

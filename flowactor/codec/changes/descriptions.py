@@ -75,7 +75,6 @@ from flowactor.codec.changes.classes import Names, names_of
 from flowactor.codec.changes.envelope import tail_of
 from flowactor.codec.changes.members import Token, tokens_of
 from flowactor.codec.json.untyped import VALUE_KEY
-from flowactor.codec.payloads.context import DESCRIBED_VALUES, NAMED_VALUES
 from flowactor.codec.payloads.converter_registry import Converter, converter_of
 from flowactor.codec.payloads.encoder import is_large_enum
 from flowactor.codec.payloads.fields import (
@@ -114,6 +113,7 @@ from flowactor.codec.payloads.types import (
     tag_of,
     type_name,
 )
+from flowactor.levels import DESCRIBED_VALUES, NAMED_VALUES
 from flowactor.limits import DESCRIPTION_ITEMS_MAX, LEVEL
 
 OBJECT: Final = "object"

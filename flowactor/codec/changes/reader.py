@@ -90,12 +90,7 @@ from flowactor.codec.changes.differences import note_dropped, note_filled, note_
 from flowactor.codec.changes.kept_fields import Kept
 from flowactor.codec.changes.members import Token, is_left_to_enum, member_for, token_of
 from flowactor.codec.json.untyped import VALUE_KEY
-from flowactor.codec.payloads.context import (
-    CALL,
-    DESCRIBED_VALUES,
-    UNCONVERTED_VALUES,
-    level_in_effect,
-)
+from flowactor.codec.payloads.context import CALL, level_in_effect
 from flowactor.codec.payloads.converter_registry import CONVERTERS, has_converter, is_converted
 from flowactor.codec.payloads.decoder import Decode, Reader
 from flowactor.codec.payloads.fields import cattrs_overrides
@@ -133,6 +128,7 @@ from flowactor.codec.payloads.types import (
     same_name,
     type_name,
 )
+from flowactor.levels import DESCRIBED_VALUES, UNCONVERTED_VALUES
 from flowactor.limits import LEVEL
 
 _ARRAY_CLASSES: Final[dict[str, type]] = {

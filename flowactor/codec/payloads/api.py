@@ -83,26 +83,13 @@ from flowactor.codec.json.untyped import from_json_form, to_json_form
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import numpy_values
 from flowactor.codec.payloads.compact_form import comparable, expanded, may_have_short_models
-from flowactor.codec.payloads.context import (
-    ACTIVE,
-    CALL,
-    COMPACT_VALUES,
-    DESCRIBED_VALUES,
-    FAITHFUL_VALUES,
-    KEPT_FIELDS,
-    NAMED_VALUES,
-    NUMPY_VALUES,
-    STEP_INFO,
-    blob_advice,
-    level_in_effect,
-)
+from flowactor.codec.payloads.context import ACTIVE, CALL, STEP_INFO, blob_advice, level_in_effect
 from flowactor.codec.payloads.context_envelope import context_of, with_context, without_context
 from flowactor.codec.payloads.declared_classes import declare
 from flowactor.codec.payloads.decoder import from_wire
 from flowactor.codec.payloads.encoder import locate, to_wire
 from flowactor.codec.payloads.forms import (
     DEPTH_MAX,
-    EXACT_VALUES,
     LEFT_OUT_NAME,
     NO_FIRST_FORM,
     Stored,
@@ -123,6 +110,15 @@ from flowactor.codec.shortcuts.readers import reader_of
 from flowactor.codec.shortcuts.writers import writer_of
 from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, UnencodableValue, WorkflowMisuse
+from flowactor.levels import (
+    COMPACT_VALUES,
+    DESCRIBED_VALUES,
+    EXACT_VALUES,
+    FAITHFUL_VALUES,
+    KEPT_FIELDS,
+    NAMED_VALUES,
+    NUMPY_VALUES,
+)
 from flowactor.limits import LEVEL, PAYLOAD_BYTES_MAX
 
 T = TypeVar("T")

@@ -65,7 +65,7 @@ from flowactor.codec.json.numbers import (
 )
 from flowactor.codec.json.untyped import VALUE_KEY, without_types
 from flowactor.codec.payloads import numpy_values
-from flowactor.codec.payloads.context import CALL, NAMED_VALUES, UNCONVERTED_VALUES, level_in_effect
+from flowactor.codec.payloads.context import CALL, level_in_effect
 from flowactor.codec.payloads.converter_registry import (
     CONVERTERS,
     Converter,
@@ -157,6 +157,7 @@ from flowactor.codec.payloads.types import (
 )
 from flowactor.codec.payloads.value_classes import announce
 from flowactor.codec.truncation import shown
+from flowactor.levels import NAMED_VALUES, UNCONVERTED_VALUES
 from flowactor.limits import LEVEL
 
 Decode = Callable[[Any, Any], Any]

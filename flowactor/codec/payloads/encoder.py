@@ -53,16 +53,7 @@ from flowactor._support.lazy_annotations import required_keys
 from flowactor.codec.cbor import FrozenMap
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import numpy_values
-from flowactor.codec.payloads.context import (
-    CALL,
-    CONVERTER_ADVICE,
-    DESCRIBED_VALUES,
-    FAITHFUL_VALUES,
-    NAMED_VALUES,
-    NUMPY_VALUES,
-    UNCONVERTED_VALUES,
-    level_in_effect,
-)
+from flowactor.codec.payloads.context import CALL, level_in_effect
 from flowactor.codec.payloads.converter_registry import (
     CONVERTERS,
     Converter,
@@ -129,6 +120,14 @@ from flowactor.codec.payloads.types import (
     unfrozen,
 )
 from flowactor.codec.truncation import shown
+from flowactor.levels import (
+    CONVERTER_ADVICE,
+    DESCRIBED_VALUES,
+    FAITHFUL_VALUES,
+    NAMED_VALUES,
+    NUMPY_VALUES,
+    UNCONVERTED_VALUES,
+)
 
 Encode = Callable[[Any], Any]
 

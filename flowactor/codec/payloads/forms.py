@@ -39,10 +39,6 @@ from flowactor.codec.changes.envelope import without_description
 
 T = TypeVar("T")
 
-EXACT_VALUES: Final = 3
-"""From this level on payloads have the exact form. A run keeps the form of the level at which it
-started.
-"""
 
 OBJECT_TAG: Final = 27
 """Registered as "object with a type name and arguments"."""

@@ -38,13 +38,7 @@ from flowactor.codec.changes.classes import with_current_names
 from flowactor.codec.json.numbers import with_plain_floats
 from flowactor.codec.json.untyped import without_types
 from flowactor.codec.payloads import bounded_models
-from flowactor.codec.payloads.context import (
-    CALL,
-    DESCRIBED_VALUES,
-    FAITHFUL_VALUES,
-    UNCONVERTED_VALUES,
-    level_in_effect,
-)
+from flowactor.codec.payloads.context import CALL, level_in_effect
 from flowactor.codec.payloads.forms import (
     ARRAYS,
     NO_FIRST_FORM,
@@ -62,6 +56,7 @@ from flowactor.codec.payloads.guard import (
 )
 from flowactor.codec.payloads.input_work import FAILED_ATTEMPT, MODEL_FIELDS
 from flowactor.codec.payloads.types import BUILTIN, TypeMismatch, inside, type_name
+from flowactor.levels import DESCRIBED_VALUES, FAITHFUL_VALUES, UNCONVERTED_VALUES
 from flowactor.limits import LEVEL
 
 Hook = Callable[[Any], Callable[[Any], Any]]

@@ -23,11 +23,12 @@ from typing import Any, Final
 
 from cbor2 import CBORTag, dumps
 
-from flowactor.codec.payloads.context import CALL, NUMPY_VALUES, level_in_effect
+from flowactor.codec.payloads.context import CALL, level_in_effect
 from flowactor.codec.payloads.forms import ARRAYS, NO_FIRST_FORM, annotated
 from flowactor.codec.payloads.guard import check_expansion
 from flowactor.codec.payloads.types import TypeMismatch, origin_of, type_name
 from flowactor.codec.truncation import shown
+from flowactor.levels import NUMPY_VALUES
 from flowactor.limits import PAYLOAD_BYTES_MAX
 
 ARRAY: Final = "numpy.ndarray"

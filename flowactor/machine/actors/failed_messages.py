@@ -27,9 +27,10 @@ from attrs import evolve, frozen
 from flowactor.codec import records
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
+from flowactor.levels import STABLE_KEYS
 from flowactor.limits import INBOX_ITEMS_MAX, PAGE_BYTES_MAX
 from flowactor.machine.events import Reminder, ReplyReceived, RunEvent, SignalReceived
-from flowactor.machine.execution.call_identities import STABLE_KEYS, new_cause
+from flowactor.machine.execution.call_identities import new_cause
 from flowactor.machine.failures import Failure
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration.slots import SlotPlacements, SlotState

@@ -46,6 +46,14 @@ from flowactor.identity import (
     RunId,
     actor_of,
 )
+from flowactor.levels import (
+    DELTAS,
+    EXPIRING_UPDATE_IDS,
+    FAILED_MESSAGES,
+    KEYED_ACTORS,
+    LONG_LIVES,
+    SEARCHABLE_CONTEXTS,
+)
 from flowactor.limits import (
     ACTOR_HISTORY_ROWS,
     ACTORS_RESTING_MAX,
@@ -74,14 +82,6 @@ from flowactor.machine.events import (
 from flowactor.machine.execution.advance import apply_advance, commit_advance
 from flowactor.machine.execution.timers import DueKind, DueQueue, earliest
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import (
-    DELTAS,
-    EXPIRING_UPDATE_IDS,
-    FAILED_MESSAGES,
-    KEYED_ACTORS,
-    LONG_LIVES,
-    SEARCHABLE_CONTEXTS,
-)
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke

@@ -8,7 +8,7 @@ from attrs import frozen
 
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
-from flowactor.machine.level import FAILING_STEPS
+from flowactor.levels import FAILING_STEPS
 
 
 @record(1985)

@@ -35,6 +35,13 @@ from flowactor.codec.record_layouts import record
 from flowactor.codec.sealing import is_sealed, missing_key_of
 from flowactor.errors import InvalidInput
 from flowactor.identity import ALERT_QUEUE, BUILT_IN_TYPES, TASK_TYPE, NodeId, RunId
+from flowactor.levels import (
+    FAILING_STEPS,
+    FAILURE_HANDLERS,
+    QUIETER_REPORTS,
+    TASK_NAMES,
+    VOTERS_DECIDE,
+)
 from flowactor.limits import (
     ALERT_BATCH_NS,
     ALERT_REPEAT_SECONDS,
@@ -48,13 +55,6 @@ from flowactor.machine.alerts.handlers import DeclareHandler, Handler
 from flowactor.machine.commands import Send
 from flowactor.machine.events import Alert
 from flowactor.machine.execution.timers import DueItem, DueKind, DueQueue
-from flowactor.machine.level import (
-    FAILING_STEPS,
-    FAILURE_HANDLERS,
-    QUIETER_REPORTS,
-    TASK_NAMES,
-    VOTERS_DECIDE,
-)
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import StartAlert, StartChild, Wanted, id_of_message
 from flowactor.machine.messages.operations import Lane

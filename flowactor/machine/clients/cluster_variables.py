@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from flowactor.identity import slot_of
+from flowactor.levels import LASTING_VERSIONS
 from flowactor.limits import VARIABLE_VERSIONS_CACHED_MAX
-from flowactor.machine.level import LASTING_VERSIONS
 from flowactor.machine.rows.schema import SLOT, declare_table
 from flowactor.machine.state import VariableState
 from flowactor.ports import RowReader, RowWrite

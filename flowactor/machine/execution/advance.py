@@ -28,6 +28,7 @@ import attrs
 
 from flowactor.codec import records
 from flowactor.identity import ACTOR_VERSION, StepKey, TimerKey, describe_key
+from flowactor.levels import WAITING_PARENTS
 from flowactor.machine.commands import (
     AnswerUpdate,
     ArmTimer,
@@ -56,7 +57,6 @@ from flowactor.machine.execution.steps import cancel_step, schedule_step
 from flowactor.machine.execution.traces import child_trace, traced_commands
 from flowactor.machine.forks.reuse import reuse_message, reuse_step
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS
-from flowactor.machine.level import WAITING_PARENTS
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import SendSignal, SendUpdate, StartChild, Wanted
 from flowactor.machine.notices import Advanced

@@ -33,18 +33,13 @@ task serves no message, so only its arguments tell its calls apart.
 """
 
 from hashlib import blake2b
-from typing import Final
 
 from flowactor.codec.changes.envelope import without_description
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId, StepKey
+from flowactor.levels import STABLE_KEYS
 from flowactor.machine.commands import ScheduleStep
 from flowactor.machine.state import RunState
-
-STABLE_KEYS: Final = 7
-"""In runs and messages that begin at this level or a later one, idempotency keys, random numbers,
-the tokens of promises and the default ids of children derive from identities.
-"""
 
 
 def digest_of(*parts: object, payload: bytes = b"") -> bytes:

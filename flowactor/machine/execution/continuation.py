@@ -9,6 +9,7 @@ not affected.
 
 from attrs import evolve
 
+from flowactor.levels import FIRST_INPUTS, LONG_LIVES, SCHEDULED_TIMES, STABLE_KEYS
 from flowactor.machine.commands import ContinueAsNew
 from flowactor.machine.events import (
     CancelRequested,
@@ -17,9 +18,7 @@ from flowactor.machine.events import (
     SignalReceived,
     UpdateReceived,
 )
-from flowactor.machine.execution.call_identities import STABLE_KEYS
 from flowactor.machine.history import Arrived, Held, Released
-from flowactor.machine.level import FIRST_INPUTS, LONG_LIVES, SCHEDULED_TIMES
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.queues.scheduled_times import time_of_run
 from flowactor.machine.state import RunState

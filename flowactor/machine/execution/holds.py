@@ -23,13 +23,13 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.identity import StepKey, TimerKey
+from flowactor.levels import CHECKED_RETRIES, PARKED_JOBS_STEP_ASIDE, UNIQUE_WHILE_QUEUED
 from flowactor.machine.events import RunStarted
 from flowactor.machine.execution.advance import perform_command
 from flowactor.machine.execution.steps import restart_steps, retry
 from flowactor.machine.execution.timers import DueKind
 from flowactor.machine.forks.plan import ForkStart
 from flowactor.machine.history import Held, Released
-from flowactor.machine.level import CHECKED_RETRIES, PARKED_JOBS_STEP_ASIDE, UNIQUE_WHILE_QUEUED
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Admit, Postpone
 from flowactor.machine.notices import HoldChanged

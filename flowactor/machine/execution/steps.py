@@ -41,6 +41,7 @@ from flowactor.codec import records
 from flowactor.codec.records import encode
 from flowactor.codec.truncation import shortened
 from flowactor.identity import RunId, StepKey, describe_key
+from flowactor.levels import BRIEF_FAILURES, FAILING_STEPS, IDLE_STEPS_LEAVE_QUEUES, QUIETER_REPORTS
 from flowactor.limits import (
     BRIEF_FAILURE_BYTES_MAX,
     CUT_OFF_RETRY_SECONDS,
@@ -55,12 +56,6 @@ from flowactor.machine.execution.timers import DueKind
 from flowactor.machine.failures import CLEANED_UP, CLEANUP_LOST, CLEANUP_TIMED_OUT, Failure
 from flowactor.machine.history import AttemptFailed, AttemptStarted, Checkpoint
 from flowactor.machine.interaction.heartbeats import ReportProgress
-from flowactor.machine.level import (
-    BRIEF_FAILURES,
-    FAILING_STEPS,
-    IDLE_STEPS_LEAVE_QUEUES,
-    QUIETER_REPORTS,
-)
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Admit
 from flowactor.machine.notices import ProgressRecorded

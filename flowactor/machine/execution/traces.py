@@ -33,8 +33,6 @@ from flowactor.machine.operations import Advance, InboxRef
 if TYPE_CHECKING:
     from flowactor.machine.live_state import LiveState
 
-TRACES: Final = 4
-"""From this level on, requests and runs carry the trace of their caller."""
 
 _STATE_MAX: Final = 512
 """W3C Trace Context requires this many characters of ``tracestate`` to be propagated."""

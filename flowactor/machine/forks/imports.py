@@ -25,11 +25,11 @@ from flowactor.codec import records
 from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
+from flowactor.levels import IMPORTS, QUEUE_APART
 from flowactor.limits import IMPORT_PATIENCE_SECONDS, NANOSECONDS
 from flowactor.machine.commands import AnswerUpdate, Command, SendValue, SetVariable
 from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.history import ELSEWHERE, HISTORY, KINDS, Held
-from flowactor.machine.level import IMPORTS, QUEUE_APART
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import RunImported
 from flowactor.machine.operations import Advance

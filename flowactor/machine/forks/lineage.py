@@ -23,10 +23,10 @@ from attrs import evolve, frozen
 from flowactor.codec.record_layouts import record
 from flowactor.codec.records import decode
 from flowactor.identity import RunId, StepKey, slot_of
+from flowactor.levels import REPAIRED_ANCESTORS
 from flowactor.machine.commands import ScheduleStep, Send
 from flowactor.machine.events import KeptKey
 from flowactor.machine.forks.plan import ForkedFrom
-from flowactor.machine.level import REPAIRED_ANCESTORS
 from flowactor.machine.messages.kinds import (
     Address,
     Rerun,

@@ -27,17 +27,19 @@ from attrs import evolve, frozen
 from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since, without_later_fields
 from flowactor.identity import RunId, StepKey, TimerKey
-from flowactor.machine.commands import AnswerUpdate, Command, ScheduleStep, Send
-from flowactor.machine.events import CallRole, EarlierCall, Forked, Origin, RunEvent, RunStarted
-from flowactor.machine.history import Checkpoint
-from flowactor.machine.level import (
+from flowactor.levels import (
     ACCOUNTED_RETRIES,
     CHECKED_RETRIES,
     COPIED_DELTAS,
+    FAITHFUL_FORKS,
     KEPT_KEYS,
+    REPAIR,
     REUSED_CALLS,
     STEP_CHECKPOINTS,
 )
+from flowactor.machine.commands import AnswerUpdate, Command, ScheduleStep, Send
+from flowactor.machine.events import CallRole, EarlierCall, Forked, Origin, RunEvent, RunStarted
+from flowactor.machine.history import Checkpoint
 
 T = TypeVar("T")
 
@@ -102,8 +104,8 @@ class ForkPlan:
     inbox: tuple[RunEvent, ...]
     deadlines: tuple[tuple[TimerKey, int], ...] = ()
     again: tuple[tuple[StepKey, str], ...] = ()
-    until_ns: int = since(6, default=0)
-    answers: tuple[AnswerUpdate, ...] = since(6, default=())
+    until_ns: int = since(FAITHFUL_FORKS, default=0)
+    answers: tuple[AnswerUpdate, ...] = since(FAITHFUL_FORKS, default=())
     checkpoints: tuple[Checkpoint, ...] = since(STEP_CHECKPOINTS, default=())
     values: tuple[PlanValue, ...] = since(COPIED_DELTAS, default=())
 
@@ -125,11 +127,11 @@ class ForkPlan:
         if self.earlier:
             return REUSED_CALLS
         starts = [event for event in self.events if isinstance(event, RunStarted)]
-        needs_level_6 = any(s.level >= 6 or s.scheduled for s in starts)
+        needs_level_6 = any(s.level >= FAITHFUL_FORKS or s.scheduled for s in starts)
         needs_level_6 |= bool(self.until_ns or self.answers or self.checkpoints)
         needs_level_6 |= any(isinstance(event, Forked) and event.resumed for event in self.events)
         command_levels = [getattr(each, "level", 1) for each in self.commands]
-        return max([6 if needs_level_6 else 4, *command_levels])
+        return max([FAITHFUL_FORKS if needs_level_6 else REPAIR, *command_levels])
 
     @property
     def keeps_keys(self) -> bool:

@@ -19,8 +19,8 @@ from attrs import frozen
 from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
+from flowactor.levels import DELTAS, KEY_LIMITS, STEP_CHECKPOINTS, STEP_HOLDERS
 from flowactor.machine.interaction.streams import Streams
-from flowactor.machine.level import DELTAS, KEY_LIMITS, STEP_CHECKPOINTS, STEP_HOLDERS
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.tables import pack_key
 from flowactor.machine.state import RunState, StepState

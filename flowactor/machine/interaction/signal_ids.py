@@ -29,9 +29,9 @@ from flowactor.codec import records
 from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import ACTOR_VERSION, UNIQUE_ID_PREFIX, RunId, Slot, slot_of
+from flowactor.levels import FINGERPRINTS, STABLE_KEYS
 from flowactor.limits import ID_USES_SECONDS, NANOSECONDS, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
 from flowactor.machine.actors.reminders import Reminders
-from flowactor.machine.execution.call_identities import STABLE_KEYS
 from flowactor.machine.history import HistoryJournal
 from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.replies import Started
@@ -40,7 +40,6 @@ from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.schema import SLOT, declare_table
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.machine.state import RunState
-from flowactor.machine.values.fingerprints import FINGERPRINTS
 
 SIGNAL_IDS: Final = declare_table("signal_ids", (SLOT, ("digest", "BLOB")), (("record", "BLOB"),))
 SIGNAL_ID_EXPIRIES: Final = declare_table(
@@ -66,7 +65,7 @@ class AcceptedSignal:
     run_id: RunId
     name: str
     expires_ns: int
-    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")  # noqa: RUF009
+    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")
     uses: int = since(STABLE_KEYS, default=0)
 
 

@@ -18,11 +18,11 @@ from attrs import evolve, frozen
 from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
+from flowactor.levels import FINGERPRINTS
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.failures import Failure
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords, StoredTable
 from flowactor.machine.state import RunState
-from flowactor.machine.values.fingerprints import FINGERPRINTS
 
 
 @record(552)
@@ -35,7 +35,7 @@ class PendingUpdate:
     # ``NotPayload`` is ``bytes`` that belong to the engine, and are not encrypted like users'
     # values.
     callers: tuple[NotPayload, ...] = ()
-    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")  # noqa: RUF009
+    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")
 
 
 # A resident table is kept in memory while its run is open, and a stored table is read on demand.

@@ -19,9 +19,9 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.identity import RunId, slot_of
+from flowactor.levels import CHILDREN_IN_TURN
 from flowactor.machine.commands import Send
 from flowactor.machine.events import MessageAnswered
-from flowactor.machine.level import CHILDREN_IN_TURN
 from flowactor.machine.messages.kinds import (
     Address,
     ParentClose,

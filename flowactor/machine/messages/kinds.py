@@ -21,6 +21,23 @@ from flowactor.codec.payloads.marks import InputDigest, NotPayload, Payload, Sta
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId, StepKey
+from flowactor.levels import (
+    CHILD_IDS_REUSED,
+    CHILDREN_IN_TURN,
+    DIGESTS_IN_ADVANCE,
+    FAILURE_HANDLERS,
+    FAITHFUL_FORKS,
+    FORK_STATUSES,
+    KEY_LIMITS,
+    MESSAGES,
+    QUEUES,
+    REPAIRED_ANCESTORS,
+    REPEATABLE_SIGNALS,
+    STABLE_KEYS,
+    TASK_NAMES,
+    TRACES,
+    WAITING_PARENTS,
+)
 from flowactor.machine.events import Alert, Outcome
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Filing
@@ -39,7 +56,7 @@ class Address:
     run_id: RunId
     key: StepKey
     on_end: str = ""
-    cause: NotPayload = since(7, default=b"")  # noqa: RUF009
+    cause: NotPayload = since(STABLE_KEYS, default=b"")
 
 
 class ParentClose(enum.Enum):
@@ -119,19 +136,19 @@ class StartChild:
     of_fork: bool = False
     place: QueuePlace | None = None
     delay_ns: int = 0
-    if_closed: IfTaken = since(6, default=IfTaken.BY_INPUT)  # noqa: RUF009  # a field
-    rerun: Rerun | None = since(6, default=None)  # noqa: RUF009  # a field
-    digest: InputDigest = since(6, default=b"")  # noqa: RUF009
-    turn: QueueTurn | None = since(8, default=None)  # noqa: RUF009
-    holders: tuple[SlotHolder, ...] = since(8, default=())
+    if_closed: IfTaken = since(CHILD_IDS_REUSED, default=IfTaken.BY_INPUT)
+    rerun: Rerun | None = since(FAITHFUL_FORKS, default=None)
+    digest: InputDigest = since(DIGESTS_IN_ADVANCE, default=b"")
+    turn: QueueTurn | None = since(CHILDREN_IN_TURN, default=None)
+    holders: tuple[SlotHolder, ...] = since(CHILDREN_IN_TURN, default=())
     # True if the child works for the failure handler, so its own failure starts no alert.
-    of_alert: bool = since(8, default=False)
+    of_alert: bool = since(FAILURE_HANDLERS, default=False)
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
         is_plain = self.if_closed is IfTaken.BY_INPUT and self.rerun is None and not self.digest
-        return 4 if is_plain else 6
+        return MESSAGES if is_plain else CHILD_IDS_REUSED
 
 
 @record(506)
@@ -141,13 +158,13 @@ class SendSignal:
 
     name: str
     arguments: Payload
-    trace: str = since(4, default="")
-    id: str = since(6, default="")
+    trace: str = since(TRACES, default="")
+    id: str = since(REPEATABLE_SIGNALS, default="")
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
-        return 6 if self.id else 4
+        return REPEATABLE_SIGNALS if self.id else MESSAGES
 
 
 @record(511)
@@ -158,7 +175,7 @@ class SendUpdate:
     name: str
     arguments: Payload
     id: str = ""
-    trace: str = since(4, default="")
+    trace: str = since(TRACES, default="")
 
 
 @record(507)
@@ -212,10 +229,10 @@ class TellQueue:
     ticket: int = 0
     key: str = ""
     priority: int = 0
-    parent: tuple[str, ...] = since(6, default=())
-    child: str = since(6, default="")
-    turn: str = since(8, default="")
-    step: str = since(8, default="")
+    parent: tuple[str, ...] = since(WAITING_PARENTS, default=())
+    child: str = since(WAITING_PARENTS, default="")
+    turn: str = since(CHILDREN_IN_TURN, default="")
+    step: str = since(KEY_LIMITS, default="")
 
 
 @record(765)
@@ -229,12 +246,12 @@ class Admit:
 
     ticket: int
     reports: bool
-    step: str = since(8, default="")
+    step: str = since(KEY_LIMITS, default="")
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
-        return 8 if self.step else 4
+        return KEY_LIMITS if self.step else QUEUES
 
 
 @record(766)
@@ -245,12 +262,12 @@ class Postpone:
     version: int
     arguments: StartInput
     delay_ns: int
-    digest: InputDigest = since(6, default=b"")  # noqa: RUF009
+    digest: InputDigest = since(DIGESTS_IN_ADVANCE, default=b"")
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
-        return 6 if self.digest else 4
+        return DIGESTS_IN_ADVANCE if self.digest else QUEUES
 
 
 @record(1760)
@@ -262,10 +279,10 @@ class TellOrigin:
     whatever their ids. ``descendant`` then has the workflow id and the run id of that fork.
     """
 
-    level = 7
+    level = FORK_STATUSES
 
     status: RunStatus
-    descendant: tuple[str, ...] = since(10, default=())
+    descendant: tuple[str, ...] = since(REPAIRED_ANCESTORS, default=())
 
 
 @record(1989)
@@ -278,7 +295,7 @@ class StartAlert:
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
-        return 10 if self.alert.task else 8
+        return TASK_NAMES if self.alert.task else FAILURE_HANDLERS
 
 
 Message = (

@@ -17,8 +17,8 @@ from attrs import frozen
 
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId, SessionId, Slot
+from flowactor.levels import MESSAGES
 from flowactor.machine.commands import Send
-from flowactor.machine.level import MESSAGES
 from flowactor.machine.replies import Done, Rejected
 from flowactor.security import Role
 

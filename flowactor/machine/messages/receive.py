@@ -10,11 +10,11 @@ from typing import assert_never
 
 from flowactor.codec import records
 from flowactor.identity import RunId
+from flowactor.levels import REPAIRED_ANCESTORS, REPEATABLE_SIGNALS
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
 from flowactor.machine.execution import holds, steps
 from flowactor.machine.forks.lineage import NotedFork
-from flowactor.machine.level import REPAIRED_ANCESTORS, REPEATABLE_SIGNALS
 from flowactor.machine.messages.kinds import (
     Address,
     Admit,

@@ -32,11 +32,12 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, slot_of
+from flowactor.levels import CHILD_IDS_REUSED, OWN_CHILDREN, STABLE_KEYS
 from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.commands import Send
-from flowactor.machine.execution.call_identities import STABLE_KEYS, identity_of_call
+from flowactor.machine.execution.call_identities import identity_of_call
 from flowactor.machine.forks.lineage import Starter
-from flowactor.machine.level import CHILD_IDS_REUSED, OWN_CHILDREN, version_in_reply
+from flowactor.machine.level import version_in_reply
 from flowactor.machine.messages.kinds import Address, ParentClose, Rerun, StartChild, id_of_message
 from flowactor.machine.messages.outbox import outcome_of
 from flowactor.machine.queues.scheduled_times import time_of_new_run

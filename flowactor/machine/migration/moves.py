@@ -69,12 +69,12 @@ from attrs import evolve, frozen
 
 from flowactor.codec import records
 from flowactor.identity import GroupId, RunId, SessionId, Slot
+from flowactor.levels import MOVED_DECLARATIONS
 from flowactor.limits import MOVE_PAGE_BYTES_MAX, MOVE_PAGE_ROWS_MAX, SLOTS
 from flowactor.machine.clients.cluster_variables import Variables
 from flowactor.machine.clients.sessions import SESSIONS, Sessions
 from flowactor.machine.forks.imports import Imports
 from flowactor.machine.history import ELSEWHERE, HISTORY
-from flowactor.machine.level import MOVED_DECLARATIONS
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.lanes import LANES
 from flowactor.machine.migration.operations import (

@@ -13,7 +13,7 @@ from flowactor.codec import records
 from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, Slot
-from flowactor.machine.level import PLANNED_HANDOVERS
+from flowactor.levels import PLANNED_HANDOVERS
 
 
 @record(81)

@@ -49,6 +49,15 @@ from attrs import frozen
 from flowactor._support.shell_words import last_argument
 from flowactor.codec.record_layouts import record
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId
+from flowactor.levels import (
+    BALANCED_OWNERS,
+    LONG_LIVES,
+    PARKED_RUNS_RECOVER,
+    PARKING_ADVICE,
+    QUOTED_IDS,
+    SOLE_SUSPECTS,
+    VOTERS_DECIDE,
+)
 from flowactor.limits import (
     LONG_STEP_NS,
     MOVE_IDLE_NS_PER_ACTIVATION,
@@ -60,16 +69,7 @@ from flowactor.limits import (
 from flowactor.machine.execution.holds import rejoin, step_aside_if_parked
 from flowactor.machine.execution.steps import release_slots, restart_steps
 from flowactor.machine.history import OwnerAssigned, Parked, Resumed
-from flowactor.machine.level import (
-    BALANCED_OWNERS,
-    LONG_LIVES,
-    PARKED_RUNS_RECOVER,
-    PARKING_ADVICE,
-    QUOTED_IDS,
-    SOLE_SUSPECTS,
-    VOTERS_DECIDE,
-    level_awaited,
-)
+from flowactor.machine.level import level_awaited
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import (
     NodeAnnounced,

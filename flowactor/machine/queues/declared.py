@@ -9,6 +9,7 @@ from attrs import frozen
 
 from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
+from flowactor.levels import APP_ROLLBACKS, REVISED_SCHEDULES
 
 
 @record(762)
@@ -26,5 +27,5 @@ class Declaration:
     release: int
     arguments: Payload
     shards: int = 1
-    withdrawn: bool = since(6, default=False)
-    revision: str = since(10, default="")
+    withdrawn: bool = since(APP_ROLLBACKS, default=False)
+    revision: str = since(REVISED_SCHEDULES, default="")

@@ -29,6 +29,7 @@ from attrs import evolve, frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import decode
 from flowactor.identity import RunId
+from flowactor.levels import CHILDREN_IN_TURN, PARKED_JOBS_STEP_ASIDE
 from flowactor.limits import QUEUE_ANCESTORS_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.forks.plan import ForkStart
@@ -61,9 +62,9 @@ class QueuedRun:
     ticket: int = 0
     reports: bool = False
     fork: ForkStart | None = None
-    turn: str = since(8, default="")
-    is_job: bool = since(10, default=False)
-    aside_ns: int = since(10, default=0)
+    turn: str = since(CHILDREN_IN_TURN, default="")
+    is_job: bool = since(PARKED_JOBS_STEP_ASIDE, default=False)
+    aside_ns: int = since(PARKED_JOBS_STEP_ASIDE, default=0)
 
 
 QUEUED_RUNS: Final = ResidentTable[QueuedRun]("queued_runs", order=29)

@@ -1,8 +1,8 @@
 """The scheduled time of a run that a schedule started. It is recorded in ``RunStarted``."""
 
 from flowactor.identity import SCHEDULE_TYPE, actor_of
+from flowactor.levels import SCHEDULED_TIMES
 from flowactor.machine.events import RunStarted
-from flowactor.machine.level import SCHEDULED_TIMES
 
 
 def time_of_new_run(parent_id: str, workflow_id: str, level: int) -> str:

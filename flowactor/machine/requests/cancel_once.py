@@ -8,7 +8,7 @@ cancellation, together with the run that it reached.
 from attrs import frozen
 
 from flowactor.codec.record_layouts import record
-from flowactor.machine.level import REPEATABLE_CANCELLATIONS
+from flowactor.levels import REPEATABLE_CANCELLATIONS
 from flowactor.machine.replies import Done, Rejected, Reply
 from flowactor.machine.requests.control import CancelRun
 from flowactor.machine.requests.state import MachineState

@@ -11,7 +11,7 @@ be repeated, and the group of that id lets only one of the attempts start.
 from attrs import frozen
 
 from flowactor.codec.record_layouts import record
-from flowactor.machine.level import CLAIMED_RETRIES
+from flowactor.levels import CLAIMED_RETRIES
 from flowactor.machine.replies import Done, Rejected, Reply
 from flowactor.machine.requests.state import MachineState
 from flowactor.security import Role

@@ -20,17 +20,18 @@ from attrs import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.errors import InvalidInput
 from flowactor.identity import ACTOR_VERSION
-from flowactor.limits import INBOX_ITEMS_MAX
-from flowactor.machine.actors.refusals import NEVER_ENDS
-from flowactor.machine.events import CallDecided, CancelRequested
-from flowactor.machine.forks import decisions
-from flowactor.machine.level import (
+from flowactor.levels import (
     CHECKED_RETRIES,
     FAILED_MESSAGES,
     KEYED_ACTORS,
     REPAIR,
     RETENTION,
+    RETRY_NOW,
 )
+from flowactor.limits import INBOX_ITEMS_MAX
+from flowactor.machine.actors.refusals import NEVER_ENDS
+from flowactor.machine.events import CallDecided, CancelRequested
+from flowactor.machine.forks import decisions
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 from flowactor.machine.requests import rules
 from flowactor.machine.requests.state import MachineState
@@ -272,7 +273,7 @@ class RetryRun(_Control):
     command = "retry-now"
     done = "steps are retried now"
     otherwise = "no step is waiting for a retry"
-    level = 2
+    level = RETRY_NOW
 
     def change(self, run: RunState, state: MachineState) -> bool:
         """End the backoff of every step. A parked run has no node that could run them."""

@@ -28,6 +28,7 @@ from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
+from flowactor.levels import ACCOUNTED_RETRIES, CLAIMED_RETRIES, FAITHFUL_FORKS, RESUMED_STEPS
 from flowactor.machine import events
 from flowactor.machine.commands import (
     ArmTimer,
@@ -47,12 +48,6 @@ from flowactor.machine.forks.plan import (
 from flowactor.machine.forks.plan_values import PlanValues
 from flowactor.machine.history import Arrived
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS, PendingUpdate
-from flowactor.machine.level import (
-    ACCOUNTED_RETRIES,
-    CLAIMED_RETRIES,
-    FAITHFUL_FORKS,
-    RESUMED_STEPS,
-)
 from flowactor.machine.messages.kinds import Rerun, SendUpdate, StartChild, id_of_message
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import Rejected, Reply, Started
@@ -84,7 +79,7 @@ class ForkRun:
 
     start: StartRun
     plan: ForkPlan
-    continues: ForkedFrom | None = since(CLAIMED_RETRIES, default=None)  # noqa: RUF009
+    continues: ForkedFrom | None = since(CLAIMED_RETRIES, default=None)
     is_strict: bool = since(ACCOUNTED_RETRIES, default=False)
     """The node refuses the retry if it would only fail again, even if no call has failed."""
 

@@ -11,11 +11,11 @@ from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId
+from flowactor.levels import COPIED_DELTAS, IMPORTS
 from flowactor.limits import IMPORT_PATIENCE_SECONDS, IMPORTS_UNFINISHED_MAX
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.history import Closed
-from flowactor.machine.level import COPIED_DELTAS, IMPORTS
 from flowactor.machine.replies import Received, Rejected, Reply, Started
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.state import RunState

@@ -4,10 +4,10 @@ from attrs import frozen
 
 from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record
+from flowactor.levels import UPDATES
 from flowactor.machine.events import PromiseSettled
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.promises import SETTLED_PROMISES
-from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Done, Rejected, Reply
 from flowactor.machine.requests.state import MachineState
 from flowactor.security import Role

@@ -15,16 +15,23 @@ from attrs import frozen
 from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import UNIQUE_ID_PREFIX
+from flowactor.levels import (
+    FINGERPRINTS,
+    OUTBOX_SIGNALS,
+    REPEATABLE_SIGNALS,
+    STABLE_KEYS,
+    TRACES,
+    UPDATES,
+)
 from flowactor.limits import ENDS_REFUSED_MAX, INBOX_ITEMS_MAX
 from flowactor.machine.events import SignalReceived
-from flowactor.machine.execution.call_identities import STABLE_KEYS, new_cause, reuse_cause
+from flowactor.machine.execution.call_identities import new_cause, reuse_cause
 from flowactor.machine.interaction.signal_ids import AcceptedSignal
-from flowactor.machine.level import OUTBOX_SIGNALS, REPEATABLE_SIGNALS, UPDATES
 from flowactor.machine.replies import Done, Ending, Rejected, Reply
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.state import RunState
-from flowactor.machine.values.fingerprints import FINGERPRINTS, KEY_REUSED, contradict
+from flowactor.machine.values.fingerprints import KEY_REUSED, contradict
 from flowactor.security import Role
 
 if TYPE_CHECKING:
@@ -47,10 +54,10 @@ class SignalRun:
     run_id: str
     name: str
     arguments: Payload
-    start: StartRun | None = since(UPDATES, default=None)  # noqa: RUF009  # a field
-    trace: str = since(4, default="")
+    start: StartRun | None = since(UPDATES, default=None)
+    trace: str = since(TRACES, default="")
     id: str = since(REPEATABLE_SIGNALS, default="")
-    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")  # noqa: RUF009
+    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")
 
     @property
     def level(self) -> int:

@@ -30,18 +30,20 @@ from flowactor.identity import (
     NodeId,
     RunId,
 )
-from flowactor.machine.actors.refusals import NOT_STARTED
-from flowactor.machine.events import Alert, RunStarted
-from flowactor.machine.execution.call_identities import digest_of
-from flowactor.machine.forks.plan import ForkStart
-from flowactor.machine.level import (
+from flowactor.levels import (
     DIGESTS_IN_ADVANCE,
+    FINGERPRINTS,
     KEYED_ACTORS,
     QUEUE_APART,
     REPAIR,
     RETENTION,
-    version_in_reply,
+    TRACES,
 )
+from flowactor.machine.actors.refusals import NOT_STARTED
+from flowactor.machine.events import Alert, RunStarted
+from flowactor.machine.execution.call_identities import digest_of
+from flowactor.machine.forks.plan import ForkStart
+from flowactor.machine.level import version_in_reply
 from flowactor.machine.messages.kinds import QueueTurn
 from flowactor.machine.queues.queued_runs import QueuedRun
 from flowactor.machine.replies import Rejected, Reply, RunStatus, Started
@@ -52,7 +54,6 @@ from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.machine.start_policy import IfTaken, QueuePlace, StartPolicy
 from flowactor.machine.state import Parking, RunState, RunSummary
 from flowactor.machine.values.fingerprints import (
-    FINGERPRINTS,
     KEY_REUSED,
     START_FINGERPRINTS,
     StartFingerprint,
@@ -94,8 +95,8 @@ class StartRun:
     arguments: StartInput
     origin: NodeId
     timeout_ns: int = 0
-    trace: str = since(4, default="")
-    filing: Filing | None = since(4, default=None)  # search attributes and retention
+    trace: str = since(TRACES, default="")
+    filing: Filing | None = since(RETENTION, default=None)  # search attributes and retention
     policy: StartPolicy | None = since(REPAIR, default=None)  # delay, queue, and reuse of the id
     # Both recognize a repeated start: ``digest`` is of a large input, computed in advance, and
     # ``fingerprint`` is of the caller's JSON before defaults were filled in.

@@ -12,17 +12,17 @@ from attrs import frozen
 
 from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
+from flowactor.levels import FINGERPRINTS, TRACES, UPDATES
 from flowactor.limits import INBOX_ITEMS_MAX, UPDATES_PENDING_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import UpdateReceived
 from flowactor.machine.execution.call_identities import reuse_cause
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.updates import PendingUpdate
-from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Done, Rejected, Reply
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
-from flowactor.machine.values.fingerprints import FINGERPRINTS, KEY_REUSED, contradict
+from flowactor.machine.values.fingerprints import KEY_REUSED, contradict
 from flowactor.security import Role
 
 
@@ -50,8 +50,8 @@ class UpdateRun:
     arguments: Payload
     start: StartRun | None = None
     refusal: Failure | None = None
-    trace: str = since(4, default="")
-    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")  # noqa: RUF009
+    trace: str = since(TRACES, default="")
+    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")
 
     @property
     def level(self) -> int:

@@ -28,11 +28,11 @@ from itertools import islice
 from typing import Any, Final
 
 from flowactor.identity import RunId, slot_of
+from flowactor.levels import REMEMBERED_FORKS
 from flowactor.limits import NANOSECONDS, SWEEP_NS, SWEEP_ROWS, SWEEP_RUNS
 from flowactor.machine.actors.rows import ACTOR_STATE, FRESH_ENTRIES
 from flowactor.machine.forks.lineage import ORIGINS, NotedFork
 from flowactor.machine.history import HISTORY
-from flowactor.machine.level import REMEMBERED_FORKS
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.outbox import OUTBOX
 from flowactor.machine.messages.relations import CHILDREN, WATCHERS

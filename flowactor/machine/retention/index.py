@@ -17,9 +17,9 @@ from attrs import evolve
 
 from flowactor.codec.records import decode, encode
 from flowactor.identity import TASK_TYPE, NodeId, RunId, Slot
+from flowactor.levels import QUEUE_APART
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.actors.reminders import Reminders
-from flowactor.machine.level import QUEUE_APART
 from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import (

@@ -18,11 +18,6 @@ from flowactor.machine.replies import Rejected
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.security.keys import KeyRing
 
-FINGERPRINTS: Final = 7
-"""From this level on, a start, a signal or an update can carry the fingerprint of its JSON, and a
-start can have an idempotency key. A key that is used again with other JSON is refused.
-"""
-
 _DIGEST_BYTES: Final = 16
 
 KEY_REUSED: Final = Rejected(

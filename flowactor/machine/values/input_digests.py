@@ -12,9 +12,9 @@ from hashlib import blake2b
 from typing import Final
 
 from flowactor.codec.payloads.context_envelope import without_context
-from flowactor.codec.payloads.forms import EXACT_VALUES, first_form
+from flowactor.codec.payloads.forms import first_form
+from flowactor.levels import CONTEXTS, DIGESTS_IN_ADVANCE, EXACT_VALUES
 from flowactor.limits import LARGE_BYTES_MIN
-from flowactor.machine.level import CONTEXTS, DIGESTS_IN_ADVANCE
 
 _DIGEST_BYTES: Final = 16
 

@@ -29,10 +29,10 @@ from attrs import frozen
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec import records
 from flowactor.identity import ACTOR_VERSION, RunId
+from flowactor.levels import SIGNALS_BEFORE_THE_END
 from flowactor.machine import RunSummary
 from flowactor.machine.events import CancelRequested, RunEvent, SignalReceived
 from flowactor.machine.history import Arrived, Closed, HistoryRecord
-from flowactor.machine.level import SIGNALS_BEFORE_THE_END
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.history import kept_rows

@@ -39,6 +39,7 @@ from flowactor.identity import (
     TimerKey,
     describe_key,
 )
+from flowactor.levels import FAILED_MESSAGES
 from flowactor.machine import Applied, Machine, notices
 from flowactor.machine.commands import (
     ArmTimer,
@@ -52,7 +53,6 @@ from flowactor.machine.entries import decode_batch
 from flowactor.machine.events import Reminder, StepCompleted, StepEnded, TimerFired
 from flowactor.machine.execution.advance import ENDS_TOO_EARLY
 from flowactor.machine.forks.plan_values import unpacked
-from flowactor.machine.level import FAILED_MESSAGES
 from flowactor.machine.migration.operations import ReleaseMove
 from flowactor.machine.operations import Advance, InboxRef, ReleaseRun
 from flowactor.machine.replies import RunStatus

@@ -14,7 +14,7 @@ from itertools import combinations
 from typing import Final
 
 from flowactor.identity import GroupId, NodeId
-from flowactor.machine.level import MACHINES
+from flowactor.levels import MACHINES
 from flowactor.placement.settings import AUTOMATIC
 from flowactor.placement.state import MANAGEMENT_GROUP, Liveness, NodeState, Topology
 from flowactor.placement.tolerance import tolerance_of

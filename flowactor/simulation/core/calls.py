@@ -23,8 +23,8 @@ from flowactor.codec.json.numbers import exact_json
 from flowactor.codec.payloads.api import payload_to_json
 from flowactor.concurrency import Promise
 from flowactor.errors import AlreadyClosed, FlowactorError, Unavailable
+from flowactor.levels import FINGERPRINTS, UPDATES
 from flowactor.machine.interaction.promises import parse_token
-from flowactor.machine.level import UPDATES
 from flowactor.machine.operations import WakeRuns
 from flowactor.machine.replies import Done, Rejected, Reply
 from flowactor.machine.requests import (
@@ -35,7 +35,7 @@ from flowactor.machine.requests import (
     StartRun,
     UpdateRun,
 )
-from flowactor.machine.values.fingerprints import FINGERPRINTS, stored_form
+from flowactor.machine.values.fingerprints import stored_form
 from flowactor.simulation.checks.features.answers import Heard, heard_of
 from flowactor.simulation.checks.features.idempotency import Keyed, fingerprint_of_act
 from flowactor.simulation.core.heap import Heap

@@ -27,10 +27,10 @@ from flowactor.codec.payloads.api import at_level, decode_payload, encode_payloa
 from flowactor.concurrency import Promise
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.identity import ACTOR_VERSION, RunId, SessionId, actor_of
+from flowactor.levels import SEALED_VALUES
 from flowactor.limits import NANOSECONDS
 from flowactor.machine import VariableState
 from flowactor.machine.entries import ClientOperation
-from flowactor.machine.level import SEALED_VALUES
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Done, Ending, Rejected, Reply, Started, Written
 from flowactor.machine.requests import (

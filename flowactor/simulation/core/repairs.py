@@ -13,15 +13,9 @@ from flowactor.client.forks.planning import era_of, fork_request
 from flowactor.codec import records
 from flowactor.errors import NotFound, Refused
 from flowactor.identity import RunId
+from flowactor.levels import CHECKED_RETRIES, COPIED_DELTAS, FAILED_MESSAGES, FAITHFUL_FORKS, REPAIR
 from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.machine.forks.plan_values import packed
-from flowactor.machine.level import (
-    CHECKED_RETRIES,
-    COPIED_DELTAS,
-    FAILED_MESSAGES,
-    FAITHFUL_FORKS,
-    REPAIR,
-)
 from flowactor.machine.requests import (
     ClientRequest,
     DiscardMessages,

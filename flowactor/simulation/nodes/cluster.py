@@ -34,13 +34,13 @@ from flowactor.cluster.user_code import OpenCode, open_code
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.errors import StorageCorrupt, StorageError, StoragePoisoned, WorldError
 from flowactor.identity import GroupId, NodeId, RunId
+from flowactor.levels import SEALED_VALUES
 from flowactor.limits import (
     IDLE_RUNS_MAX,
     IDLE_SECONDS_PER_ACTIVATION,
     LEVEL,
     NANOSECONDS,
 )
-from flowactor.machine.level import SEALED_VALUES
 from flowactor.node import Node
 from flowactor.node_config import Core, NodeConfig
 from flowactor.node_config import World as Surroundings

@@ -26,10 +26,10 @@ from attrs import evolve
 from flowactor.codec.changes.parameters import without_parameters
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.identity import StepKey
+from flowactor.levels import CHILDREN_IN_PORTIONS, COMPLETED_CALLS
 from flowactor.limits import ACTIVATION_BYTES_MAX, ACTIVATION_CHILDREN_MAX, MESSAGES_UNANSWERED_MAX
 from flowactor.machine.commands import CallNote, Send
 from flowactor.machine.events import EarlierCall, MessageAnswered, ReplyReceived
-from flowactor.machine.level import CHILDREN_IN_PORTIONS, COMPLETED_CALLS
 from flowactor.machine.messages.kinds import (
     AwaitEnd,
     Message,

@@ -38,9 +38,9 @@ from flowactor.codec.changes.envelope import HEAD
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import CALL
 from flowactor.errors import InvalidInput, StepFailed
+from flowactor.levels import RECORDED_READINGS
 from flowactor.machine.commands import MarkReading, ReadingKind
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import RECORDED_READINGS
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.errors.failures import decode_failure
 from flowactor.workflow.engine.scheduler import Scheduler

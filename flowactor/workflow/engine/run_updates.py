@@ -36,10 +36,10 @@ from flowactor.errors import (
     WorkflowCancelled,
     WorkflowMisuse,
 )
+from flowactor.levels import UPDATES
 from flowactor.machine.commands import AnswerUpdate, Command
 from flowactor.machine.events import UpdateReceived
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import UPDATES
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition

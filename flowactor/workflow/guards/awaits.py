@@ -50,8 +50,8 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 from flowactor._support.stack_frames import is_installed, is_library, is_user, top_package
 from flowactor.codec.payloads.context_envelope import Context
 from flowactor.errors import ForeignAwait, ReadOnlyViolation, WorkflowMisuse
+from flowactor.levels import EVERY_AWAIT_IS_CHECKED, INSTALLED_LINES, MISUSE_IS_EXPLAINED
 from flowactor.limits import LEVEL
-from flowactor.machine.level import EVERY_AWAIT_IS_CHECKED, INSTALLED_LINES, MISUSE_IS_EXPLAINED
 from flowactor.workflow.contexts import resuming_context
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.errors.tracebacks import place_of

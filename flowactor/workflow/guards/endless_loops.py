@@ -17,8 +17,8 @@ loop.
 from typing import Final
 
 from flowactor.errors import EndlessLoop
+from flowactor.levels import ENDLESS_LOOPS_FAIL
 from flowactor.limits import LOOP_TURNS_MAX, LOOP_TURNS_REPLAYED_MAX
-from flowactor.machine.level import ENDLESS_LOOPS_FAIL
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.tasks import Task
 from flowactor.workflow.guards import awaits

@@ -27,7 +27,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Self
 
-from flowactor.machine.level import ONLY_SET_ORDER, SETS_IN_ORDER
+from flowactor.levels import ONLY_SET_ORDER, SETS_IN_ORDER
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.guards.element_order import in_order, in_order_before_level_10
 

@@ -40,7 +40,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from flowactor._support.stack_frames import add_to_program
 from flowactor.codec.payloads.value_classes import watch_classes
-from flowactor.machine.level import SETS_IN_ORDER, SETS_IN_WHOLE_PROGRAM
+from flowactor.levels import SETS_IN_ORDER, SETS_IN_WHOLE_PROGRAM
 from flowactor.workflow.guards import sources
 from flowactor.workflow.guards.ordered_sets import CALLS
 from flowactor.workflow.guards.program_code import Program, functions_before_level_6, names_in

@@ -26,7 +26,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from flowactor.machine.level import SETS_IN_WHOLE_PROGRAM
+from flowactor.levels import SETS_IN_WHOLE_PROGRAM
 from flowactor.workflow.guards import ordered_sets
 from flowactor.workflow.guards.ordered_sets import (
     Pattern,

@@ -34,10 +34,10 @@ from attrs import frozen
 from flowactor.codec.changes.classes import with_alias_advice
 from flowactor.codec.changes.keys import changed_classes, classes_of_keys
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.context import DESCRIBED_VALUES, NAMED_VALUES, level_in_effect
+from flowactor.codec.payloads.context import level_in_effect
 from flowactor.errors import InvalidInput
+from flowactor.levels import DESCRIBED_VALUES, NAMED_VALUES, TYPED_MAP_KEYS
 from flowactor.limits import LEVEL
-from flowactor.machine.level import TYPED_MAP_KEYS
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.keyed.key_types import KeyType, key_type_from, with_shapes_of

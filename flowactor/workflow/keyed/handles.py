@@ -5,7 +5,7 @@ from typing import Any, Final, Generic, TypeVar, TypeVarTuple, overload
 
 from flowactor.errors import WorkflowMisuse
 from flowactor.identity import actor_of
-from flowactor.machine.level import SELF_DELETION
+from flowactor.levels import SELF_DELETION
 from flowactor.workflow.definition import HandlerKind
 from flowactor.workflow.engine.context import current, inside
 from flowactor.workflow.guards.awaits import must_await, refuse_await

@@ -29,6 +29,7 @@ from typing import Final
 from flowactor.codec import records
 from flowactor.errors import NotFound
 from flowactor.identity import QUEUE_TYPE, StepKey, describe_key
+from flowactor.levels import ACTOR_MESSAGE_LEVELS, KEYED_ACTORS, STABLE_KEYS
 from flowactor.limits import (
     ACTIVATION_BYTES_MAX,
     ACTIVATION_COMMANDS_MAX,
@@ -37,9 +38,7 @@ from flowactor.limits import (
 )
 from flowactor.machine.commands import BeginMessage, Command
 from flowactor.machine.events import RunEvent, is_actor_message
-from flowactor.machine.execution.call_identities import STABLE_KEYS
 from flowactor.machine.history import Arrived, HistoryRecord
-from flowactor.machine.level import ACTOR_MESSAGE_LEVELS, KEYED_ACTORS
 from flowactor.machine.operations import Advance, Consumed, InboxRef
 from flowactor.workflow.engine.command_matching import compare
 from flowactor.workflow.engine.context import CallUserCode, call_directly

@@ -22,6 +22,7 @@ from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context_envelope import context_of
 from flowactor.errors import InvalidInput, ReadOnlyViolation
 from flowactor.identity import BUILT_IN_TYPES, actor_of
+from flowactor.levels import FAILED_MESSAGES, SEARCHABLE_CONTEXTS, STABLE_KEYS
 from flowactor.limits import LEVEL
 from flowactor.machine.actors.rows import ENTRY, reminder_key
 from flowactor.machine.commands import (
@@ -39,9 +40,7 @@ from flowactor.machine.events import (
     UpdateReceived,
     handler_name,
 )
-from flowactor.machine.execution.call_identities import STABLE_KEYS
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import FAILED_MESSAGES, SEARCHABLE_CONTEXTS
 from flowactor.machine.replies import Done
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition

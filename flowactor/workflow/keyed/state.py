@@ -21,13 +21,13 @@ from attrs import evolve, frozen
 
 from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.context import ACTIVE, DESCRIBED_VALUES, blob_advice
+from flowactor.codec.payloads.context import ACTIVE, blob_advice
 from flowactor.codec.payloads.types import bare
 from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES
+from flowactor.levels import DESCRIBED_VALUES, NONE_ATTRIBUTES, TRACEBACKS
 from flowactor.limits import PAYLOAD_BYTES_MAX
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, LAYOUT
-from flowactor.machine.level import NONE_ATTRIBUTES, TRACEBACKS
 from flowactor.workflow.engine.errors.failures import encode_failure, error_texts
 from flowactor.workflow.engine.read_only import fields_of
 from flowactor.workflow.engine.run_level import has_level

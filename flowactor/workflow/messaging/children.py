@@ -21,8 +21,8 @@ from attrs import evolve
 from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId
+from flowactor.levels import CHILD_IDS_REUSED, LONG_LIVES
 from flowactor.limits import REQUEST_NUMBER_MAX
-from flowactor.machine.level import CHILD_IDS_REUSED, LONG_LIVES
 from flowactor.machine.messages.kinds import (
     ParentClose,
     SendCancel,

@@ -9,9 +9,10 @@ from hashlib import blake2b
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from flowactor.errors import WorkflowMisuse
+from flowactor.levels import STABLE_KEYS
 from flowactor.machine.commands import CreatePromise
 from flowactor.machine.events import PromiseSettled
-from flowactor.machine.execution.call_identities import STABLE_KEYS, digest_of
+from flowactor.machine.execution.call_identities import digest_of
 from flowactor.machine.forks.failed_calls import promise_call
 from flowactor.machine.interaction.promises import token_of
 from flowactor.workflow.engine import call_sites

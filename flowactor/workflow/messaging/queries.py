@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.errors import ConfigurationError, WorkflowMisuse
-from flowactor.machine.level import RUN_QUERIES
+from flowactor.levels import RUN_QUERIES
 from flowactor.workflow.definition import HandlerKind
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.signatures import Signature

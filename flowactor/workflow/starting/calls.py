@@ -15,10 +15,10 @@ from flowactor.codec import records
 from flowactor.codec.changes.envelope import HEAD, split_description, without_descriptions
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads.api import check_collections
-from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.context_envelope import context_of, with_context, without_context
 from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES
+from flowactor.levels import DESCRIBED_VALUES
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.retention.attributes import Attribute, Filing, check_filing, task_name

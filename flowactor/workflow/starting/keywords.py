@@ -14,7 +14,7 @@ from attrs import frozen
 
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
-from flowactor.machine.level import AMBIGUOUS_KEYWORDS
+from flowactor.levels import AMBIGUOUS_KEYWORDS
 from flowactor.workflow.definition import definition_of, imported_definitions
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.run_level import has_level

@@ -2,7 +2,7 @@
 
 import datetime as dt
 
-from flowactor.machine.level import SCHEDULED_TIMES
+from flowactor.levels import SCHEDULED_TIMES
 from flowactor.workflow.engine.context import current
 
 

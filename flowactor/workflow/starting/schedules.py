@@ -11,8 +11,8 @@ from attrs import field, frozen
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
+from flowactor.levels import ONE_CRON
 from flowactor.limits import SKIPPED_DATES_MAX
-from flowactor.machine.level import ONE_CRON
 from flowactor.machine.retention.attributes import decode_attributes
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.scopes import Span

@@ -17,15 +17,15 @@ from attrs import evolve, field, frozen
 
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.context import COMPACT_VALUES, STEP_INFO
+from flowactor.codec.payloads.context import STEP_INFO
 from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
 from flowactor.codec.payloads.json_like import MissingCode
 from flowactor.errors import ConfigurationError, InvalidInput, RetryAfter, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, describe_key
+from flowactor.levels import COMPACT_VALUES, FAITHFUL_FORKS, REUSED_CALLS
 from flowactor.limits import CODE_WAIT_SECONDS_MAX
 from flowactor.machine.commands import MarkUndo
 from flowactor.machine.failures import Failure, Frame
-from flowactor.machine.level import FAITHFUL_FORKS, REUSED_CALLS
 from flowactor.workflow.contexts import CONTEXT, in_context
 from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.errors.failures import encode_failure

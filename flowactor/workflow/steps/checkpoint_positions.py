@@ -37,7 +37,7 @@ import attrs
 import cbor2
 
 from flowactor.codec.cbor import load_one
-from flowactor.machine.level import CHECKPOINT_DATA, CHECKPOINT_POSITIONS
+from flowactor.levels import CHECKPOINT_DATA, CHECKPOINT_POSITIONS
 
 POSITION_BYTES_MAX: Final = 16 * 1024
 """The size that a position may add to the details of a heartbeat."""

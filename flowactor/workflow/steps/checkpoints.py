@@ -44,13 +44,13 @@ from attrs import evolve
 
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import NonRetryableError, WorkflowMisuse
+from flowactor.levels import AGENT_KEYS, CHECKPOINT_DATA, CHECKPOINT_POSITIONS
 from flowactor.limits import (
     CHECKPOINT_OVERHEAD_BYTES,
     CHECKPOINTS_BYTES_MAX,
     LEVEL,
     PAYLOAD_BYTES_MAX,
 )
-from flowactor.machine.level import AGENT_KEYS, CHECKPOINT_DATA, CHECKPOINT_POSITIONS
 from flowactor.workflow.engine.signatures import signature_of
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.steps import checkpoint_positions as positions

@@ -6,8 +6,8 @@ import trio
 import flowactor as fa
 from flowactor.cluster.api.router import Router
 from flowactor.codec import records
+from flowactor.levels import WAITING_STARTS
 from flowactor.limits import CLIENT_CHANGES_MAX, START_WAIT_SECONDS_MAX
-from flowactor.machine.level import WAITING_STARTS
 from flowactor.machine.operations import OpenSession
 from flowactor.protocol.requests import GetResult, Request
 from flowactor.testing import current_world

@@ -6,7 +6,7 @@ import trio
 import flowactor as fa
 from flowactor import flows
 from flowactor.codec.records import encode
-from flowactor.machine.level import AT_MOST_ONCE
+from flowactor.levels import AT_MOST_ONCE
 from flowactor.machine.operations import ParkRun
 from flowactor.observability.events import ActorFailed
 from tests.cluster.harness import OUTSIDE, cluster

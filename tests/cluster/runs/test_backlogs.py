@@ -8,8 +8,8 @@ import trio
 import flowactor as fa
 from flowactor.cluster.runs.run_scheduler import RunScheduler
 from flowactor.concurrency import Mailbox
+from flowactor.levels import CHILDREN_IN_PORTIONS
 from flowactor.limits import ACTIVATION_CHILDREN_MAX, PASS_SECONDS
-from flowactor.machine.level import CHILDREN_IN_PORTIONS
 from flowactor.machine.notices import Advanced
 from tests.cluster.harness import cluster
 

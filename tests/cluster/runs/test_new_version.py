@@ -4,8 +4,8 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.levels import CONTINUE_IN_NEW_VERSION
 from flowactor.limits import LEVEL
-from flowactor.machine.level import CONTINUE_IN_NEW_VERSION
 from flowactor.observability.events import RunDiverged
 from flowactor.testing import assert_replays
 from tests.cluster.group.compaction import EAGER

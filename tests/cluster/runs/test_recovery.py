@@ -4,8 +4,8 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.levels import PARKED_RUNS_RECOVER
 from flowactor.limits import LEVEL
-from flowactor.machine.level import PARKED_RUNS_RECOVER
 from flowactor.machine.notices import RunParked
 from tests.cluster.harness import OUTSIDE, cluster
 from tests.cluster.workflows import Chain, gated

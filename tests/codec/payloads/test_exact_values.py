@@ -22,8 +22,9 @@ from flowactor.codec.payloads.api import (
     payload_from_json,
     payload_to_json,
 )
-from flowactor.codec.payloads.forms import DEPTH_MAX, EXACT_VALUES, first_form
+from flowactor.codec.payloads.forms import DEPTH_MAX, first_form
 from flowactor.errors import InvalidInput, UnencodableValue
+from flowactor.levels import EXACT_VALUES
 from flowactor.limits import LEVEL
 from tests.codec.random_classes import Size, any_typed, same, without_generics
 from tests.codec.unusual_values import LOCAL, REFUSED, UNUSUAL, Cached, Filled, Numbers

@@ -13,7 +13,7 @@ import pytest
 
 import flowactor as fa
 from flowactor.codec.payloads.api import decode_payload, encode_payload
-from flowactor.codec.payloads.context import FAITHFUL_VALUES
+from flowactor.levels import FAITHFUL_VALUES
 from tests.workflow.driver import Driver
 
 

@@ -13,13 +13,13 @@ from flowactor.client.connection.request_sender import RequestSender
 from flowactor.cluster.api.access import Access
 from flowactor.cluster.group.compaction import Compaction
 from flowactor.errors import StorageFull
+from flowactor.levels import BACKUPS
 from flowactor.limits import (
     BACKUP_COPIES_MAX,
     BACKUP_CUTS_MAX,
     BACKUP_HOLD_SECONDS,
     BACKUP_IDLE_SECONDS,
 )
-from flowactor.machine.level import BACKUPS
 from flowactor.protocol import backups as protocol
 from flowactor.security import Account, Role
 from flowactor.stores import MemoryStore

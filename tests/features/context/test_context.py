@@ -12,8 +12,8 @@ import flowactor as fa
 from flowactor.codec.changes.envelope import without_description, without_descriptions
 from flowactor.codec.payloads import context_envelope as envelope
 from flowactor.codec.payloads.forms import first_form
+from flowactor.levels import CONTEXTS
 from flowactor.limits import PAYLOAD_BYTES_MAX
-from flowactor.machine.level import CONTEXTS
 from flowactor.protocol.validation import checked_payload
 from flowactor.testing import assert_replays
 from flowactor.workflow import definition_of

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.machine.level import CHILD_IDS_REUSED
+from flowactor.levels import CHILD_IDS_REUSED
 from tests.cluster.harness import cluster
 from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group

@@ -11,7 +11,7 @@ import trio
 import flowactor as fa
 from flowactor.codec.payloads.api import decode_payload
 from flowactor.identity import slot_of
-from flowactor.machine.level import RUN_QUERIES
+from flowactor.levels import RUN_QUERIES
 from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 import pytest
 
 import flowactor as fa
-from flowactor.machine.level import REPEATABLE_SIGNALS
+from flowactor.levels import REPEATABLE_SIGNALS
 from tests.cli.conftest import Commands
 from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group

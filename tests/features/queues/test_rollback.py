@@ -8,7 +8,7 @@ import trio
 import flowactor as fa
 from flowactor.codec import records
 from flowactor.identity import SCHEDULE_TYPE, slot_of
-from flowactor.machine.level import APP_ROLLBACKS
+from flowactor.levels import APP_ROLLBACKS
 from tests.cluster.harness import cluster
 from tests.cluster.pasts import own_queues
 

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.machine.level import CHECKED_RETRIES
+from flowactor.levels import CHECKED_RETRIES
 from flowactor.testing import assert_replays
 from tests.features.repair.invoice_jobs import (
     APP,

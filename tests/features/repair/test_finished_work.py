@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.machine.level import REUSED_CALLS
+from flowactor.levels import REUSED_CALLS
 from flowactor.machine.requests import ClaimRetry
 from tests.cluster.harness import cluster
 from tests.features.repair.payroll_jobs import (

@@ -11,7 +11,7 @@ from flowactor.client.connection.request_sender import RequestSender
 from flowactor.client.forks import planning as forks
 from flowactor.cluster.service import interaction, queries
 from flowactor.codec import records
-from flowactor.machine.level import FAITHFUL_FORKS
+from flowactor.levels import FAITHFUL_FORKS
 from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.protocol import old_clients
 from flowactor.protocol.requests import ExportHistory, Request

@@ -8,7 +8,7 @@ import trio
 
 import flowactor as fa
 from flowactor.client.handle import read_origin
-from flowactor.machine.level import FAITHFUL_FORKS
+from flowactor.levels import FAITHFUL_FORKS
 from tests.cluster.harness import cluster
 from tests.features.repair.sagas import (
     APP,

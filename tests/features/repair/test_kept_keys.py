@@ -9,7 +9,7 @@ import trio
 
 import flowactor as fa
 from flowactor.client.forks.attended import begin_forks, with_matching
-from flowactor.machine.level import KEPT_KEYS
+from flowactor.levels import KEPT_KEYS
 from flowactor.web.retry_dialog import _planned
 from tests.cluster.harness import cluster
 from tests.features.repair.payment_jobs import (

@@ -6,9 +6,9 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.levels import RESUMED_STEPS
 from flowactor.machine.events import Forked
 from flowactor.machine.history import Arrived
-from flowactor.machine.level import RESUMED_STEPS
 from flowactor.protocol.old_clients import _row
 from flowactor.protocol.validation import readable_at
 from tests.cluster.harness import cluster

@@ -9,7 +9,7 @@ import trio
 
 import flowactor as fa
 from flowactor.client.forks.attended import begin_forks, with_matching
-from flowactor.machine.level import ACCOUNTED_RETRIES
+from flowactor.levels import ACCOUNTED_RETRIES
 from flowactor.testing import assert_replays
 from tests.cluster.harness import cluster
 from tests.features.repair import closing_jobs as jobs

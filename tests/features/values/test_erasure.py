@@ -11,9 +11,9 @@ import trio
 import flowactor as fa
 from flowactor.codec.sealing import HEAD, Sealer, is_delta
 from flowactor.errors import UnsealError
+from flowactor.levels import DELTAS
 from flowactor.limits import ACTOR_HISTORY_ROWS, LEVEL
 from flowactor.machine.history import HISTORY
-from flowactor.machine.level import DELTAS
 from flowactor.machine.rows.history import whole_row
 from flowactor.machine.rows.schema import all_tables
 from flowactor.security.keys import Keys

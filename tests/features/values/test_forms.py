@@ -20,7 +20,7 @@ from flowactor.codec.payloads.compact_form import (
     may_have_short_models,
     without_short_models,
 )
-from flowactor.codec.payloads.context import COMPACT_VALUES, FAITHFUL_VALUES
+from flowactor.levels import COMPACT_VALUES, FAITHFUL_VALUES
 from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine.machine import Machine
 from flowactor.machine.values import input_digests

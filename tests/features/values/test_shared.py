@@ -4,8 +4,8 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.levels import DELTAS
 from flowactor.machine.history import HISTORY
-from flowactor.machine.level import DELTAS
 from flowactor.testing.replay import replay_histories
 from tests.cluster.harness import cluster
 

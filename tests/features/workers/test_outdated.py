@@ -3,7 +3,7 @@
 import pytest
 
 import flowactor as fa
-from flowactor.machine.level import AGENT_KEYS
+from flowactor.levels import AGENT_KEYS
 from flowactor.observability.events import WorkerOutdated
 
 

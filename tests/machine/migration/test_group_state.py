@@ -4,8 +4,9 @@ import pytest
 from attrs import evolve
 
 from flowactor.identity import QUEUE_TYPE
+from flowactor.levels import MOVED_DECLARATIONS
 from flowactor.machine import TABLES
-from flowactor.machine.level import MOVED_DECLARATIONS, RaiseLevel
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.migration import moves
 from flowactor.machine.queues.declarations import DeclareApp
 from flowactor.machine.queues.declared import Declaration

@@ -4,10 +4,10 @@ import pytest
 
 import flowactor as fa
 from flowactor.codec import encode_arguments
+from flowactor.levels import SIGNALS_BEFORE_THE_END
 from flowactor.machine import RunSummary
 from flowactor.machine.events import CancelRequested, RunStarted, SignalReceived
 from flowactor.machine.history import Arrived, Closed
-from flowactor.machine.level import SIGNALS_BEFORE_THE_END
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.simulation.checks.deliveries import check_run

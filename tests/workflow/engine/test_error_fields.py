@@ -7,7 +7,7 @@ from typing import Any, Self
 import pytest
 
 import flowactor as fa
-from flowactor.codec.payloads.context import FAITHFUL_VALUES
+from flowactor.levels import FAITHFUL_VALUES
 from flowactor.limits import FAILURE_BYTES_MAX, LEVEL
 from flowactor.workflow import decode_failure, encode_failure
 from tests.workflow.driver import Driver

@@ -10,8 +10,8 @@ import pytest
 from pydantic_core import PydanticCustomError
 
 from flowactor.codec import records
+from flowactor.levels import LIBRARY_ERRORS
 from flowactor.limits import FAILURE_BYTES_MAX, LEVEL
-from flowactor.machine.level import LIBRARY_ERRORS
 from flowactor.workflow import decode_failure, encode_failure
 
 URL = "http://127.0.0.1/orders"

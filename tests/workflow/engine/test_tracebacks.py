@@ -10,10 +10,10 @@ import pytest
 
 import flowactor as fa
 from flowactor.codec import records
+from flowactor.levels import TRACEBACKS
 from flowactor.limits import FRAMES_INNER_MAX, FRAMES_OUTER_MAX
 from flowactor.machine.commands import FailRun
 from flowactor.machine.failures import Failure, Frame
-from flowactor.machine.level import TRACEBACKS
 from flowactor.workflow import compare, decode_failure, encode_failure, without_traceback
 from flowactor.workflow.engine.errors.failures import failure_lines
 from flowactor.workflow.engine.errors.tracebacks import file_with_line, frames_of

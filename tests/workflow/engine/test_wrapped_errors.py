@@ -8,8 +8,8 @@ import pytest
 
 from flowactor.codec import records
 from flowactor.codec.payloads.context import ACTIVE
+from flowactor.levels import WRAPPED_ERRORS
 from flowactor.limits import LEVEL
-from flowactor.machine.level import WRAPPED_ERRORS
 from flowactor.workflow.engine.errors.failures import decode_failure, encode_failure
 
 

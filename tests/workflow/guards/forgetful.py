@@ -1,7 +1,7 @@
 """A workflow that forgets an ``await`` in many different ways."""
 
 import flowactor as fa
-from flowactor.machine.level import MISUSE_IS_EXPLAINED
+from flowactor.levels import MISUSE_IS_EXPLAINED
 from tests.workflow.driver import Driver
 from tests.workflow.flows import echo
 

@@ -20,8 +20,8 @@ import trio
 
 import flowactor as fa
 from flowactor import flows
+from flowactor.levels import EVERY_AWAIT_IS_CHECKED
 from flowactor.machine.commands import FailRun
-from flowactor.machine.level import EVERY_AWAIT_IS_CHECKED
 from flowactor.workflow import summary
 from tests.cluster.harness import cluster
 from tests.workflow.driver import Driver, complete

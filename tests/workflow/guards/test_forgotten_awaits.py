@@ -9,8 +9,8 @@ from collections.abc import Awaitable
 import pytest
 
 import flowactor as fa
+from flowactor.levels import EVERY_AWAIT_IS_CHECKED, MISUSE_IS_EXPLAINED
 from flowactor.machine.commands import FailRun
-from flowactor.machine.level import EVERY_AWAIT_IS_CHECKED, MISUSE_IS_EXPLAINED
 from flowactor.workflow import summary
 from tests.workflow.driver import Driver
 from tests.workflow.flows import echo

@@ -13,8 +13,8 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster import hash_seed
+from flowactor.levels import INSTALLED_LINES, SETS_IN_WHOLE_PROGRAM
 from flowactor.machine.events import RunStarted
-from flowactor.machine.level import INSTALLED_LINES, SETS_IN_WHOLE_PROGRAM
 from flowactor.machine.notices import RunParked
 from flowactor.observability.event_log import level_of
 from flowactor.observability.events import HashSeedNotFixed, SetOrderNotGuaranteed, StepStarted

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.machine.level import SETS_IN_ORDER
+from flowactor.levels import SETS_IN_ORDER
 from flowactor.workflow.guards import ordered_sets
 from flowactor.workflow.guards.element_order import in_order
 from flowactor.workflow.guards.program_code import Program

@@ -30,11 +30,11 @@ from attrs import Factory, define, evolve
 
 from flowactor.codec.payloads.api import payload_to_json
 from flowactor.identity import QUEUE_TYPE, RunId, StepKey, describe_key
+from flowactor.levels import CHILDREN_IN_TURN
 from flowactor.limits import NANOSECONDS
 from flowactor.machine import Machine
 from flowactor.machine.commands import Send
 from flowactor.machine.events import SignalReceived, UpdateReceived
-from flowactor.machine.level import CHILDREN_IN_TURN
 from flowactor.machine.messages.kinds import Admit, StartChild
 from flowactor.machine.notices import Advanced, MessageSent
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS

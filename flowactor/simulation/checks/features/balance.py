@@ -8,9 +8,9 @@ from collections import Counter
 from typing import Final
 
 from flowactor.identity import ACTOR_VERSION
+from flowactor.levels import BALANCED_OWNERS
 from flowactor.machine import Applied, Machine, RunState, StepState, notices
 from flowactor.machine.entries import ClientOperation, decode_batch
-from flowactor.machine.level import BALANCED_OWNERS
 from flowactor.raft import Entry
 from flowactor.simulation.failure import CheckFailed
 

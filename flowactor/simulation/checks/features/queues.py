@@ -23,8 +23,8 @@ from collections import Counter
 from collections.abc import Iterable
 
 from flowactor.identity import RunId
+from flowactor.levels import IDLE_STEPS_LEAVE_QUEUES, PARKED_JOBS_STEP_ASIDE
 from flowactor.machine import Machine
-from flowactor.machine.level import IDLE_STEPS_LEAVE_QUEUES, PARKED_JOBS_STEP_ASIDE
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 from flowactor.machine.replies import RunStatus

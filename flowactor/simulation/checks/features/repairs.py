@@ -17,10 +17,10 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from flowactor.identity import RunId, StepKey, describe_key
+from flowactor.levels import REPAIRED_ANCESTORS
 from flowactor.machine import Applied, Machine, notices
 from flowactor.machine.entries import ClientOperation, decode_batch
 from flowactor.machine.events import StepCompleted, StepEnded
-from flowactor.machine.level import REPAIRED_ANCESTORS
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import RetryRun
 from flowactor.raft import Entry, EntryKind

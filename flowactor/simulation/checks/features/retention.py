@@ -13,10 +13,10 @@ from collections.abc import Collection
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec import records
 from flowactor.identity import DEBOUNCE_TYPE, RunId, slot_of
+from flowactor.levels import QUEUE_APART
 from flowactor.machine import TABLES
 from flowactor.machine.events import RunStarted
 from flowactor.machine.history import Arrived, Held
-from flowactor.machine.level import QUEUE_APART
 from flowactor.machine.retention.attributes import text_of
 from flowactor.machine.retention.index import QUEUE_ROW
 from flowactor.machine.rows.history import kept_rows

@@ -52,14 +52,21 @@ from flowactor.codec.moved_classes import STORED_NAMES
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads import guard as payload_guard
 from flowactor.codec.payloads import types as payload_types
-from flowactor.codec.payloads.context import CALL, FAITHFUL_VALUES, level_in_effect
+from flowactor.codec.payloads.context import CALL, level_in_effect
 from flowactor.codec.payloads.declared_classes import note_sent
 from flowactor.codec.payloads.fields import rebuild
-from flowactor.codec.payloads.forms import EXACT_VALUES
 from flowactor.codec.payloads.input_shape import excess_in_payload
 from flowactor.codec.payloads.kinds import set_attributes, slots_of
 from flowactor.codec.truncation import shortened
 from flowactor.errors import CallerError, NonRetryableError, StepFailed
+from flowactor.levels import (
+    EXACT_VALUES,
+    FAITHFUL_VALUES,
+    LIBRARY_ERRORS,
+    NESTED_ERRORS,
+    TRACEBACKS,
+    WRAPPED_ERRORS,
+)
 from flowactor.limits import (
     ERROR_TEXT_BYTES_MAX,
     FAILURE_BYTES_MAX,
@@ -68,7 +75,6 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.failures import Failure, Frame, without_log
-from flowactor.machine.level import LIBRARY_ERRORS, NESTED_ERRORS, TRACEBACKS, WRAPPED_ERRORS
 from flowactor.machine.values.failure_members import MEMBERS, members_of
 from flowactor.workflow.engine.errors import (
     failure_fields,

@@ -51,10 +51,10 @@ from flowactor.codec.payloads.context_envelope import context_of, encode_context
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.errors import DeterminismViolation
 from flowactor.identity import StepKey, describe_key
+from flowactor.levels import REUSED_CALLS
 from flowactor.machine.commands import CallNote, Likeness, ScheduleStep, Send
 from flowactor.machine.events import CallDecided, CallRole, EarlierCall
 from flowactor.machine.forks.decisions import END, parts_of, question, question_about_end
-from flowactor.machine.level import REUSED_CALLS
 from flowactor.workflow.engine.recorded_commands import is_same_call
 from flowactor.workflow.engine.retries.call_matching import (
     AfterRepair,
