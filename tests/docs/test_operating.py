@@ -234,7 +234,7 @@ def test_a_cluster_is_lost_and_moved(operator):
     confirm(operator, "10.1.0.1:7400", orders[4:])
 
 
-@follows("sizing.md#cores", "sizing.md#machines")
+@follows("cores.md#using-several-cores", "sizing.md#machines")
 def test_a_node_with_four_cores(operator):
     """Its processes are one machine, which says what the setting needs."""
     operator.environment["FLOWACTOR_CONNECT"] = operator.local("127.0.0.1:7400")

@@ -22,7 +22,9 @@ import pytest
 from tests.docs.blocks import PROGRAM, files_of
 
 DOCS = Path(__file__).parents[2] / "docs"
-PAGE = (DOCS / "guides/testing.md").read_text()
+PAGES = (DOCS / "guides/testing.md", DOCS / "guides/crash_test.md")
+PAGE = "".join(page.read_text() for page in PAGES)
+"""The second page continues the example of the first."""
 EXAMPLES = DOCS / "examples/billing"
 CONSOLE = re.compile(r"^```console\n\$ (.*?)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 FILE = re.compile(r'^```py\n(""".*?)^```$', re.DOTALL | re.MULTILINE)
@@ -103,7 +105,8 @@ def test_commands_of_the_tutorial_print_what_it_shows(place, folder, rewrite_tut
         app = folder / "billing.py"
         app.write_text(app.read_text().replace(*fix.groups()))
     command, output = told.groups()
-    compare(DOCS / "guides/testing.md", output, run(command, folder), rewrite_tutorial)
+    [page] = [page for page in PAGES if told[0] in page.read_text()]
+    compare(page, output, run(command, folder), rewrite_tutorial)
     assert not (folder / "data").exists()
 
 
