@@ -36,8 +36,8 @@ run. In older groups the owner parks it.
 SUSPECTS: Final = 2
 """From this level on, nodes report the runs that may have killed their processes."""
 
-DISK_MARKS: Final = 2
-"""Nodes of this level state their disk mark in their hello, and understand ``Marked``."""
+DIRECTORY_VERSIONS: Final = 2
+"""Nodes of this level state their directory version in their hello, and understand ``Marked``."""
 
 RUN_LEVELS: Final = 2
 """From this level on, a run records the level at which it started."""

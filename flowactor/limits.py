@@ -394,7 +394,7 @@ SNAPSHOT_WINDOW_BYTES_MAX: Final = 1024 * 1024
 """Unacknowledged bytes of a snapshot to one follower. Where an answer takes longer than a tick, the
 window shrinks to one chunk.
 """
-BACKUP_HOLD_SECONDS: Final = 0.2
+BACKUP_PAUSE_SECONDS: Final = 0.2
 """The longest that a leader holds back writes for the cut of a backup. With the commit that
 follows, a write waits for at most 250 ms. The usual hold is one round trip between nodes.
 """
@@ -814,7 +814,7 @@ STORAGE_VERSION: Final = 2
 """The newest format of a data directory. From version 2 on, the log may be a table with a rowid."""
 SCHEMA_VERSION: Final = 1
 """The format of a batch in a log entry."""
-MARK_SECONDS: Final = 10.0
+DIRECTORY_VERSION_SECONDS: Final = 10.0
 """How often a busy node writes a mark to its data directory. An old copy is recognized by the marks
 that it lacks.
 """

@@ -20,7 +20,7 @@ from simulations import regressions
 from simulations.regressions import Regression
 from simulations.scenario_test import Run, ScenarioTest, check_known, find_stories, play, play_once
 
-MARKS_SHOWN: Final = 4
+COUNTERS_SHOWN: Final = 4
 
 
 class Board:
@@ -42,12 +42,12 @@ class Board:
         events: int,
         virtual: float,
         real: float,
-        marks: str,
+        coverage: str,
     ) -> None:
         """Add a result."""
         self.failed += not passed
         name = f"[{'green' if passed else 'red'}]{name}[/]"
-        self._table.add_row(name, str(runs), str(events), f"{virtual:.0f}", f"{real:.1f}", marks)
+        self._table.add_row(name, str(runs), str(events), f"{virtual:.0f}", f"{real:.1f}", coverage)
 
     def show(self, console: Console) -> None:
         """Print the table."""
@@ -77,12 +77,12 @@ class Player:
         """Run a scenario test."""
         pages: list[Run] = []
 
-        def told(run: Run) -> None:
+        def on_run(run: Run) -> None:
             if not pages:
                 pages.append(run)
 
         begun = time.perf_counter()
-        played = play(story, seeds=self.seeds, depth=self.depth, told=told)
+        played = play(story, seeds=self.seeds, depth=self.depth, on_run=on_run)
         self.board.add(
             name,
             passed=played.passed,
@@ -90,10 +90,10 @@ class Player:
             events=played.events,
             virtual=played.virtual_seconds,
             real=time.perf_counter() - begun,
-            marks=_marks(played.marks, played.missing),
+            coverage=_coverage_summary(played.coverage, played.missing),
         )
         for run in played.failures:
-            self._tell(name, run)
+            self._print_run(name, run)
         if played.failures and self.keeping:
             self._keep(name, story, played.failures[0])
         for run in played.failures[:1] or pages:
@@ -110,13 +110,13 @@ class Player:
             events=outcome.events,
             virtual=outcome.virtual_seconds,
             real=time.perf_counter() - begun,
-            marks=_marks(Coverage(outcome.marks), ()),
+            coverage=_coverage_summary(Coverage(outcome.marks), ()),
         )
         if outcome.failure is not None:
-            self._tell(name, Run(once.scenario, once.strike, outcome))
+            self._print_run(name, Run(once.scenario, once.strike, outcome))
         self._draw(name, once.scenario, outcome)
 
-    def _tell(self, name: str, run: Run) -> None:
+    def _print_run(self, name: str, run: Run) -> None:
         failure = run.outcome.failure
         assert failure is not None
         struck = f", struck at point {run.strike.point}" if run.strike else ""
@@ -164,12 +164,12 @@ class Player:
         page.write_text(render_html(timeline), encoding="utf-8")
 
 
-def _marks(marks: Coverage, missing: tuple[str, ...]) -> str:
-    """The most frequent marks, or the missing ones if there are any."""
+def _coverage_summary(coverage: Coverage, missing: tuple[str, ...]) -> str:
+    """The most frequent counters, or the missing ones if there are any."""
     if missing:
         return f"[red]never: {', '.join(missing)}[/]"
-    shown = sorted(+marks, key=lambda mark: (-marks[mark], mark))
-    return ", ".join(f"{mark} {marks[mark]}" for mark in shown[:MARKS_SHOWN])
+    shown = sorted(+coverage, key=lambda counter: (-coverage[counter], counter))
+    return ", ".join(f"{counter} {coverage[counter]}" for counter in shown[:COUNTERS_SHOWN])
 
 
 @click.command()

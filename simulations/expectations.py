@@ -36,21 +36,21 @@ def signals_in_order(record: Record) -> None:
     seen = [key for _, _, key in record.effects("seen")]
     for workflow_id in record.run_ids:
         sent = [asked for asked in record.asked if asked.what == f"signal {workflow_id} give"]
-        places = [_place(seen, f"{workflow_id} {number}") for number in range(len(sent))]
+        positions = [_position(seen, f"{workflow_id} {number}") for number in range(len(sent))]
         for number, asked in enumerate(sent):
-            if asked.answer == "done" and places[number] < 0:
+            if asked.answer == "done" and positions[number] < 0:
                 raise CheckFailed("signals", f"{workflow_id} lost acknowledged signal {number}")
-            _check_after(asked, places[number], sent[:number], places, workflow_id)
+            _check_after(asked, positions[number], sent[:number], positions, workflow_id)
 
 
 def _check_after(
-    asked: Asked, place: int, earlier: list[Asked], places: list[int], workflow_id: str
+    asked: Asked, position: int, earlier: list[Asked], positions: list[int], workflow_id: str
 ) -> None:
     for number, request in enumerate(earlier):
-        if request.answered_at <= asked.at and 0 <= place < places[number]:
+        if request.answered_at <= asked.at and 0 <= position < positions[number]:
             raise CheckFailed("signals", f"{workflow_id} handled signal {number} after a later one")
 
 
-def _place(seen: list[str], key: str) -> int:
+def _position(seen: list[str], key: str) -> int:
     """Position of the key, from 0; -1 if it is missing."""
     return seen.index(key) if key in seen else -1

@@ -27,9 +27,9 @@ def _below(name: object) -> str:
 class Tree:
     """Counts its leaves. A leaf that is the first of three fails."""
 
-    async def run(self, depth: int, place: int = 1) -> int:
+    async def run(self, depth: int, position: int = 1) -> int:
         await fa.sleep(fa.random().choice((0, 0, 0.3, 1)))
-        if not depth and not place:
+        if not depth and not position:
             raise ValueError("a bad leaf")
         if not depth:
             return 1

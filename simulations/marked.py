@@ -90,19 +90,19 @@ async def relabel(text: str, kind: str, new_kind: str) -> str:
     return remarked(expect(text, kind), new_kind)
 
 
-async def _report(text: str, place: str) -> str:
+async def _report(text: str, source: str) -> str:
     """The first attempt reports and fails. A later attempt reads those reports."""
-    saved = await fa.compute("saved", remarked, text, f"{place} checkpoint")
-    expect(saved, f"{place} checkpoint")
+    saved = await fa.compute("saved", remarked, text, f"{source} checkpoint")
+    expect(saved, f"{source} checkpoint")
     expect(fa.current_context()["tenant"], "context")
     if (details := fa.last_heartbeat(str)) is not None:
-        expect(details, f"{place} heartbeat")
-    receipts.send(remarked(text, f"{place} stream value"))
-    fa.heartbeat(remarked(text, f"{place} heartbeat"))
+        expect(details, f"{source} heartbeat")
+    receipts.send(remarked(text, f"{source} stream value"))
+    fa.heartbeat(remarked(text, f"{source} heartbeat"))
     await trio.sleep(0.05)
     if fa.step_info().attempt == 1:
-        _fail(text, f"{place} attempt error")
-    return remarked(text, f"{place} result")
+        _fail(text, f"{source} attempt error")
+    return remarked(text, f"{source} result")
 
 
 @fa.step(retry=QUICKLY)

@@ -30,7 +30,7 @@ from flowactor.simulation.world import World
 from flowactor.testing import fault_schedules
 from flowactor.testing.hypothesis_tracer import unexplained
 from simulations import programs
-from simulations.programs import DEPTH_MAX, MARKS, PROGRESS, Part, features_of
+from simulations.programs import DEPTH_MAX, PATHS, PROGRESS, Part, features_of
 
 SECONDS: Final = 4.0
 NODES: Final = 3
@@ -205,7 +205,7 @@ def _observed(world: World, root: str) -> dict[str, Any]:
     return {
         "result": repr(world.results.get(root, world.unfinished.get(root))).replace(root, "job"),
         **{name: own(world.ledger(name).values) for name in ("effects", "beginnings", "excuses")},
-        "marks": sent(MARKS),
+        "marks": sent(PATHS),
         "progress": sorted(set(sent(PROGRESS))),
     }
 

@@ -21,7 +21,7 @@ Part = dict[str, Any]
 ITEMS: Final = 3
 """The iterations of the loop in each step."""
 DEPTH_MAX: Final = 3
-MARKS: Final = fa.Stream("marks", str)
+PATHS: Final = fa.Stream("marks", str)
 """Workflow code sends to it, so each value arrives exactly once."""
 PROGRESS: Final = fa.Stream("progress", str)
 """Steps send to it, so each value arrives at least once."""
@@ -205,7 +205,7 @@ async def _step(flags: list[str], path: str) -> Any:
         await excuse(path)
         items = [f"{path} item {number}" for number in range(ITEMS)]
     if "streams" in flags:
-        MARKS.send(path)
+        PATHS.send(path)
     if promise is not None:
         await answer(promise.token, f"{path} answered")
         items.append(await promise.wait())

@@ -37,8 +37,8 @@ class ScenarioTest:
 
     Attributes:
         scenario: its seed is the first one used.
-        marks: coverage marks that at least one seed must reach. Only checked at the test's own
-            ``depth``, because the timing differs at the other one.
+        coverage: coverage counters that at least one seed must reach. Only checked at the test's
+            own ``depth``, because the timing differs at the other one.
         expectations: checked for each seed.
         open_ended: workflow ids of runs that need not end.
         strike: kind of an additional fault. It is injected at every point of the run, in one
@@ -46,7 +46,7 @@ class ScenarioTest:
     """
 
     scenario: Scenario
-    marks: tuple[str, ...] = ()
+    coverage: tuple[str, ...] = ()
     expectations: tuple[Expectation, ...] = ()
     open_ended: tuple[str, ...] = ()
     strike: str = ""
@@ -79,21 +79,21 @@ class Played:
     Attributes:
         runs: number of simulations.
         failures: failed simulations.
-        missing: expected marks that were never reached.
-        marks: marks that were reached, with counts.
+        missing: expected counters that were never reached.
+        coverage: counters that were reached, with counts.
         events, virtual_seconds: totals of all simulations.
     """
 
     runs: int
     failures: tuple[Run, ...]
     missing: tuple[str, ...]
-    marks: Coverage
+    coverage: Coverage
     events: int
     virtual_seconds: float
 
     @property
     def passed(self) -> bool:
-        """True if no simulation failed and all expected marks were reached."""
+        """True if no simulation failed and all expected counters were reached."""
         return not self.failures and not self.missing
 
 
@@ -134,7 +134,7 @@ def play(
     seeds: int = 1,
     depth: Depth = Depth.CORE,
     every: int = 1,
-    told: Callable[[Run], None] = lambda _: None,
+    on_run: Callable[[Run], None] = lambda _: None,
 ) -> Played:
     """Run a scenario test with several seeds, beginning with that of its scenario.
 
@@ -143,11 +143,11 @@ def play(
         seeds: number of seeds.
         depth: simulation depth.
         every: for a test with strikes, strike only at every n-th point.
-        told: called with each run.
+        on_run: called with each run.
     """
     first = story.scenario.seed
     failures: list[Run] = []
-    marks, runs, events, virtual_seconds = Coverage(), 0, 0, 0.0
+    coverage, runs, events, virtual_seconds = Coverage(), 0, 0, 0.0
     for seed in range(first, first + seeds):
         scenario = evolve(story.scenario, seed=seed)
         for strike in _strikes(story, seed, depth)[::every]:
@@ -156,15 +156,15 @@ def play(
             runs += 1
             events += outcome.events
             virtual_seconds += outcome.virtual_seconds
-            marks.update(outcome.marks)
-            told(run)
+            coverage.update(outcome.marks)
+            on_run(run)
             if outcome.failure is not None:
                 failures.append(run)
     return Played(
         runs=runs,
         failures=tuple(failures),
-        missing=tuple(marks.missing(story.marks if story.at(depth) is story.depth else ())),
-        marks=marks,
+        missing=tuple(coverage.missing(story.coverage if story.at(depth) is story.depth else ())),
+        coverage=coverage,
         events=events,
         virtual_seconds=virtual_seconds,
     )

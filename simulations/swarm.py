@@ -402,7 +402,7 @@ def play_all(options: argparse.Namespace, interrupted: Event) -> Campaign:
     seeds = takewhile(lambda _: not interrupted.is_set(), seeds)
     done = count(1)
 
-    def tell(outcome: Outcome) -> None:
+    def print_progress(outcome: Outcome) -> None:
         number = next(done)
         if outcome.failure is not None:
             print(f"\rseed {outcome.seed} fails: {outcome.failure.checker}", file=sys.stderr)
@@ -424,7 +424,7 @@ def play_all(options: argparse.Namespace, interrupted: Event) -> Campaign:
             now=time.perf_counter,
             keep_going=options.keep_going,
             budget=options.shrink,
-            progress=tell,
+            progress=print_progress,
         )
 
 

@@ -17,10 +17,10 @@ Context = dict[str, str]
 
 
 @fa.step(retry=fa.RetryPolicy(initial_interval=0.05))
-async def witness(place: str, expected: Context) -> None:
+async def witness(caller: str, expected: Context) -> None:
     """Record the context of every attempt. The first attempt fails."""
     seen = tuple(fa.current_context().items())
-    await current_world().ledger("contexts").record((place, tuple(sorted(expected.items())), seen))
+    await current_world().ledger("contexts").record((caller, tuple(sorted(expected.items())), seen))
     if fa.step_info().attempt == 1:
         raise ConnectionError("try again")
 
@@ -83,9 +83,9 @@ WORKFLOWS: Final = (tenant, Lodger, Reception)
 
 def check_tenants(world: World) -> None:
     """Every attempt of every step, on any node, had exactly the context of its caller."""
-    for place, expected, seen in world.ledger("contexts").values:
+    for caller, expected, seen in world.ledger("contexts").values:
         if seen != expected:
-            raise CheckFailed("tenants", f"a step of the {place} saw {seen}, not {expected}")
+            raise CheckFailed("tenants", f"a step of the {caller} saw {seen}, not {expected}")
     for name, outcome in world.results.items():
         if name.removeprefix(PREFIX).isdigit() and outcome not in ("done", "older run"):
             raise CheckFailed("tenants", f"{name} ended with {outcome!r}")

@@ -169,11 +169,11 @@ def workload(name: str, at: float = 0.0, *, number: int = 1, client: int = 1) ->
     """
     what, id = WORKLOADS[name], f"{name}/{number}"  # noqa: A001  # the usual name of a workflow id
     acts: list[Act] = [Start(at, what.workflow, id, what.arguments, client=client)]
-    for place, (signal, argument) in enumerate(what.signals, 1):
-        acts.append(Signal(at + place / 4, id, signal, (argument,), client))
+    for index, (signal, argument) in enumerate(what.signals, 1):
+        acts.append(Signal(at + index / 4, id, signal, (argument,), client))
     last = acts[-1].at
-    for place, (signal, argument) in enumerate(what.racing):
-        moment = round(last + (place - len(what.racing) // 2) * RACE_SECONDS, 6)
+    for index, (signal, argument) in enumerate(what.racing):
+        moment = round(last + (index - len(what.racing) // 2) * RACE_SECONDS, 6)
         acts.append(Signal(moment, id, signal, (argument,), client))
     if what.cancelled:
         late = round(acts[-1].at + RACE_SECONDS, 6)
@@ -194,12 +194,12 @@ def workloads(
     """
     return _in_time(
         act
-        for place, name in enumerate(names)
+        for index, name in enumerate(names)
         for act in workload(
             name,
-            begin + place * every,
+            begin + index * every,
             number=number,
-            client=clients[place % len(clients)],
+            client=clients[index % len(clients)],
         )
     )
 

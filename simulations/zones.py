@@ -32,8 +32,8 @@ def with_machines_and_zones(scenario: Scenario) -> Scenario:
     faults: list[Crash] = []
     at = rng.uniform(0.5, seconds / 2)
     while (until := at + rng.uniform(0.3, 3.0)) < seconds:
-        victim, place = rng.choice(sorted(machine_of)), rng.choice((machine_of, zone_of))
-        struck = [number for number in sorted(place) if place[number] == place[victim]]
+        victim, domain_of = rng.choice(sorted(machine_of)), rng.choice((machine_of, zone_of))
+        struck = [number for number in sorted(domain_of) if domain_of[number] == domain_of[victim]]
         faults += [Crash(number, round(at, 3), round(until, 3)) for number in struck]
         at = until + rng.uniform(0.1, 3.0)
     return evolve(

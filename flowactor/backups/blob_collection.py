@@ -275,12 +275,12 @@ class BlobCollector:
         that was requested. It raises ``_Doubt`` if nothing may be deleted.
         """
         location_id = (_read(self._backups, LOCATION_ID) or b"").decode(errors="replace")
-        place = {"backups": self._backups.where, "location": location_id}
-        as_owner = {"cluster": new.cluster, "origin": new.origin, **place}
-        own_list = f"{IN_BACKUPS}/{hashlib.sha256(_json(place)).hexdigest()[:32]}"
+        destination = {"backups": self._backups.where, "location": location_id}
+        as_owner = {"cluster": new.cluster, "origin": new.origin, **destination}
+        own_list = f"{IN_BACKUPS}/{hashlib.sha256(_json(destination)).hexdigest()[:32]}"
         # Publish before raising any doubt, because backups at other locations rely on this list.
         if not self._is_dry_run:
-            self._publish(store, own_list, place, needed)
+            self._publish(store, own_list, destination, needed)
             if self._takes_over:
                 store.put(OWNER, _json(as_owner))
         began_ns = self._began[store]
@@ -326,14 +326,14 @@ class BlobCollector:
         return obsolete, sum(map(_is_blob, objects)), warning
 
     def _publish(
-        self, store: Store, key: str, place: dict[str, str], needed: set[str] | str
+        self, store: Store, key: str, destination: dict[str, str], needed: set[str] | str
     ) -> None:
         """Tell other locations which blobs the backups here need, or that this is unknown."""
-        unknown = _json({**place, "blobs": None})
+        unknown = _json({**destination, "blobs": None})
         if isinstance(needed, str):
             store.put(key, unknown)
             return
-        store.put(key, _json({**place, "blobs": sorted(needed)}))
+        store.put(key, _json({**destination, "blobs": sorted(needed)}))
         is_current = False
         try:
             is_current = self._list_backups() <= self._counted

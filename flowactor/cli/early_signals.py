@@ -21,7 +21,7 @@ from flowactor.cli.exit_codes import Exit
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
-def hold_signals() -> None:
+def defer_signals() -> None:
     """Keep signals pending until ``release_signals``, even across an ``exec``."""
     signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
 
@@ -42,7 +42,7 @@ def ended_by_signals(code: int = Exit.OK) -> Iterator[None]:
     release_signals()
     try:
         yield
-        hold_signals()
+        defer_signals()
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)

@@ -1,6 +1,6 @@
 """The workflow that carries out an action on a selection. Every node has it.
 
-It first lists all selected runs, so that the action cannot change the selection. A run's place in
+It first lists all selected runs, so that the action cannot change the selection. A run's index in
 that list is the sequence number of its request, in one session for the whole operation. The cluster
 applies each sequence number only once, so a step that is repeated has no second effect.
 

@@ -72,17 +72,17 @@ class Queues:
         # it.
         changed = evolve(view.queue, **limits)
         if key is not None:
-            await self._tell(view, "change_key", (checked_key(key), changed, [*limits]))
+            await self._call_shards(view, "change_key", (checked_key(key), changed, [*limits]))
             return
         if changed.rate_per_key is None and view.queue.rate_per_key is None:
             limits.pop("rate_per_key", None)  # older nodes do not know it
-        await self._tell(view, "change", (changed, [*limits]))
+        await self._call_shards(view, "change", (changed, [*limits]))
 
     async def reset(self, queue: Queue | str, *, key: str) -> bool:
         """Give a key the queue's limits again. Returns False if it had no limits of its own."""
         view = await self.describe(queue)
         # An empty list of names removes the key's own limits.
-        return await self._tell(view, "change_key", (checked_key(key), view.queue, []))
+        return await self._call_shards(view, "change_key", (checked_key(key), view.queue, []))
 
     async def keys(
         self, queue: Queue | str, *, prefix: str = "", limit: int = 1000
@@ -101,7 +101,7 @@ class Queues:
 
     async def pause(self, queue: Queue | str, note: str = "") -> bool:
         """Stop admitting runs. New runs can still be queued. Returns False if already paused."""
-        return await self._tell(await self.describe(queue), "pause", (note or "",))
+        return await self._call_shards(await self.describe(queue), "pause", (note or "",))
 
     async def resume(self, queue: Queue | str, *, key: str | None = None) -> bool:
         """Resume admitting runs. Returns False if the queue was not paused.
@@ -110,10 +110,13 @@ class Queues:
         ``""`` stands for the runs and steps without a key.
         """
         if key is not None:
-            return await self._tell(await self.describe(queue), "resume_key", (checked_key(key),))
-        return await self._tell(await self.describe(queue), "pause", (None,))  # no note: not paused
+            return await self._call_shards(
+                await self.describe(queue), "resume_key", (checked_key(key),)
+            )
+        # A queue without a note is not paused.
+        return await self._call_shards(await self.describe(queue), "pause", (None,))
 
-    async def _tell(self, view: QueueView, name: str, args: tuple[Any, ...]) -> bool:
+    async def _call_shards(self, view: QueueView, name: str, args: tuple[Any, ...]) -> bool:
         """Send the update ``name`` to every shard. Returns True if any of them has changed."""
         shards = [shard_id(view.name, shard) for shard in range(view.actors)]
         changed = [await self._actors.update(shard, name, *args) for shard in shards]

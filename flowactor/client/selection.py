@@ -66,8 +66,8 @@ class Selection:
             count_max: the number at which each group stops counting, if there are filters other
                 than type and status.
         """
-        place = ListPlace(after.started_ns, after.workflow_id, after.run_id) if after else None
-        body = SelectRuns(self._criteria, limit, count_max, place)
+        cursor = ListPlace(after.started_ns, after.workflow_id, after.run_id) if after else None
+        body = SelectRuns(self._criteria, limit, count_max, cursor)
         return expect(await self._sender.read(body), SelectedRuns)
 
     def reached_by(self, action: str) -> "Selection":

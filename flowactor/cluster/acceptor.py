@@ -21,7 +21,7 @@ from flowactor.cluster.api.access import Access
 from flowactor.cluster.api.client_connection import refuse_unanswered, serve_client
 from flowactor.cluster.api.token_connection import REVOKED, TokenConnections
 from flowactor.cluster.peers.connections import PeerConnections
-from flowactor.cluster.peers.disk_marks import DiskMarks
+from flowactor.cluster.peers.directory_versions import VersionTracker
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.errors import Refused
 from flowactor.identity import NodeId
@@ -50,7 +50,7 @@ class ConnectionAcceptor:
         hello: returns this node's hello; called for every connection.
         links: the connections to peers.
         topology: returns the cluster as this node has applied it.
-        marking: recognizes old copies of data directories.
+        directory_versions: recognizes old copies of data directories.
         serve: answers requests.
         observer: receives an event if a node of another cluster connects, and the events of
             ``Access``.
@@ -68,7 +68,7 @@ class ConnectionAcceptor:
         hello: Callable[[], Hello],
         links: PeerConnections,
         topology: Callable[[], Topology],
-        marking: DiskMarks,
+        directory_versions: VersionTracker,
         serve: Serve,
         observer: Observer,
         workers: WorkerPool,
@@ -82,7 +82,7 @@ class ConnectionAcceptor:
         self._hello: Final = hello
         self._links: Final = links
         self._topology: Final = topology
-        self._marking: Final = marking
+        self._directory_versions: Final = directory_versions
         self._serve: Final = serve
         self._observer: Final = observer
         # The foreign cluster that was reported last.
@@ -204,9 +204,9 @@ class ConnectionAcceptor:
             return ""
         if known.state.is_gone:
             return known.state.value
-        # A mark is a counter in the peer's directory. This is None unless it has gone backwards.
-        mark = self._marking.expected(theirs)
-        return "" if mark is None else f"{OLD_COPY}{mark}"
+        # This is None unless the version of the peer's directory has gone backwards.
+        version = self._directory_versions.expected(theirs)
+        return "" if version is None else f"{OLD_COPY}{version}"
 
     def _report_foreign_node(self, address: str, mine: Hello, theirs: Hello) -> None:
         """Report a node of another cluster. It will try again and again, but is reported once."""

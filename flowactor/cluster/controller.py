@@ -253,12 +253,12 @@ class NodeController:
         # ``feature_level`` is the version of the rules in force. ``common_level`` is the highest
         # one that all nodes have announced.
         may_rise = topology.common_level > topology.feature_level
-        level, hold_labels = to_announce(topology, self._level)
+        level, level_hold_labels = to_announce(topology, self._level)
         # Keep the labels that this process got when it was admitted.
         admitted = (
             (key, text) for key, text in record.labels if key in {CORE_LABEL, MACHINE_LABEL}
         )
-        labels = tuple(sorted((*hold_labels, *admitted, *self._labels.items())))
+        labels = tuple(sorted((*level_hold_labels, *admitted, *self._labels.items())))
         announced = (record.incarnation, record.feature_level, record.labels)
         is_news = announced != (self._incarnation, level, labels)
         if is_news or (self._management.is_leader and may_rise):

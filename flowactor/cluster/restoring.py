@@ -7,13 +7,13 @@ member, so that the group can continue. The other nodes delete their replicas of
 new ones from the source, like nodes that join.
 
 The nodes whose directories are missing are removed from the topology. The cluster gets a new id, so
-such a directory cannot come back and vote. All *marks*, the counters by which peers recognize an
+such a directory cannot come back and vote. All *versions*, the counters by which peers recognize an
 old copy of a directory, are deleted. The first term is higher than any in which a node may have
 voted.
 
 ::
 
-    store the plan -> logs -> hash slots and topology -> one after another: marks, identity
+    store the plan -> logs -> hash slots and topology -> one after another: versions, identity
 
 After an interruption, the next run finds the plan and continues. Each step can be repeated.
 
@@ -48,13 +48,13 @@ from flowactor.placement.state import MANAGEMENT_GROUP, NodeRecord, Topology
 from flowactor.ports import Disk
 from flowactor.raft import Configuration
 from flowactor.storage import (
-    MARKS_FILE,
     OUTDATED,
     RESTORING,
+    VERSIONS_FILE,
     Identity,
+    KnownVersions,
     LogStore,
-    Marks,
-    MarksFile,
+    VersionsFile,
     change_cluster,
     read_identity,
     remember,
@@ -95,7 +95,7 @@ class Directory:
         members: all nodes that it knows.
         replicas: its replicas, by group.
         groups: all execution groups of the cluster, as far as this node knows.
-        marks: its own mark, and the latest marks of other directories that it knows.
+        versions: its own version, and the latest versions of other directories that it knows.
     """
 
     where: str
@@ -103,7 +103,7 @@ class Directory:
     members: tuple[NodeId, ...]
     replicas: Mapping[GroupId, StoredReplica]
     groups: frozenset[GroupId]
-    marks: Marks
+    versions: KnownVersions
 
     @property
     def address(self) -> str:
@@ -217,15 +217,17 @@ def _new_addresses(directories: Sequence[Directory], given: Sequence[str]) -> di
 def old_copies(directories: Sequence[Directory]) -> list[Directory]:
     """Return the directories whose node is known to have kept running after they were copied.
 
-    A running node keeps raising a counter in its directory, its *mark*, and its peers store the
-    latest value (``peers.disk_marks``).
+    A running node keeps raising a counter in its directory, its *version*, and its peers store the
+    latest value (``peers.directory_versions``).
     """
 
     def is_old(directory: Directory) -> bool:
-        own = directory.marks.own
+        own = directory.versions.own
         node = directory.identity.node
-        known = (other.marks.others.get(node) for other in directories)
-        is_known_newer = own is not None and any(mark and mark.count > own.count for mark in known)
+        known = (other.versions.others.get(node) for other in directories)
+        is_known_newer = own is not None and any(
+            version and version.count > own.count for version in known
+        )
         return is_known_newer or OUTDATED in directory.identity.facts
 
     return list(filter(is_old, directories))
@@ -316,7 +318,7 @@ def inspect(disk: Disk) -> Directory:
         with closing(StoredGroup(disk, store, MANAGEMENT_GROUP)) as management:
             known = frozenset(management.machine.topology.groups)
     members = tuple(sorted(membership.addresses))
-    return Directory(disk.describe(), identity, members, replicas, known, _marks(disk))
+    return Directory(disk.describe(), identity, members, replicas, known, _versions(disk))
 
 
 def _replica(store: LogStore, group: GroupId) -> StoredReplica:
@@ -326,12 +328,14 @@ def _replica(store: LogStore, group: GroupId) -> StoredReplica:
     return StoredReplica(state.term, end.previous_term, end.previous_index, state.commit, voters)
 
 
-def _marks(disk: Disk) -> Marks:
-    """Read the marks of a directory. A damaged file does not matter, as the restore deletes it."""
-    if disk.exists(MARKS_FILE):
-        with suppress(StorageCorrupt), closing(MarksFile(disk)) as file:
-            return file.marks
-    return Marks()
+def _versions(disk: Disk) -> KnownVersions:
+    """Read the versions of a directory. A damaged file does not matter, as the restore deletes
+    it.
+    """
+    if disk.exists(VERSIONS_FILE):
+        with suppress(StorageCorrupt), closing(VersionsFile(disk)) as file:
+            return file.versions
+    return KnownVersions()
 
 
 def restore(disks: Mapping[NodeId, Disk], plan: Plan, done: Callable[[NodeId], None]) -> int:
@@ -356,7 +360,7 @@ def restore(disks: Mapping[NodeId, Disk], plan: Plan, done: Callable[[NodeId], N
         lost_slots = _change_groups(disks, plan, nodes)
     for node, disk in disks.items():
         if node in unfinished:
-            disk.remove(MARKS_FILE)
+            disk.remove(VERSIONS_FILE)
             restored = evolve(identities[node], addresses=addresses, disks=disk_ids)
             remember(disk, identity_facts(restored))
             # This must come last. It removes these two entries, and marks the directory as

@@ -33,8 +33,8 @@ _OPENS_NOTHING: Final = bytes([*range(0x80), *range(0xE0, 0x100)])
 _LONG_INTEGER: Final = re.compile(rb"[\xc2\xc3][\x59-\x5f]")
 """The tag of a big integer, followed by a byte string whose length does not fit into one byte."""
 _PAIR: Final = b"\x82"
-_MARK: Final = b"one item"
-_MARK_BYTES: Final = cbor2.dumps(_MARK)
+_SENTINEL: Final = b"one item"
+_SENTINEL_BYTES: Final = cbor2.dumps(_SENTINEL)
 _SIZES: Final = {
     **{major + number: 1 for major in (0x00, 0x20) for number in range(24)},  # small integers
     **{major + 24 + power: 1 + 2**power for major in (0x00, 0x20) for power in range(4)},
@@ -80,18 +80,18 @@ def load_one(data: bytes, *, depth_max: int, immutable: bool = False) -> Any:
         return cbor2.loads(data)
     if len(data) > HARMLESS_BYTES and CALL.work:  # ``work`` limits the cost of untrusted input
         CALL.work.check_bytes(data)
-    if data.endswith(_MARK_BYTES):  # trailing bytes could be mistaken for the mark below
+    if data.endswith(_SENTINEL_BYTES):  # trailing bytes could be mistaken for the sentinel below
         return load_unchecked(data, depth_max, immutable=immutable)
-    # Decode the item as the first half of a pair whose second half is a fixed mark. This is three
-    # times as fast as asking a file object for the decoder's position.
-    item, mark = cbor2.loads(
-        _PAIR + data + _MARK_BYTES,
+    # Decode the item as the first half of a pair whose second half is a fixed sentinel. This is
+    # three times as fast as asking a file object for the decoder's position.
+    item, sentinel = cbor2.loads(
+        _PAIR + data + _SENTINEL_BYTES,
         max_depth=depth_max + 1,
         allow_duplicate_keys=False,
         immutable=immutable,
         semantic_decoders=_REFUSED_TAGS,
     )
-    if mark != _MARK:
+    if sentinel != _SENTINEL:
         raise ValueError("bytes follow the end of the item")
     return item
 

@@ -373,7 +373,9 @@ class Sealer:
             return [range(len(similar))]
         if not in_parts or not (key_id or self.compress):
             return [self.seal(data)]
-        reusable = [(place, part) for place, part in old_parts if len(part) >= _PART_BYTES_MIN]
+        reusable = [
+            (byte_range, part) for byte_range, part in old_parts if len(part) >= _PART_BYTES_MIN
+        ]
         pieces: list[bytes | range] = []
         for piece in split_at_parts(data, reusable):
             if isinstance(piece, range):  # an envelope in ``similar`` that is reused
@@ -410,7 +412,7 @@ class Sealer:
         return _encrypted(header, body, key, *self._new_cipher(key))
 
     def _parts(self, data: bytes) -> list[tuple[range, bytes]]:
-        """The place and the plain form of each part. An ordinary envelope is a single part."""
+        """The byte range and the plain form of each part. An ordinary envelope is a single part."""
         head = _ENVELOPE.match(data)
         if head is None or head[_FORMAT] != _PARTS:
             return [(range(len(data)), self.open(data))]
@@ -613,8 +615,8 @@ def _digest(plain: bytes) -> bytes:
 def _plain_sharing(data: bytes, similar: bytes) -> Iterator[bytes | range]:
     """``seal_sharing`` for values that are neither compressed nor encrypted."""
     size = _PLAIN_PART_BYTES
-    places = [range(at, min(at + size, len(similar))) for at in range(0, len(similar), size)]
-    for each in split_at_parts(data, [(x, similar[x.start : x.stop]) for x in places]):
+    byte_ranges = [range(at, min(at + size, len(similar))) for at in range(0, len(similar), size)]
+    for each in split_at_parts(data, [(x, similar[x.start : x.stop]) for x in byte_ranges]):
         if isinstance(each, bytes):
             yield each
         elif len(each) < 4 * _MARGIN_BYTES:

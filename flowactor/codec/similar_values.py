@@ -105,11 +105,11 @@ def split_at_parts(value: bytes, parts: Sequence[tuple[range, bytes]]) -> Iterat
     yields the range of A and B, then the bytes x, and then the range of C.
     """
     # ``done`` is the offset in ``value`` after the last match, ``skipped`` is the size of the parts
-    # that were not found since then, and ``place`` is the range that has yet to be yielded.
+    # that were not found since then, and ``pending_range`` is the range that has yet to be yielded.
     done = 0
     skipped = 0
     searches_left = _PART_SEARCHES_MAX
-    place = range(0)
+    pending_range = range(0)
     for stored_range, part in parts:
         near = done + len(part) + _NEAR_PART_BYTES
         if value.startswith(part, done):
@@ -122,11 +122,11 @@ def split_at_parts(value: bytes, parts: Sequence[tuple[range, bytes]]) -> Iterat
         if at < 0:
             skipped += len(part)
             continue
-        if at == done and stored_range.start == place.stop:
-            place = range(place.start, stored_range.stop)
+        if at == done and stored_range.start == pending_range.stop:
+            pending_range = range(pending_range.start, stored_range.stop)
         else:
-            yield from filter(None, (place, value[done:at]))
-            place = stored_range
+            yield from filter(None, (pending_range, value[done:at]))
+            pending_range = stored_range
         done = at + len(part)
         skipped = 0
-    yield from filter(None, (place, value[done:]))
+    yield from filter(None, (pending_range, value[done:]))

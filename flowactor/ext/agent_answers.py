@@ -27,7 +27,7 @@ from pydantic_ai.models import ModelRequestParameters
 
 import flowactor as fa
 from flowactor.ext.agent_keys import CallKeys, digest, digest_of_arguments
-from flowactor.ext.agent_records import NOTE, AgentRecords, Answer, Place
+from flowactor.ext.agent_records import NOTE, AgentRecords, Answer, CheckpointKey
 from flowactor.extending import CheckpointScope, using_key
 
 Body = Callable[[], Awaitable[object]]
@@ -67,7 +67,7 @@ class Answers:
         self._offered: ModelRequestParameters | None = None
         # The checkpoints from the first answer that no tool has acted on, and the number of the
         # last answer's calls that have begun and were not rejected by their tool.
-        self._unused: Final[list[Place]] = []
+        self._unused: Final[list[CheckpointKey]] = []
         self._acting = 0
         self._has_refused_answer = False
         self._has_caught_up = False
@@ -120,7 +120,7 @@ class Answers:
         recorded_name = self._records.request_name(self.scope, name)
         await self._withdraw_refusal(before=recorded_name)
         payload = await record(recorded_name, ask)
-        self._unused.append(self._last_place(recorded_name))
+        self._unused.append(self._last_checkpoint_key(recorded_name))
         self._has_refused_answer |= self._unused[-1] in self._records.refused
         answer = Answer(payload)
         calls = {part["tool_call_id"]: part["tool_name"] for part in answer.calls}
@@ -155,7 +155,7 @@ class Answers:
         """Record a unit, which a fork skips if it skips the answer before it."""
         result = await record(name, body)
         if self._unused:
-            self._unused.append(self._last_place(name))
+            self._unused.append(self._last_checkpoint_key(name))
         return result
 
     async def end(self, *, is_deferred: bool, is_only_run: bool) -> None:
@@ -195,7 +195,7 @@ class Answers:
         if self._has_refused_answer and not is_refused:
             await self._records.refuse([])
 
-    def _last_place(self, name: str) -> Place:
+    def _last_checkpoint_key(self, name: str) -> CheckpointKey:
         return name, self.scope.last_number(name)
 
     async def _accept(self, answer: Answer, deps: object, offered: ModelRequestParameters) -> None:
@@ -241,7 +241,10 @@ class Answers:
         return [
             f"{tool}:{call_id}"
             for call_id, tool in calls.items()
-            if any(self.scope.is_pending(*place) for place in records.calls_with(tool, call_id))
+            if any(
+                self.scope.is_pending(*checkpoint_key)
+                for checkpoint_key in records.calls_with(tool, call_id)
+            )
         ]
 
     async def _wait_for_start(self, other: AgentRecords) -> None:

@@ -23,7 +23,7 @@ from flowactor.extending import CheckpointScope
 NOTE: Final = "flowactor"
 """The key of our note in an answer's metadata. Notes are stored, and must stay readable."""
 
-Place = tuple[str, int]
+CheckpointKey = tuple[str, int]
 """The name of a checkpoint, and its number among the checkpoints with that name."""
 
 _ANSWER: Final = re.compile(r"(.+?)__model\.request(?:_stream)?(?:\..*)?:(\d+)", re.DOTALL)
@@ -63,12 +63,12 @@ class AgentRecords:
         self.agent: Final = agent
         self.has_started: Final = asyncio.Event()
         self.bases: Final[set[str]] = set()
-        self.refused: list[Place] = []
-        self.answers: Final[dict[Place, Answer]] = {}
+        self.refused: list[CheckpointKey] = []
+        self.answers: Final[dict[CheckpointKey, Answer]] = {}
         # The names of the answers, by the number of the request within its run.
         self._requests: Final = defaultdict[str, set[str]](set)
         # The tool calls, by the end of their names: the tool and the id, or only the id for MCP.
-        self._calls: Final = defaultdict[str, list[Place]](list)
+        self._calls: Final = defaultdict[str, list[CheckpointKey]](list)
         self._lists = 0  # how many lists of refused answers are recorded
 
     def request_name(self, scope: CheckpointScope, name: str) -> str:
@@ -88,50 +88,56 @@ class AgentRecords:
         names = {each for each, _ in self.calls_with(tool, call_id)}
         return name if name in names else min(names, default=name)
 
-    def calls_with(self, tool: str, call_id: str) -> list[Place]:
+    def calls_with(self, tool: str, call_id: str) -> list[CheckpointKey]:
         """The records of this call. Some models use the same id in several answers."""
         return [*self._calls.get(f"{tool}:{call_id}", ()), *self._calls.get(call_id, ())]
 
     def pending_answers(self, scope: CheckpointScope) -> Iterator[Answer]:
         """The answers that this attempt has not reached."""
-        return (answer for place, answer in self.answers.items() if scope.is_pending(*place))
+        return (
+            answer
+            for checkpoint_key, answer in self.answers.items()
+            if scope.is_pending(*checkpoint_key)
+        )
 
     def pending_calls(self, scope: CheckpointScope) -> Iterator[str]:
         """The tool calls that this attempt has not reached, as ``tool:id``."""
-        for call, places in self._calls.items():
-            if any(scope.is_pending(*place) for place in places):
+        for call, checkpoint_keys in self._calls.items():
+            if any(scope.is_pending(*checkpoint_key) for checkpoint_key in checkpoint_keys):
                 yield call
 
-    async def refuse(self, places: list[Place]) -> None:
+    async def refuse(self, checkpoint_keys: list[CheckpointKey]) -> None:
         """Replace this run's list of refused answers."""
-        if places != self.refused:
+        if checkpoint_keys != self.refused:
             name = f"{self.agent}__refused_answers:{self._lists}"
             self._lists += 1
-            await fa.compute(name, lambda: {"run": fa.step_info().run_id, "calls": places})
-            self.refused = places
+            await fa.compute(name, lambda: {"run": fa.step_info().run_id, "calls": checkpoint_keys})
+            self.refused = checkpoint_keys
 
-    def read(self, scope: CheckpointScope, places: list[Place]) -> None:
+    def read(self, scope: CheckpointScope, checkpoint_keys: list[CheckpointKey]) -> None:
         """Index the agent's checkpoints, and skip those that an earlier run has refused."""
-        lists = {int(x[2]): name for name, _ in places if (x := _REFUSED.fullmatch(name))}
+        lists = {int(x[2]): name for name, _ in checkpoint_keys if (x := _REFUSED.fullmatch(name))}
         self._lists = max(lists, default=-1) + 1
         latest = {}
         for number in sorted(lists):
             listed = scope.result(lists[number], 0)
             latest[listed["run"]] = [(name, count) for name, count in listed["calls"]]
         self.refused = latest.pop(fa.step_info().run_id, [])
-        skipped = {place for listed in latest.values() for place in listed}
-        for place in places:
-            if place in skipped:
+        skipped = {checkpoint_key for listed in latest.values() for checkpoint_key in listed}
+        for checkpoint_key in checkpoint_keys:
+            if checkpoint_key in skipped:
                 continue
-            if found := _TOOL.fullmatch(place[0]):
-                self._calls[found[2]].append(place)
-            elif (found := _ANSWER.fullmatch(place[0])) and (payload := scope.result(*place)):
-                answer = self.answers[place] = Answer(payload)
-                self._requests[found[2]].add(place[0])
+            if found := _TOOL.fullmatch(checkpoint_key[0]):
+                self._calls[found[2]].append(checkpoint_key)
+            elif (found := _ANSWER.fullmatch(checkpoint_key[0])) and (
+                payload := scope.result(*checkpoint_key)
+            ):
+                answer = self.answers[checkpoint_key] = Answer(payload)
+                self._requests[found[2]].add(checkpoint_key[0])
                 if answer.note:
                     self.bases.add(answer.note["base"])
-        for place in skipped:
-            scope.skip(*place)
+        for checkpoint_key in skipped:
+            scope.skip(*checkpoint_key)
 
 
 def is_tool_call(name: str) -> bool:
@@ -141,11 +147,11 @@ def is_tool_call(name: str) -> bool:
 
 async def read_records(scope: CheckpointScope) -> dict[str, AgentRecords]:
     """The records in this scope, by the name of their agent."""
-    by_agent = defaultdict[str, list[Place]](list)
+    by_agent = defaultdict[str, list[CheckpointKey]](list)
     for name, number in await scope.recorded():
         if found := _TOOL.fullmatch(name) or _ANSWER.fullmatch(name) or _REFUSED.fullmatch(name):
             by_agent[found[1]].append((name, number))
     records = {agent: AgentRecords(agent) for agent in by_agent}
-    for agent, places in by_agent.items():
-        records[agent].read(scope, places)
+    for agent, checkpoint_keys in by_agent.items():
+        records[agent].read(scope, checkpoint_keys)
     return records

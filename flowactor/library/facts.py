@@ -60,7 +60,7 @@ class NodeEvent:
 OnNode = Callable[[NodeEvent], Awaitable[None] | None]
 
 
-async def tell(on_node: OnNode, event: NodeEvent) -> None:
+async def notify(on_node: OnNode, event: NodeEvent) -> None:
     """Call the callback of a graph or flow."""
     answer = on_node(event)
     if isinstance(answer, Awaitable):

@@ -77,7 +77,7 @@ def flow(
     made = make_workflow(
         _DeclaredFlow(plan),
         version=version,
-        place=SourceLine.of_caller(),
+        defined_at=SourceLine.of_caller(),
         input_type=plan.start.takes,
         result_type=generic(Outcome, plan.context_type),
         signals=plan.signals,

@@ -31,8 +31,9 @@ from flowactor.library.copies import isolated
 from flowactor.workflow import has_level
 
 Position = tuple[int, ...]
-"""The place of a piece of work if everything ran one after another: ``(step, branch, step, ...)``.
-Later work has a higher place, and branches are in the order of their values. See ``Places``.
+"""The position of a piece of work if everything ran one after another:
+``(step, branch, step, ...)``. Later work has a higher position, and branches are in the order of
+their values. See ``Positions``.
 """
 
 Rule = Callable[[Any, Any], Any]
@@ -47,8 +48,8 @@ _SETTLE_MIN: Final = 64
 
 
 @frozen
-class Places:
-    """Gives work its place. Places are compared as tuples.
+class Positions:
+    """Gives work its position. Positions are compared as tuples.
 
     In a flow with one join, steps count in twos. The work at ``(0,)`` is followed by ``(2,)``. If
     that splits, its branches are ``(2, 0, 0)`` and ``(2, 1, 0)``. Their join is at ``(5,)``: the
@@ -62,8 +63,8 @@ class Places:
     joins: int
 
     def child(self, parent: Position, number: int, count: int) -> Position:
-        """The place of the work that follows ``parent``. If ``count`` is more than 1, the work
-        splits, and this is the place of the branch with the index ``number``.
+        """The position of the work that follows ``parent``. If ``count`` is more than 1, the work
+        splits, and this is the position of the branch with the index ``number``.
         """
         if count > 1:
             return (*parent, number, 0)
@@ -71,15 +72,17 @@ class Places:
         return (*parent[:-1], parent[-1] + self.joins + 1)
 
     def after_all(self, positions: Iterable[Position], join: int = 0) -> Position:
-        """Return the place of the join with the number ``join``, given the places of its values.
+        """Return the position of the join with the number ``join``, given the positions of its
+        values.
 
-        Only the lowest and the highest place matter, because all others share their common prefix.
+        Only the lowest and the highest position matter, because all others share their common
+        prefix.
         """
         listed = list(positions)
         low = min(listed)
         high = max(listed)
-        # ``split`` is the first index at which the places differ. Even indexes are steps, and odd
-        # ones are branches. A single value leaves its innermost branch.
+        # ``split`` is the first index at which the positions differ. Even indexes are steps, and
+        # odd ones are branches. A single value leaves its innermost branch.
         if len(listed) == 1:
             split = max(1, len(low) - 2)
         else:
@@ -121,7 +124,7 @@ class _Update:
     value: Any
 
     @property
-    def place(self) -> tuple[Position, int]:
+    def sort_key(self) -> tuple[Position, int]:
         return self.position, self.number
 
 
@@ -156,7 +159,7 @@ class _Ordered:
     def __init__(self, value: Any, rule: Rule) -> None:
         self._rule: Final = rule
         # ``_base`` includes the permanent updates, and ``_updates`` has the others, sorted by
-        # place.
+        # position.
         self._base = _copied(value)  # a rule may change its first argument in place
         self._value = value
         self._merged = 0
@@ -166,12 +169,12 @@ class _Ordered:
         """The number of updates at which ``settle`` is worth calling."""
 
     def add(self, update: _Update) -> None:
-        """Insert an update at its place. If later updates were merged already, start over."""
+        """Insert an update at its position. If later updates were merged already, start over."""
         updates = self._updates
         if not updates or update.position >= updates[-1].position:
             updates.append(update)
             return
-        index = bisect(updates, update.place, key=lambda each: each.place)
+        index = bisect(updates, update.sort_key, key=lambda each: each.sort_key)
         updates.insert(index, update)
         if index < self._merged:
             self._value = _copied(self._base)
@@ -189,8 +192,8 @@ class _Ordered:
         return len(self._updates) >= self._settles_at
 
     def settle(self, first: Position | None) -> None:
-        """Permanently merge all updates before ``first``, the lowest place of any unfinished work.
-        None means that no work is left.
+        """Permanently merge all updates before ``first``, the lowest position of any unfinished
+        work. None means that no work is left.
         """
         count = sum(first is None or update.position < first for update in self._updates)
         self._base = _merge(self._base, self._updates[:count], self._rule)
@@ -260,13 +263,13 @@ class SharedContext:
                 field = self._fields[name] = _field(self._optional[name], _NOTHING)
             field.add(_Update(node, position, self._count, isolated(value)))
 
-    def settle(self, places: Callable[[], Iterable[Position]]) -> None:
-        """Free the updates whose order is final. ``places`` returns the places of unfinished work,
-        and is called only if some field has collected many updates.
+    def settle(self, positions: Callable[[], Iterable[Position]]) -> None:
+        """Free the updates whose order is final. ``positions`` returns the positions of unfinished
+        work, and is called only if some field has collected many updates.
         """
         long = [f for f in self._fields.values() if isinstance(f, _Ordered) and f.is_long]
         if long:
-            first = min(places(), default=None)
+            first = min(positions(), default=None)
             for field in long:
                 field.settle(first)
 

@@ -5,9 +5,9 @@ becomes a *piece of work*, and the three run concurrently. Their results wait at
 ``busy`` count falls as they end. At zero, ``merge`` gets all three results in the order of the
 pages.
 
-``FlowRun`` moves pieces of work along the edges. Each piece has a node, a value, and a *place*: the
-position that it would have if everything ran sequentially. Joined values, outputs and context
-updates are sorted by place, so their order does not depend on which branch was faster.
+``FlowRun`` moves pieces of work along the edges. Each piece has a node, a value, and a *position*:
+the position that it would have if everything ran sequentially. Joined values, outputs and context
+updates are sorted by position, so their order does not depend on which branch was faster.
 
 A join runs when no remaining work could bring it another value. Values that wait at one join can
 hold up another join, but only along edges that close no cycle, so two joins never wait for each
@@ -43,9 +43,9 @@ from flowactor.library.facts import (
     Outcome,
     PendingWork,
     described,
-    tell,
+    notify,
 )
-from flowactor.library.flow_context import Places, Position, SharedContext, partly_copied
+from flowactor.library.flow_context import Position, Positions, SharedContext, partly_copied
 from flowactor.library.flow_edges import Transition
 from flowactor.library.flow_emit import EMIT
 from flowactor.library.flow_plan import FlowNode, FlowPlan, PlannedEdge
@@ -72,7 +72,7 @@ class _Join:
     """The values that wait at a join until no more can come.
 
     ``number`` counts the flow's joins from 1. ``busy`` counts the pieces of work and the waiting
-    joins that may still bring a value. Each of ``values`` is ``(place, arrival number, value)``.
+    joins that may still bring a value. Each of ``values`` is ``(position, arrival number, value)``.
     """
 
     node: FlowNode
@@ -88,7 +88,7 @@ class FlowRun:
         self._plan: Final = plan
         self._shared: Final = SharedContext(plan.context_type, plan.context)
         self._working: Final[dict[_Work, None]] = {}
-        self._places: Final = Places(len(plan.joins))
+        self._positions: Final = Positions(len(plan.joins))
         self._joins: Final = {
             name: _Join(plan.nodes[name], number) for number, name in enumerate(plan.joins, 1)
         }
@@ -96,7 +96,7 @@ class FlowRun:
         self._outputs: Final[list[tuple[Position, int, Any]]] = []
         self._errors: Final[list[NodeError]] = []
         self._counts: Final[dict[str, Counter[str]]] = {name: Counter() for name in plan.nodes}
-        self._number = 0  # the latest arrival number, which orders values with the same place
+        self._number = 0  # the latest arrival number, which orders values with the same position
         self._nursery: Nursery | None = None
 
     def __deepcopy__(self, _: object) -> "FlowRun":
@@ -117,7 +117,7 @@ class FlowRun:
         finally:
             self._nursery = None
             self._stop()
-        self._outputs.sort(key=_place)
+        self._outputs.sort(key=_sort_key)
         return Outcome(self._shared.values(), [value for _, _, value in self._outputs])
 
     def _stop(self) -> None:
@@ -148,7 +148,7 @@ class FlowRun:
         """Run one node on one value, and return the work that can start as a result."""
         is_watched = self._plan.on_node is not None
         if is_watched:
-            await self._tell(work, "started")
+            await self._notify(work, "started")
         outcome = await self._call(work, self._shared.values() if work.node.uses_context else {})
         if isinstance(outcome, Transition):
             try:
@@ -158,7 +158,7 @@ class FlowRun:
                 raise
             self._counts[work.node.name]["done"] += 1
             if is_watched:
-                await self._tell(work, "processed", is_terminal=work.is_terminal)
+                await self._notify(work, "processed", is_terminal=work.is_terminal)
         else:
             try:
                 following = await self._recover(work, outcome)
@@ -197,14 +197,14 @@ class FlowRun:
             finally:
                 del error
         # The fallback's input counts as the node's last value, after any that it has passed on.
-        place = self._places.child(work.position, work.emitted, work.emitted + 1)
-        return [self._begin(fallback, (work.value, error), place)]
+        position = self._positions.child(work.position, work.emitted, work.emitted + 1)
+        return [self._begin(fallback, (work.value, error), position)]
 
     async def _fail(self, work: _Work, error: Exception, *, recovered: bool) -> None:
         name = work.node.name
         self._counts[name]["failed"] += 1
         self._errors.append(NodeError(name, described(error), recovered))
-        await self._tell(work, "failed", error=error)
+        await self._notify(work, "failed", error=error)
 
     def _take(
         self, work: _Work, transition: Transition[Any], *, is_last: bool = False
@@ -225,16 +225,16 @@ class FlowRun:
         count = work.emitted + len(deliveries) + (0 if is_last else 1)
         following = []
         for value, edge in deliveries:
-            place = self._places.child(work.position, work.emitted, count)
+            position = self._positions.child(work.position, work.emitted, count)
             work.emitted += 1
             if edge is None:
-                self._outputs.append((place, self._next_number(), value))
+                self._outputs.append((position, self._next_number(), value))
                 continue
             work.is_terminal = False
             if edge.is_join:
-                self._wait(edge.target.name, place, value)
+                self._wait(edge.target.name, position, value)
             else:
-                following.append(self._begin(edge.target, value, place))
+                following.append(self._begin(edge.target, value, position))
         return following
 
     def _edges(self, node: FlowNode, value: Any) -> Sequence[PlannedEdge | None]:
@@ -250,11 +250,11 @@ class FlowRun:
             )
         return taken
 
-    async def _tell(self, work: _Work, kind: Any, **more: Any) -> None:
+    async def _notify(self, work: _Work, kind: Any, **more: Any) -> None:
         """Report an event to the flow's ``on_node`` callback, if it has one."""
         if self._plan.on_node is not None:
             event = NodeEvent(work.node.name, kind, isolated(work.value), **more)
-            await tell(self._plan.on_node, event)
+            await notify(self._plan.on_node, event)
 
     # -- what is in progress ----------------------------------------------------------------------
 
@@ -279,10 +279,10 @@ class FlowRun:
             join.busy -= 1
         for join in joins:  # in topological order: an earlier one may keep others waiting
             if join.values and not join.busy:
-                values = sorted(join.values, key=_place)
+                values = sorted(join.values, key=_sort_key)
                 join.values = []
-                place = self._place_of(join, values)
-                yield self._begin(join.node, [value for _, _, value in values], place)
+                position = self._position_of(join, values)
+                yield self._begin(join.node, [value for _, _, value in values], position)
                 # Undo the counts from ``_wait``. The new work now holds up the later joins.
                 yield from self._release(join.node.joins_below)
 
@@ -305,10 +305,10 @@ class FlowRun:
         yield from (work.position for work in self._working)
         for join in self._joins.values():
             if join.values:
-                yield self._place_of(join, join.values)
+                yield self._position_of(join, join.values)
 
-    def _place_of(self, join: _Join, values: list[tuple[Position, int, Any]]) -> Position:
-        return self._places.after_all((position for position, _, _ in values), join.number)
+    def _position_of(self, join: _Join, values: list[tuple[Position, int, Any]]) -> Position:
+        return self._positions.after_all((position for position, _, _ in values), join.number)
 
     # -- what people see ------------------------------------------------------------------------
 
@@ -326,7 +326,7 @@ class FlowRun:
                 "stopped": counts["stopped"],
                 "done": counts["done"] or counts["failed"],  # its fallback took the errors
             }
-            state = next((state for state, holds in states.items() if holds), "waiting")
+            state = next((state for state, applies in states.items() if applies), "waiting")
             shown = {"running": running, **counts, "waiting": waiting.get(name, 0)}
             note = ", ".join(
                 f"{shown[key]} {key}"
@@ -375,5 +375,5 @@ def _checked(name: str, returned: object) -> Transition[Any]:
     return returned
 
 
-def _place(item: tuple[Position, int, Any]) -> tuple[Position, int]:
+def _sort_key(item: tuple[Position, int, Any]) -> tuple[Position, int]:
     return item[:2]

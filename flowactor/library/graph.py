@@ -127,7 +127,7 @@ class Graph(Generic[I]):
             recover(function, fallback),
             args,
             union_of(result, fallback_result),
-            tells=True,
+            reports_progress=True,
             ways=(Way("", fallback, on_failure=True),),
             function=function,
         )
@@ -205,7 +205,7 @@ class Graph(Generic[I]):
             call,
             (items,),
             list[result],
-            tells=True,
+            reports_progress=True,
         )
         return mapped
 
@@ -247,7 +247,7 @@ class Graph(Generic[I]):
         made = make_workflow(
             GraphPlan(self.name, self._nodes, values, self._on_node),
             version=self._version,
-            place=SourceLine.of_caller(),
+            defined_at=SourceLine.of_caller(),
             input_type=self._input_type,
             result_type=result,
             signals=self._signals,
@@ -278,22 +278,30 @@ class Graph(Generic[I]):
         arguments: tuple[Any, ...] = (),
         result: Any = Any,
         *,
-        tells: bool = False,
+        reports_progress: bool = False,
         ways: tuple[Way, ...] = (),
         function: Callable[..., Any] | None = None,
     ) -> Any:
         """Append a node, and return the placeholder for its value.
 
-        A run awaits ``call``, which first gets a callback for progress notes if it ``tells``.
-        ``form`` is the node's shape in diagrams, ``result`` is its type, and ``ways`` are the
-        functions that it may branch to.
+        A run awaits ``call``, which first gets a callback for progress notes if it
+        ``reports_progress``. ``form`` is the node's shape in diagrams, ``result`` is its type, and
+        ``ways`` are the functions that it may branch to.
         """
         self._check_open()
         self._check_owned(arguments)
         count = self._names[name] = self._names.get(name, 0) + 1
         unique = name if count == 1 else f"{name} {count}"
         node = GraphNode(
-            len(self._nodes), unique, form, call, arguments, result, tells, ways, function
+            len(self._nodes),
+            unique,
+            form,
+            call,
+            arguments,
+            result,
+            reports_progress,
+            ways,
+            function,
         )
         self._nodes.append(node)
         return NodeValue(self, node)
@@ -322,7 +330,13 @@ class Graph(Generic[I]):
         results = [self._check(way.function, args) for way in ways]
         call = choose(name, key, dict(cases), otherwise)
         return self._add(
-            name, Form.CHOICE, call, args, union_of(*results), tells=True, ways=tuple(ways)
+            name,
+            Form.CHOICE,
+            call,
+            args,
+            union_of(*results),
+            reports_progress=True,
+            ways=tuple(ways),
         )
 
     def _check(self, function: Callable[..., Any], args: tuple[Any, ...], *more: Any) -> Any:

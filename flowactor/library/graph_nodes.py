@@ -28,7 +28,7 @@ from flowactor.library.pictures import Form
 from flowactor.workflow import worded
 
 
-class Tell(Protocol):
+class ReportProgress(Protocol):
     """Sets a node's progress note, such as "3 of 10". ``failed`` is a handled error."""
 
     def __call__(self, note: str, failed: Exception | None = None, /) -> None: ...
@@ -48,12 +48,12 @@ class GraphNode:
     """A node of a graph.
 
     Attributes:
-        number: its place in the graph; arguments come from lower ones.
+        number: its index in the graph; arguments come from lower ones.
         name: unique in the graph.
         form: its shape in diagrams.
         function: the function that was given to ``Graph.step``. ``call`` is the same function, or
             a wrapper that adds the fallback.
-        call: called with ``Tell`` first if ``tells``, then with the arguments.
+        call: called with ``ReportProgress`` first if ``reports_progress``, then with the arguments.
         arguments: values, some of which are or contain a ``NodeValue``.
         after: the numbers of the nodes in the arguments, in order, each once.
         result: the type of its value.
@@ -66,7 +66,7 @@ class GraphNode:
     call: Callable[..., Awaitable[Any]] | None = None
     arguments: tuple[Any, ...] = ()
     result: Any = Any
-    tells: bool = False
+    reports_progress: bool = False
     ways: tuple[Way, ...] = ()
     function: Callable[..., Any] | None = None
     after: tuple[int, ...] = field(init=False)
@@ -238,7 +238,7 @@ def choose(
 ) -> Callable[..., Awaitable[Any]]:
     """Call the function of the case that ``key`` returns."""
 
-    async def call(tell: Tell, *args: Any) -> Any:
+    async def call(report_progress: ReportProgress, *args: Any) -> Any:
         case_key = key(*args)
         chosen = cases.get(case_key, otherwise)
         if chosen is None:
@@ -246,7 +246,7 @@ def choose(
             raise InvalidInput(
                 f"{name} returned {case_key!r:.80}{worded(', but the cases are')}: {listed}"
             )
-        tell(name_of(chosen))
+        report_progress(name_of(chosen))
         return await chosen(*args)
 
     return call
@@ -257,13 +257,13 @@ def recover(
 ) -> Callable[..., Awaitable[Any]]:
     """Call ``function``, and if it raises, ``fallback`` with the same arguments and the error."""
 
-    async def call(tell: Tell, *args: Any) -> Any:
+    async def call(report_progress: ReportProgress, *args: Any) -> Any:
         try:
             return await function(*map(isolated, args))
         except Exception as error:  # noqa: BLE001  # the fallback gets whatever it is
             failed = error
         try:
-            tell(name_of(fallback), failed)
+            report_progress(name_of(fallback), failed)
             return await fallback(*args, failed)
         finally:
             del failed  # its traceback refers to this frame
@@ -276,10 +276,10 @@ def call_each(
 ) -> Callable[..., Awaitable[list[Any]]]:
     """Call ``function`` for each item, ``limit`` at once, and return the results in order."""
 
-    async def call(tell: Tell, items: Iterable[Any]) -> list[Any]:
+    async def call(report_progress: ReportProgress, items: Iterable[Any]) -> list[Any]:
         waiting = list(items)
         results: list[Any] = [None] * len(waiting)
-        tell(f"0 of {len(waiting)}")
+        report_progress(f"0 of {len(waiting)}")
         # All branches share this iterator, so each takes the next item as soon as it is free.
         numbered = iter(enumerate(waiting))
         done = 0
@@ -289,7 +289,7 @@ def call_each(
             for index, item in numbered:
                 results[index] = await function(isolated(item))
                 done += 1
-                tell(f"{done} of {len(waiting)}")
+                report_progress(f"{done} of {len(waiting)}")
 
         async with Branches() as nursery:
             for _ in range(min(limit or len(waiting), len(waiting))):

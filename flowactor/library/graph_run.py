@@ -7,8 +7,8 @@ branch, and so the key of a step, depends on which argument arrived last. That i
 replay gets the results in the recorded order.
 
 ``Branches`` is a nursery that raises its first error, and ``isolated`` makes a deep copy. The
-function ``tell`` calls the user's ``on_node``. It is unrelated to ``Tell``, the callback for
-progress notes, which a node gets if it ``tells``.
+function ``notify`` calls the user's ``on_node``. It is unrelated to ``ReportProgress``, the
+callback for progress notes, which a node gets if it ``reports_progress``.
 
 **Rejected alternatives.**
 
@@ -32,9 +32,9 @@ from flowactor.library.facts import (
     OnNode,
     PendingWork,
     described,
-    tell,
+    notify,
 )
-from flowactor.library.graph_nodes import GraphNode, Tell, fill
+from flowactor.library.graph_nodes import GraphNode, ReportProgress, fill
 from flowactor.library.graph_picture import draw
 from flowactor.library.pictures import Picture
 from flowactor.workflow import Nursery, Step
@@ -161,8 +161,8 @@ class GraphRun:
         )
         if not isinstance(node.call, Step):  # a step decodes its own copy
             arguments = [isolated(argument) for argument in arguments]
-        if node.tells:
-            arguments.insert(0, self._teller(number))
+        if node.reports_progress:
+            arguments.insert(0, self._progress_callback(number))
         assert node.call is not None
         self.states[number] = GraphNodeState.RUNNING
         if self._plan.on_node is not None:
@@ -178,22 +178,23 @@ class GraphRun:
     async def _watched(self, node: GraphNode, arguments: list[Any], on_node: OnNode) -> Any:
         """Call a node, and report its start and its outcome to the ``on_node`` callback."""
         assert node.call is not None
-        # If ``tells`` is set, the first argument is the callback from ``_teller``. Skip it.
-        first_argument = 1 if node.tells else 0
+        # If ``reports_progress`` is set, the first argument is the callback from
+        # ``_progress_callback``. Skip it.
+        first_argument = 1 if node.reports_progress else 0
         given = isolated(arguments[first_argument:])
-        await tell(on_node, NodeEvent(node.name, "started", given))
+        await notify(on_node, NodeEvent(node.name, "started", given))
         try:
             value = await node.call(*arguments)
         except Exception as error:
             self._failed(node, error)
-            await tell(on_node, NodeEvent(node.name, "failed", given, error=error))
+            await notify(on_node, NodeEvent(node.name, "failed", given, error=error))
             raise
         except BaseException as error:
             self._failed(node, error)
             raise
         self.states[node.number] = GraphNodeState.DONE
         is_terminal = not self._plan.followers[node.number]
-        await tell(on_node, NodeEvent(node.name, "processed", given, is_terminal=is_terminal))
+        await notify(on_node, NodeEvent(node.name, "processed", given, is_terminal=is_terminal))
         return value
 
     def _failed(self, node: GraphNode, error: BaseException) -> None:
@@ -235,7 +236,7 @@ class GraphRun:
         started = done + failed + counts[GraphNodeState.RUNNING] + counts[GraphNodeState.STOPPED]
         return {"started": started, "done": done, "failed": failed}
 
-    def _teller(self, number: int) -> Tell:
+    def _progress_callback(self, number: int) -> ReportProgress:
         """Return the callback with which a node reports its progress or a handled error."""
 
         def note(text: str, failed: Exception | None = None, /) -> None:

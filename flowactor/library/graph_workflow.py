@@ -49,7 +49,7 @@ class SourceLine:
 
     @classmethod
     def of_caller(cls) -> "SourceLine":
-        """The place that calls the function which calls this."""
+        """The source line that calls the function which calls this."""
         frame = sys._getframe(2)  # noqa: SLF001  # as collections.namedtuple does
         return cls(str(frame.f_globals.get("__name__", "__main__")), frame.f_lineno)
 
@@ -132,7 +132,7 @@ def make_workflow(
     declared: Declared,
     *,
     version: int,
-    place: SourceLine,
+    defined_at: SourceLine,
     input_type: Any,
     result_type: Any,
     signals: Mapping[str, Any],
@@ -143,7 +143,7 @@ def make_workflow(
     Args:
         declared: the graph.
         version: see ``fa.workflow``.
-        place: where it is defined.
+        defined_at: where it is defined.
         input_type: the type of the argument of ``run``.
         result_type: the type of its result.
         signals: the types of the signals for which it waits, by name.
@@ -158,11 +158,13 @@ def make_workflow(
         return await GraphWorkflow.run(self, input)
 
     run.__annotations__ = {"input": input_type, "return": result_type}
-    run.__qualname__, run.__module__ = f"{name}.run", place.module
-    # Histories name the place that asked for a step. For a graph that is its definition.
-    run.__code__ = run.__code__.replace(co_qualname=run.__qualname__, co_firstlineno=place.line)
+    run.__qualname__, run.__module__ = f"{name}.run", defined_at.module
+    # Histories name the source line that asked for a step. For a graph that is its definition.
+    run.__code__ = run.__code__.replace(
+        co_qualname=run.__qualname__, co_firstlineno=defined_at.line
+    )
     namespace: dict[str, Any] = {
-        "__module__": place.module,
+        "__module__": defined_at.module,
         "__doc__": f"The graph {name}.",
         "__flowactor_graph__": declared,
         "__flowactor_signals__": dict(signals),

@@ -132,7 +132,7 @@ class QueueActor:
         tokens: how many tokens each key has taken.
         unstarted: the window of each admitted run that has a token and has not begun.
         returns: the tokens of the runs that have begun, by the time when they come back and a
-            number. A window of length 0 stands for the end of a hold.
+            number. A window of length 0 stands for the end of a suspension.
         held: until when a ``RetryAfter`` holds back a key.
         aside: for each run that has stepped aside, its key and its next number of arrival.
     """
@@ -223,7 +223,7 @@ class QueueActor:
 
     @update
     async def resume_key(self, key: str) -> bool:
-        """End the hold of a key. Returns False if it has none."""
+        """End the suspension of a key. Returns False if it has none."""
         until_ns = self.held.pop(key, 0)
         self._line_up(key)
         await self.admit()
@@ -361,7 +361,7 @@ class QueueActor:
                 self._note_child(workflow_id, run_id, key)
             elif what == "throttled":
                 # A step has raised ``RetryAfter``. Here ``ticket`` is the delay in nanoseconds.
-                self._hold(key, time_ns() + ticket)
+                self._suspend_key(key, time_ns() + ticket)
             elif admitted := self.running.get(run_id):
                 # An admitted run "began", "left", or "withdrew" without beginning.
                 admitted_key, reports = admitted
@@ -590,7 +590,7 @@ class QueueActor:
         _, rate = self._limits_of(key)
         return rate is not None and self.tokens.get(_window(key, rate), 0) >= rate.count
 
-    def _hold(self, key: str, until_ns: int) -> None:
+    def _suspend_key(self, key: str, until_ns: int) -> None:
         """Admit no run of this key before ``until_ns``. An existing hold is never shortened."""
         if until_ns > self.held.get(key, 0):
             self.held[key] = until_ns
@@ -598,7 +598,9 @@ class QueueActor:
             self._line_up(key)
 
     def _return_at(self, due_ns: int, window: Window) -> None:
-        """Schedule the return of a token, or the end of a hold if the window's length is 0."""
+        """Schedule the return of a token, or the end of a suspension if the window's length is
+        0.
+        """
         self.number += 1
         self.returns[due_ns, self.number] = window
 
@@ -608,7 +610,9 @@ class QueueActor:
             self.tokens[window] = still_taken
 
     def _return_tokens(self) -> None:
-        """Return the tokens and end the holds that are due, and set a reminder for the others."""
+        """Return the tokens and end the suspensions that are due, and set a reminder for the
+        others.
+        """
         now_ns = time_ns()
         due = takewhile(lambda at: at[0] <= now_ns, self.returns)
         for at in list(islice(due, AT_ONCE_MAX)):
@@ -616,7 +620,8 @@ class QueueActor:
             key, window_ns = window = self.returns.pop(at)
             if window_ns:
                 self._return_token(window)
-            elif self.held.get(key) == due_ns:  # otherwise the hold was extended or ended early
+            # With another end time, the suspension was extended or ended early.
+            elif self.held.get(key) == due_ns:
                 del self.held[key]
             self._line_up(key)
         if first := next(iter(self.returns), None):

@@ -67,26 +67,26 @@ async def supervise(
         async with Branches() as branches:
             await team.start(list(range(len(children))), branches)
             while failure := await team.next_failure():
-                place, error = failure
+                index, error = failure
                 failed_at = [at for at in failed_at if (now() - at).total_seconds() <= window]
                 failed_at.append(now())
                 if len(failed_at) > max_restarts:
                     logger.error("more than %d failures in %g s: %s", max_restarts, window, error)
                     raise error  # noqa: TRY301
                 logger.warning("restart by %s: %s", strategy, error)
-                affected = _affected(strategy, place, team.places)
+                affected = _affected(strategy, index, team.indexes)
                 await team.stop(affected)
                 await team.start(affected, branches)
     except (Exception, Cancelled, BaseExceptionGroup):
         # Other exceptions merely unwind the code, for example when the run is unloaded from memory.
         # The children must then keep running.
         with CancelScope(shield=True):
-            await team.stop(team.places)
+            await team.stop(team.indexes)
         raise
 
 
 class _Children:
-    """The current run of each call that has not completed, by its place among the calls."""
+    """The current run of each call that has not completed, by its index among the calls."""
 
     def __init__(self, calls: tuple[Call, ...], grace_seconds: float) -> None:
         self._calls: Final = calls
@@ -96,35 +96,35 @@ class _Children:
         self._errors: Final[dict[int, RunError]] = {}
 
     @property
-    def places(self) -> list[int]:
+    def indexes(self) -> list[int]:
         return sorted(self._runs)
 
-    async def start(self, places: list[int], branches: Nursery) -> None:
-        for place in places:
-            self._runs[place] = await start_child(self._calls[place])
-            branches.start_soon(self._watch, place, self._runs[place])
+    async def start(self, indexes: list[int], branches: Nursery) -> None:
+        for index in indexes:
+            self._runs[index] = await start_child(self._calls[index])
+            branches.start_soon(self._watch, index, self._runs[index])
 
-    async def _watch(self, place: int, run: RunHandle[Any]) -> None:
+    async def _watch(self, index: int, run: RunHandle[Any]) -> None:
         error = await _end_of(run)
-        if self._runs.get(place) is not run:
+        if self._runs.get(index) is not run:
             return  # it was stopped
         if error is None:
-            del self._runs[place]
+            del self._runs[index]
         else:
-            self._errors[place] = error
+            self._errors[index] = error
 
     async def next_failure(self) -> tuple[int, RunError] | None:
         """Wait for the failure of a child. Return None once all have completed."""
         await wait_condition(lambda: bool(self._errors) or not self._runs)
         return next(iter(self._errors.items()), None)
 
-    async def stop(self, places: list[int]) -> None:
+    async def stop(self, indexes: list[int]) -> None:
         """End these children one by one, last first. Their ends do not count as failures."""
-        for place in reversed(places):
-            if place in self._runs and place not in self._errors:
-                await _stop(self._runs[place], self._grace_seconds)
-            self._runs.pop(place, None)
-            self._errors.pop(place, None)
+        for index in reversed(indexes):
+            if index in self._runs and index not in self._errors:
+                await _stop(self._runs[index], self._grace_seconds)
+            self._runs.pop(index, None)
+            self._errors.pop(index, None)
 
 
 async def _stop(run: RunHandle[Any], grace_seconds: float) -> None:
@@ -145,11 +145,11 @@ async def _end_of(run: RunHandle[Any]) -> RunError | None:
     return None
 
 
-def _affected(strategy: Strategy, failed: int, places: list[int]) -> list[int]:
-    """Return the places of the children to restart after the child at ``failed`` has failed."""
+def _affected(strategy: Strategy, failed: int, indexes: list[int]) -> list[int]:
+    """Return the indexes of the children to restart after the child at ``failed`` has failed."""
     if strategy == "one_for_one":
         return [failed]
-    return [place for place in places if strategy == "one_for_all" or place >= failed]
+    return [index for index in indexes if strategy == "one_for_all" or index >= failed]
 
 
 def _check(children: tuple[object, ...], strategy: object, max_restarts: object) -> None:

@@ -21,7 +21,7 @@ import enum
 from attrs import field, frozen
 
 from flowactor._support.fast_frozen import fast_frozen
-from flowactor.codec.payloads.marks import NotPayload, Payload, StateRows
+from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload, StateRows
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import StepKey, TimerKey
 from flowactor.levels import (

@@ -16,7 +16,7 @@ import enum
 from attrs import frozen
 
 from flowactor._support.fast_frozen import fast_frozen
-from flowactor.codec.payloads.marks import NotPayload, Payload, StartInput
+from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey, TimerKey
 from flowactor.levels import (
@@ -72,7 +72,7 @@ class EarlierCall:
     """A step or a message of a fork's origin after the fork point. Since level 8.
 
     Attributes:
-        number: its place in the list that the fork has started with.
+        number: its index in the list that the fork has started with.
         outcome: set if it has completed. The same call in the fork gets this outcome at once.
         target: the workflow id to which a message was sent; empty for a step.
         run_id: the run of a child. Without an ``outcome``, the fork waits for that run.

@@ -16,7 +16,7 @@ from attrs import frozen
 
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec import records
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, StepKey
 from flowactor.levels import REPAIR, SIGNALS_BEFORE_THE_END, TRACES

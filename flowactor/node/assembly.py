@@ -409,7 +409,7 @@ class Assembly:
         links.open(nursery, router.request)
         nursery.start_soon(self._start_groups, name="bootstrap")
         nursery.start_soon(
-            membership.disk_marks.run,
+            membership.directory_versions.run,
             world.clock,
             world.mark_seconds,
             lambda: replicas.writer.statistics().persists,
@@ -421,7 +421,7 @@ class Assembly:
             hello=membership.hello,
             links=links,
             topology=lambda: controller.topology,
-            marking=membership.disk_marks,
+            directory_versions=membership.directory_versions,
             serve=router.request,
             observer=self._observe,
             workers=self.workers,
@@ -463,11 +463,11 @@ class Assembly:
             refusal=membership.check_hello,
             on_greeted=membership.on_greeted,
             on_removed=membership.on_removed,
-            on_marks=lambda marks: membership.disk_marks.on_marks(marks),  # noqa: PLW0108
+            on_versions=lambda versions: membership.directory_versions.on_versions(versions),  # noqa: PLW0108
             observer=self._observe,
         )
         membership.connect(links)
-        closing.callback(membership.disk_marks.close)
+        closing.callback(membership.directory_versions.close)
         return links
 
     def _context(self, detector: FailureDetector) -> NodeContext:

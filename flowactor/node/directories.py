@@ -22,7 +22,7 @@ from flowactor.cluster.stored_group import open_group
 from flowactor.errors import ConfigurationError, Refused
 from flowactor.placement.quorum_safety import quorum_at_risk
 from flowactor.placement.state import MANAGEMENT_GROUP
-from flowactor.storage import IDENTITY_FILE, MARKS_FILE, DirectoryDisk, read_identity
+from flowactor.storage import IDENTITY_FILE, VERSIONS_FILE, DirectoryDisk, read_identity
 from flowactor.storage.directory import ENCRYPTED_FILE, LOCK_FILE, PEER_KEYS_FILE
 from flowactor.storage.file_names import LOG_FILE, is_file_of_group
 from flowactor.storage.identity_file import JOINING_FILE
@@ -33,7 +33,7 @@ LOST_DATA: Final = (
     " restore --partial` on the data directory, which gives up those runs"
 )
 _OWN_FILES: Final = (
-    *(flight_recorder.FILE, MARKS_FILE, ENCRYPTED_FILE, PEER_KEYS_FILE, f"{PEER_KEYS_FILE}.new"),
+    *(flight_recorder.FILE, VERSIONS_FILE, ENCRYPTED_FILE, PEER_KEYS_FILE, f"{PEER_KEYS_FILE}.new"),
     *(JOINING_FILE, f"{LOG_FILE}-wal", f"{LOG_FILE}-journal", LOG_FILE, IDENTITY_FILE),
 )
 """These are deleted in this order, after the files of the groups, so that an interrupted deletion
@@ -128,11 +128,11 @@ def check_directories(data: Path) -> None:
         if identity.cores:
             # Its own records must agree on which node is the first, and on its own index.
             indexes = identity.cores.get(first.node), identity.cores.get(identity.node)
-            is_in_place = indexes == (0, index)
+            is_where_expected = indexes == (0, index)
         else:
             # No indexes are stored yet. All we know is that a founder must be a first process.
-            is_in_place = index == 0 or not identity.founders
-        if identity.cluster != first.cluster or not is_in_place:
+            is_where_expected = index == 0 or not identity.founders
+        if identity.cluster != first.cluster or not is_where_expected:
             raise ConfigurationError(
                 f"{path} has the data of node {identity.node} of cluster {identity.cluster},"
                 f" which is not process {index + 1} of this machine: move it to where it belongs"

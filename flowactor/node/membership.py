@@ -11,8 +11,8 @@ directory and updates it from three sources: the handshakes of the founders duri
 applied change of the topology, and other nodes' answers while there is no leader.
 
 It also stops a node that must not take part: one that was removed, one whose directory is an old
-copy, and one that does not know the cluster's level. Old copies are recognized by *marks*: rising
-counters that each node writes to its directory and tells its peers.
+copy, and one that does not know the cluster's level. Old copies are recognized by *versions*:
+rising counters that each node writes to its directory and tells its peers.
 """
 
 from collections.abc import Callable, Mapping
@@ -25,12 +25,12 @@ from attrs import evolve
 from flowactor.cluster.bootstrap import Bootstrap, NodeIdentity, identity_facts, old_copy
 from flowactor.cluster.discovery import discover_peers
 from flowactor.cluster.peers.connections import PeerConnections
-from flowactor.cluster.peers.disk_marks import MARK_DIGITS, DiskMarks
+from flowactor.cluster.peers.directory_versions import VERSION_WORD_DIGITS, VersionTracker
 from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Promise
 from flowactor.errors import ConfigurationError, Refused, StorageError, StorageFull, StorageRefused
 from flowactor.identity import NodeId
-from flowactor.levels import AGREED_LEVEL, DISK_MARKS
+from flowactor.levels import AGREED_LEVEL, DIRECTORY_VERSIONS
 from flowactor.limits import RESEND_SECONDS
 from flowactor.node.key_checks import PeerKeys, check_new_node
 from flowactor.node_config import World
@@ -40,7 +40,7 @@ from flowactor.placement.state import NodeState, Topology
 from flowactor.ports import Disk
 from flowactor.protocol.peer_messages import Marked
 from flowactor.protocol.views import ClusterView
-from flowactor.storage import OUTDATED, DirectoryMark, remember
+from flowactor.storage import OUTDATED, DirectoryVersion, remember
 from flowactor.transport.addresses import shifted
 from flowactor.transport.hello import OLD_COPY, PEER, Hello, facts_of, level_of, with_facts
 
@@ -67,7 +67,7 @@ class Membership:
     """
 
     _links: PeerConnections
-    disk_marks: DiskMarks
+    directory_versions: VersionTracker
 
     def __init__(
         self,
@@ -104,20 +104,20 @@ class Membership:
         self.leaving: trio.CancelScope | None = None
 
     def connect(self, links: PeerConnections) -> None:
-        """Use these connections to peers. The caller runs and closes ``disk_marks``."""
+        """Use these connections to peers. The caller runs and closes ``directory_versions``."""
         self._links = links
-        self.disk_marks = DiskMarks(
+        self.directory_versions = VersionTracker(
             node=self.identity.node,
             disk=self.disk,
-            word=self._incarnation[:MARK_DIGITS],
-            send=self._send_marks,
+            word=self._incarnation[:VERSION_WORD_DIGITS],
+            send=self._send_versions,
             on_outdated=self._on_outdated,
             on_failure=self.on_storage_error,
         )
 
-    def _send_marks(self, marked: Marked) -> None:
-        """Send marks only to, and only about, this node's *partners*: the nodes that may vote in a
-        group with it, and the processes of its machine.
+    def _send_versions(self, message: Marked) -> None:
+        """Send directory versions only to, and only about, this node's *partners*: the nodes that
+        may vote in a group with it, and the processes of its machine.
 
         An old copy can harm only the groups in which it votes. If all processes told each other
         about all others, the cost for each would grow with the square of their number.
@@ -125,9 +125,9 @@ class Membership:
         topology = self._topology
         partners = None if topology is None else topology.partners_of(self.identity.node)
         if partners is not None:
-            # Each mark begins with the id of the node that it is about.
-            marked = Marked(tuple(each for each in marked.marks if each[0] in partners))
-        self._links.send_marks(marked, partners)
+            # Each version begins with the id of the node that it is about.
+            message = Marked(tuple(each for each in message.marks if each[0] in partners))
+        self._links.send_versions(message, partners)
 
     # -- the handshake with a peer ----------------------------------------------------------------
 
@@ -143,7 +143,7 @@ class Membership:
             disk=self.identity.disk,
             founding=self._bootstrap.digest,
         )
-        extras = {"mark": self.disk_marks.own} if world.level >= DISK_MARKS else {}
+        extras = {"mark": self.directory_versions.own} if world.level >= DIRECTORY_VERSIONS else {}
         if self._zone and self._topology is None:  # the other founders plan the first groups by it
             extras["zone"] = self._zone.encode().hex()
         self._sealer.refresh()
@@ -159,7 +159,7 @@ class Membership:
             except ConfigurationError as error:
                 self._failure.fail(error)
                 return f"node {self.identity.node} lacks the keys of node {theirs.node}"
-        return self._bootstrap.check_hello(theirs) or self.disk_marks.refusal(theirs)
+        return self._bootstrap.check_hello(theirs) or self.directory_versions.refusal(theirs)
 
     def on_greeted(self, theirs: Hello) -> None:
         """Called when another node and this one have accepted each other."""
@@ -168,7 +168,7 @@ class Membership:
             zone = bytes.fromhex(facts_of(theirs).get("zone", "")).decode()
             self._greetings[NodeId(theirs.node)] = level_of(theirs), zone
         self._bootstrap.on_greeted(theirs)
-        self.disk_marks.on_greeted(theirs)
+        self.directory_versions.on_greeted(theirs)
 
     # -- bootstrap --------------------------------------------------------------------------------
 
@@ -268,12 +268,13 @@ class Membership:
         For a removal, ``how`` is the value of a ``NodeState``. The removal is stored, and the node
         stops with an error unless it has left on purpose.
 
-        Otherwise ``how`` is ``OLD_COPY`` followed by the mark that a peer expects. That removes
-        nothing: ``disk_marks`` calls ``_on_outdated`` only if the directory really is outdated.
+        Otherwise ``how`` is ``OLD_COPY`` followed by the version that a peer expects. That removes
+        nothing: ``directory_versions`` calls ``_on_outdated`` only if the directory really is
+        outdated.
         """
         if how.startswith(OLD_COPY):
-            if mark := DirectoryMark.parse(how.removeprefix(OLD_COPY)):
-                self.disk_marks.on_own_mark(mark)
+            if version := DirectoryVersion.parse(how.removeprefix(OLD_COPY)):
+                self.directory_versions.on_own_version(version)
             return
         self.gone = next((state for state in NodeState if state.value == how), NodeState.REMOVED)
         node = self.identity.node
@@ -294,7 +295,7 @@ class Membership:
         if not isinstance(error, StorageFull):
             self._failure.fail(error)
 
-    def _on_outdated(self, known: DirectoryMark) -> None:
+    def _on_outdated(self, known: DirectoryVersion) -> None:
         """Record in the data directory that it is an old copy, and stop the node."""
         with suppress(StorageError):
             remember(self.disk, {OUTDATED: str(known)})

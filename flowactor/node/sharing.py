@@ -224,7 +224,7 @@ class SharedNode:
             pause_seconds = SHARED_POLL_SECONDS
             try:
                 with single_error():
-                    await self._try_to_hold()
+                    await self._try_to_host()
             except Exception as error:
                 if not self._is_entered:
                     raise
@@ -241,7 +241,7 @@ class SharedNode:
                 await self._must_withdraw.wait()
         self._has_withdrawn.set()
 
-    async def _try_to_hold(self) -> None:
+    async def _try_to_host(self) -> None:
         """If the lock is free, run the node until this process withdraws."""
         try:
             with self._file_errors():
@@ -252,11 +252,11 @@ class SharedNode:
         self._obstacle = ""
         try:
             with closing(lock):
-                await self._hold()
+                await self._host()
         finally:
             self._has_lock = False
 
-    async def _hold(self) -> None:
+    async def _host(self) -> None:
         """Run the node while holding the lock. After a killed holder, retry a failed start
         briefly.
         """

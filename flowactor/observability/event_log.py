@@ -141,7 +141,7 @@ class EventSink:
         self._log: Final = None if is_simulated else EventLog()
         self.spans: Final = SpanRecorder() if has_spans else None
         # Used only after ``call_apart``.
-        self._apart: Final = BackgroundQueue("flowactor events", self._tell, _warn_unheard)
+        self._apart: Final = BackgroundQueue("flowactor events", self._call_listener, _warn_unheard)
 
     def call_apart(self) -> None:
         """Call ``on_event`` in a thread of its own from now on."""
@@ -154,9 +154,9 @@ class EventSink:
             self._audit(event)
         self._count(event)
         if self.on_event is not ignore:
-            self.call(self._tell, event)
+            self.call(self._call_listener, event)
 
-    def _tell(self, event: ObservedEvent) -> None:
+    def _call_listener(self, event: ObservedEvent) -> None:
         try:
             self.on_event(event)
         except (Exception, SystemExit):

@@ -153,7 +153,7 @@ def drop_unfounded_groups(topology: Topology) -> None:
 
     A group without a majority of its voters will never elect a leader. Neither will a group that
     never had one and lost a majority of its founders. Nothing depends on such a group and no slot
-    may move to it, so the planner finds other places for its members.
+    may move to it, so the planner finds other seats for its members.
     """
     for group in topology.groups_in_order():
         report = topology.reports.get(group.id)

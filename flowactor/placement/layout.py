@@ -117,7 +117,7 @@ class MemberLayout:
             del self._open[group.id]
 
     def _groups_needed(self) -> int:
-        """Return the lowest number of groups in which every process can have a place.
+        """Return the lowest number of groups in which every process can have a seat.
 
         A group has room for ``_replicas`` processes: at most one of each machine, and ``_per_zone``
         of each zone. So machines of 3, 1 and 1 processes need three groups.
@@ -172,11 +172,11 @@ class MemberLayout:
     def _next_move(self) -> tuple[list[NodeId], NodeId, NodeId] | None:
         """Return (a group's members, node to remove, node to add), or None if no move helps."""
         groups = [*(self.members[key] for key in self._open), *self.created]
-        places = [(each, node) for each in groups for node in each if node in self._available]
+        seats = [(each, node) for each in groups for node in each if node in self._available]
         # Try to take a replica from the busiest node first.
-        places.sort(key=lambda place: (-self._load[place[1]], place[1]))
+        seats.sort(key=lambda seat: (-self._load[seat[1]], seat[1]))
         for taker in sorted(self._available, key=self._rank):
-            for members, giver in places:
+            for members, giver in seats:
                 if self._load[giver] < self._load[taker] + 2:
                     break
                 if self._fits([node for node in members if node != giver], taker):
@@ -184,7 +184,7 @@ class MemberLayout:
         return None
 
     def _employ_idle_nodes(self) -> None:
-        """Create a group for each node that has none, and could not take over a place."""
+        """Create a group for each node that has none, and could not take over a seat."""
         groups = self._topology.groups.values()
         draining = {node for group in groups if not group.is_active for node in group.members}
         for node in sorted(self._available - draining):

@@ -1,13 +1,13 @@
 """Decides which nodes belong to which groups. Pure and deterministic; ties go to the lowest id.
 
 A *group* is a Raft group that stores runs. Workflow ids are hashed to *slots*, and each slot
-belongs to one group. A *place* is a node's membership in a group, and a node's *load* is the number
-of its places in active groups. To *drain* a group is to move all its slots away, so that it can
+belongs to one group. A *seat* is a node's membership in a group, and a node's *load* is the number
+of its seats in active groups. To *drain* a group is to move all its slots away, so that it can
 end. The minimum, target and maximum sizes of a group are settings.
 
 This is the older planner, which ignores machines and zones. ``tolerance.plans_by_machines`` says
 when ``layout`` replaces it. Old logs must still give the same plans. With the setting ``shared``, a
-node may have places in several groups.
+node may have seats in several groups.
 
 ``plan`` returns the first necessary change. Applied repeatedly, it terminates:
 
@@ -15,17 +15,17 @@ node may have places in several groups.
 step           what it does
 =============  ===================================================================================
 ``repair``     replaces a member that leaves or died; a leaving one goes even without a substitute
-``place``      puts a node without a group into the smallest group below its target, or gives it a
-               place of a node that serves in several, or creates a group for it
+``assign``      puts a node without a group into the smallest group below its target, or gives it a
+               seat of a node that serves in several, or creates a group for it
 ``split``      moves the lowest nodes of a group of maximum size into a new one
 ``relieve``    removes a node with another group from a group above its target
 ``rebalance``  adds a node of the largest group above the target to a group below the minimum
 ``consolidate``  ends a drained group without slots; drains one of too many small groups
 ``reinforce``  adds the least busy node to a group below its target (``Settings.shared``)
-``spread``     gives a place of the busiest node to the least busy one (``Settings.shared``)
+``spread``     gives a seat of the busiest node to the least busy one (``Settings.shared``)
 =============  ===================================================================================
 
-Why it terminates: ``repair``, ``place`` and ``split`` each remove their own cause, and no other
+Why it terminates: ``repair``, ``assign`` and ``split`` each remove their own cause, and no other
 step restores it (sizes are below the maximum unless set from outside, since the target is).
 ``relieve`` stops at the target and leaves every node a group, and ``reinforce`` starts below the
 target. ``rebalance`` adds only to groups below the minimum, from groups above the target.
@@ -121,8 +121,8 @@ class PlannerInput:
 
     Attributes:
         groups: all groups.
-        available: nodes that may get a place: members that are alive.
-        leaving: nodes that must lose all their places.
+        available: nodes that may get a seat: members that are alive.
+        leaving: nodes that must lose all their seats.
         dead: nodes to replace where a substitute exists.
     """
 
@@ -158,7 +158,7 @@ class PlannerInput:
 def plan(view: PlannerInput) -> tuple[Action, ...]:
     """Return the first necessary change, or nothing if the groups are as they should be."""
     settings = view.settings
-    steps = [repair, _place_first, split, relieve, rebalance, consolidate]
+    steps = [repair, _assign_first, split, relieve, rebalance, consolidate]
     if settings.shared:
         steps += [reinforce, spread]
     if not settings.automatic:
@@ -200,17 +200,17 @@ def _repair_one(
 
 
 def least_busy(view: PlannerInput, nodes: Iterable[NodeId]) -> NodeId | None:
-    """Return the node with the fewest places; ties go to the lowest id."""
+    """Return the node with the fewest seats; ties go to the lowest id."""
     return min(nodes, key=lambda node: (view.load(node), node), default=None)
 
 
-def _place_first(view: PlannerInput) -> tuple[Action, ...]:
+def _assign_first(view: PlannerInput) -> tuple[Action, ...]:
     unassigned = view.unassigned()
-    return place(view, unassigned[0]) if unassigned else ()
+    return assign(view, unassigned[0]) if unassigned else ()
 
 
-def place(view: PlannerInput, node: NodeId) -> tuple[Action, ...]:
-    """Find a place for a node without a group."""
+def assign(view: PlannerInput, node: NodeId) -> tuple[Action, ...]:
+    """Find a seat for a node without a group."""
     sizes = [(len(group.members), key) for key, group in view.open()]
     if sizes:
         size, smallest = min(sizes)
@@ -222,8 +222,8 @@ def place(view: PlannerInput, node: NodeId) -> tuple[Action, ...]:
 
 
 def _take_over(view: PlannerInput, node: NodeId) -> tuple[Action, ...]:
-    """Give the node a place of the busiest node that has at least two more places."""
-    # With a difference of only one, the two nodes would swap the place back and forth forever.
+    """Give the node a seat of the busiest node that has at least two more seats."""
+    # With a difference of only one, the two nodes would swap the seat back and forth forever.
     giver_load_min = view.load(node) + 2
     givers = sorted({other for _, group in view.open() for other in group.members})
     for other in sorted(givers, key=lambda other: (-view.load(other), other)):
@@ -314,6 +314,6 @@ def reinforce(view: PlannerInput) -> tuple[Action, ...]:
 
 
 def spread(view: PlannerInput) -> tuple[Action, ...]:
-    """Even out the number of places per node."""
+    """Even out the number of seats per node."""
     node = least_busy(view, view.available)
     return () if node is None else _take_over(view, node)

@@ -11,7 +11,7 @@ copy, together with its log entries up to that index, gives the group's state at
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.levels import BACKUPS

@@ -8,7 +8,7 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
 from flowactor.identity import RunId

@@ -16,7 +16,7 @@ from typing import Any
 from attrs import frozen
 
 from flowactor.codec.payloads.api import payload_to_json
-from flowactor.codec.payloads.marks import NotPayload, Payload, StateRows
+from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload, StateRows
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.levels import (

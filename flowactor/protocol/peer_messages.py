@@ -3,7 +3,7 @@
 from attrs import frozen
 
 from flowactor._support.fast_frozen import fast_frozen
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
 from flowactor.levels import CLOCK_REPORTS
@@ -139,11 +139,11 @@ class Heartbeat:
 @record(322)
 @frozen
 class Marked:
-    """The latest marks of data directories that the sender knows, including its own. Only for peers
-    of ``DISK_MARKS`` or later.
+    """The latest versions of data directories that the sender knows, including its own. Only for
+    peers of ``DIRECTORY_VERSIONS`` or later.
 
-    A *mark* is a counter in a data directory. Peers remember it, so they can detect a node that was
-    started from an old copy of its directory.
+    A *version* is a counter in a data directory. Peers remember it, so they can detect a node that
+    was started from an old copy of its directory.
     """
 
     marks: tuple[tuple[NodeId, str], ...]

@@ -24,9 +24,9 @@ from attrs import evolve, frozen
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.codec.payloads.forms import with_payloads
-from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
@@ -225,7 +225,7 @@ class EventPlace:
 @frozen
 class FollowEvents:
     """Events of all runs after ``places``, in order, at most ``limit``. If there are none yet, the
-    answer waits up to ``wait_ms``. A group without a place there starts at its beginning, or with
+    answer waits up to ``wait_ms``. A group without a cursor there starts at its beginning, or with
     ``from_now`` at its end.
     """
 

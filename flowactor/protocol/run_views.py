@@ -4,7 +4,7 @@ from typing import Final
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId
 from flowactor.levels import (

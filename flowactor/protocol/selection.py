@@ -151,7 +151,7 @@ class ListPlace:
 @record(652)
 @frozen
 class SelectRuns:
-    """At most ``limit`` runs behind the place ``after``, and the number of all that match.
+    """At most ``limit`` runs behind the cursor ``after``, and the number of all that match.
 
     Numbers by type and status are kept up to date, and cost nothing. Runs that match other criteria
     must be counted: a group stops at ``count_max`` of them. With ``versions``, the answer also has

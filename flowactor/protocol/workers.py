@@ -26,7 +26,7 @@ from typing import Final
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.levels import ATTEMPT_DETAILS, AWAITED_CLEANUP
 from flowactor.machine.failures import Failure, Frame

@@ -6,10 +6,11 @@ whether the voters would elect it in term 5. Only if a majority agrees does it e
 for term 6, but keeps its ``Candidate`` in ``PreCandidate.candidacy``. Two *ballots* are then open
 at once, and late votes can still make the node the leader of term 5.
 
-``state.send`` sends a message in this step. ``state.hold`` sends it once the node's term and vote
-are on disk. Real vote requests and their replies must use ``hold``, or a node could vote twice in a
-term after a crash. ``state.adopt`` enters a later term as a follower. ``state.in_lease`` means that
-the node leads, or has heard its leader within the shortest election timeout.
+``state.send`` sends a message in this step. ``state.send_when_durable`` sends it once the node's
+term and vote are on disk. Real vote requests and their replies must use ``send_when_durable``, or a
+node could vote twice in a term after a crash. ``state.adopt`` enters a later term as a follower.
+``state.in_lease`` means that the node leads, or has heard its leader within the shortest election
+timeout.
 
 A node may campaign if it is a voter in any configuration that could still prevail. It does not
 request votes from learners: if one of them has since become a voter, a majority has a longer log
@@ -90,7 +91,7 @@ def _campaign(state: RaftState, *, transfer: bool = False) -> None:
     state.role = Candidate()
     log = state.log
     for peer in state.membership.electors:
-        state.hold(
+        state.send_when_durable(
             peer, Vote(state.term, log.last_index, log.last_term, pre=False, transfer=transfer)
         )
 
@@ -151,7 +152,7 @@ def on_vote(state: RaftState, sender: NodeId, vote: Vote) -> None:
     if granted:
         state.vote = sender
         state.restart_election_clock()
-    state.hold(sender, VoteReply(state.term, granted, pre=False))
+    state.send_when_durable(sender, VoteReply(state.term, granted, pre=False))
 
 
 def _on_pre_vote(state: RaftState, sender: NodeId, vote: Vote) -> None:

@@ -3,7 +3,7 @@
 import enum
 
 from flowactor._support.fast_frozen import fast_frozen
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record
 
 

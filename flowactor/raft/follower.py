@@ -9,8 +9,8 @@ its log and configuration in one write, and acknowledges nothing until that writ
 
 The handlers only update the ``Follower`` role, and ``answer`` replies at the end of the step.
 ``role.matched`` is how far the log in memory matches the leader's log. ``role.round`` is the latest
-heartbeat number, which replies repeat to prove that they are fresh. ``state.hold`` sends a message
-once the term is on disk. A *quiet* node is idle and expects no heartbeats.
+heartbeat number, which replies repeat to prove that they are fresh. ``state.send_when_durable``
+sends a message once the term is on disk. A *quiet* node is idle and expects no heartbeats.
 
 A change must never acknowledge an entry that is not durable, or truncate without a conflict: a
 delayed append may be shorter than the log. See ``tests/raft/test_replication.py``.
@@ -27,7 +27,7 @@ from flowactor.raft.state import RaftState
 def on_append(state: RaftState, sender: NodeId, append: Append) -> None:
     """Handle an append. A leader of an earlier term gets a refusal with the current term."""
     if append.term < state.term:
-        state.hold(sender, _refusal(state, append))
+        state.send_when_durable(sender, _refusal(state, append))
         return
     role = _follow_sender(state, sender, append)
     if not _matches(state, append):
@@ -53,7 +53,7 @@ def on_install(state: RaftState, sender: NodeId, install: InstallSnapshot) -> No
     and no later entry is lost.
     """
     if install.term < state.term:
-        state.hold(
+        state.send_when_durable(
             sender,
             AppendReply(state.term, success=False, index=state.log.last_index, round=install.round),
         )

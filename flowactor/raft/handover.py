@@ -88,9 +88,12 @@ def settle(state: RaftState, role: Leader) -> None:
         return
     if not state.membership.current.votes(transfer.target):
         _abandon(state, role)
-    elif not transfer.told and role.peers[transfer.target].match_index == state.log.last_index:
+    elif (
+        not transfer.is_timeout_sent
+        and role.peers[transfer.target].match_index == state.log.last_index
+    ):
         state.send(transfer.target, TimeoutNow(state.term))
-        transfer.told = True
+        transfer.is_timeout_sent = True
 
 
 def leave_if_removed(state: RaftState, role: Leader) -> None:

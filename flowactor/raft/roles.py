@@ -60,12 +60,12 @@ class Transfer:
     Attributes:
         target: the new leader; 0 if this leader was removed, and any voter will do.
         ticks: the age of the transfer.
-        told: the target has all entries, and was told to campaign.
+        is_timeout_sent: the target has all entries, and was told to campaign.
     """
 
     target: NodeId
     ticks: int = 0
-    told: bool = False
+    is_timeout_sent: bool = False
 
 
 @define(eq=False)

@@ -67,7 +67,7 @@ class RaftState:
         """Send a message with the effects of this step."""
         self.effects.messages.append((peer, message))
 
-    def hold(self, peer: NodeId, message: Message) -> None:
+    def send_when_durable(self, peer: NodeId, message: Message) -> None:
         """Send a message once the current term and vote are durable, and drop it if the term ends
         before (rules *vote_is_durable_before_reply*, *term_durable_before_its_entries*).
         """

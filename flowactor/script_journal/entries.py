@@ -19,7 +19,7 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
 from flowactor.levels import ACCOUNTED_RETRIES, CHECKED_RETRIES

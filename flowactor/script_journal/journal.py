@@ -352,12 +352,12 @@ class ScriptJournal:
     def _calling_loop(
         self, call: Call, signature: Signature, stack: Stack
     ) -> tuple[Loop, list[Entry]]:
-        """The loop at the caller's place in the code. A call that is new at its place is progress,
-        so the other loops are not polling.
+        """The loop at the current call site. A call that is new at its call site is
+        progress, so the other loops are not polling.
         """
         loop = self._loops.setdefault((call.name, *stack), Loop())
         entries = loop.begin(call, signature, self._failed)
-        # ``period`` is the distance to the previous equal call at this place, or 0 without one.
+        # ``period`` is the distance to the previous equal call at this call site, or 0 without one.
         if not loop.period:
             others = (each for each in self._loops.values() if each is not loop)
             entries += (entry for each in others for entry in each.restart())

@@ -215,7 +215,7 @@ class JournaledCalls:
         self._stable: Final[set[str]] = set()
         self._fresh: Final[set[str]] = set()  # names that are known to be new in each execution
         # By execution and workflow: the context names that alone told its calls apart.
-        self._telling: Final[dict[tuple[int, str], set[str]]] = {}
+        self._distinguishing: Final[dict[tuple[int, str], set[str]]] = {}
         own = [each for each in calls if each.command == command]
         is_retry = any(each.has_failed or each.is_repeated for each in own)
         # Outside a retry, or if the user wants matching by arguments alone, these are [] and None.
@@ -498,18 +498,18 @@ class JournaledCalls:
         if not names or earlier.command is None or self._stable.intersection(names):
             return False
         key = earlier.execution, earlier.name
-        if key not in self._telling:
+        if key not in self._distinguishing:
             # A name tells calls apart if it varies while all inputs are the same. That does not
             # depend on which of the calls ``earlier`` is, so the result can be cached.
             calls = [each for each in self._all if (each.execution, each.name) == key]
             is_alike = all(is_same_input(signature, x.arguments, earlier.arguments) for x in calls)
             varying = {x for each in calls for x in differing_names(each.context, earlier.context)}
-            self._telling[key] = varying if is_alike else set()
-        telling_names = self._telling[key]
-        if not telling_names:
+            self._distinguishing[key] = varying if is_alike else set()
+        distinguishing_names = self._distinguishing[key]
+        if not distinguishing_names:
             return True
         # For example, ``report()`` ran once for each tenant, and this call has another tenant.
-        differs_in_all = telling_names.issubset(names)
+        differs_in_all = distinguishing_names.issubset(names)
         return not differs_in_all
 
     def _replay(self, entries: Iterable[Entry]) -> list[_EarlierCall]:

@@ -168,7 +168,7 @@ class ScriptRetry:
         self._calls: Final = calls
         self._progress: Final = progress
         self._matching: Final = Matching(calls)  # its ``left`` has the calls not matched yet
-        self._place: Final = TaskCursor()  # how far the script has got among the earlier calls
+        self._cursor: Final = TaskCursor()  # how far the script has got among the earlier calls
         self.is_in_step = True
         self.was_rerun = False
         # Where this execution has made the calls that had failed before.
@@ -216,7 +216,7 @@ class ScriptRetry:
         else:
             self.was_rerun = self._progress[earlier.number].is_rerun
         chosen = earlier if likeness is Likeness.CHOSEN else None
-        self._matching.note_call(self._place, new, chosen, is_rerun=self.was_rerun)
+        self._matching.note_call(self._cursor, new, chosen, is_rerun=self.was_rerun)
         self._follow(earlier, stack)
         return verdict
 
@@ -228,7 +228,7 @@ class ScriptRetry:
         if self._is_unrelated_work(new, known):
             return None, Likeness.EQUAL
 
-        judged = self._matching.judge(self._place, new, known)
+        judged = self._matching.judge(self._cursor, new, known)
         if judged is None and answer.offered is not None:
             # The call looks new now, but the previous execution has asked about it. A change of the
             # journal since then does not answer that question.
@@ -252,7 +252,7 @@ class ScriptRetry:
         self, new: EarlierCall, known: Evidence, doubt: Doubt, answer: RetryAnswer
     ) -> _Verdict | Doubt:
         """Apply the user's decision or the step's declaration. Return the doubt if it remains."""
-        verdict = self._matching.resolve(self._place, new, known, doubt, answer.to(doubt))
+        verdict = self._matching.resolve(self._cursor, new, known, doubt, answer.to(doubt))
         if verdict is None:
             return doubt
         earlier, likeness = verdict
@@ -281,7 +281,7 @@ class ScriptRetry:
                 f", or with {self._setting}reuse to give it the outcome of the earlier call"
                 f" {shown_call(doubt.rival)}"
             )
-        lines = explanation(new, doubt, self._matching, self._place, parameters)
+        lines = explanation(new, doubt, self._matching, self._cursor, parameters)
         return "\n".join((f"{text}.", *lines))
 
     def question_about_end(self) -> str:
@@ -323,20 +323,20 @@ class ScriptRetry:
 
     def _follow(self, call: EarlierCall | None, stack: Stack) -> None:
         """Advance past a call that matched ``call``, or that was new if ``call`` is None."""
-        place = self._place
-        # ``take`` changes both ``place.failed`` and ``expected``, so read them first.
-        failed_before = place.failed
+        cursor = self._cursor
+        # ``take`` changes both ``cursor.failed`` and ``expected``, so read them first.
+        failed_before = cursor.failed
         if call is None or call is not self.expected:
             self.is_in_step = False
-        self._matching.take(place, call)
+        self._matching.take(cursor, call)
         if call is None:
             return
         progress = self._progress[call.number]
         if call.outcome:
             self._restore_earlier_repair(call, progress, failed_before)
-        if place.failed is call:
-            place.made = 0  # a repair begins here, and counts its calls from zero
-        if place.failed is call or progress.is_repeated:
+        if cursor.failed is call:
+            cursor.made = 0  # a repair begins here, and counts its calls from zero
+        if cursor.failed is call or progress.is_repeated:
             self._failed_at.add(stack)
 
     def _restore_earlier_repair(
@@ -354,8 +354,8 @@ class ScriptRetry:
             return
         repaired = call if progress.is_repeated else failed_before
         if repaired is not None:
-            self._place.is_repairing = True
-            self._place.failed = repaired
+            self._cursor.is_repairing = True
+            self._cursor.failed = repaired
 
 
 def _with_roles(

@@ -163,7 +163,7 @@ def run_campaign(
     """
     digests: dict[int, str] = {}
     failures: list[FailedSeed] = []
-    marks = Coverage()
+    coverage = Coverage()
     events = 0
     points = 0
     virtual_seconds = 0.0
@@ -175,7 +175,7 @@ def run_campaign(
     for outcome in outcomes:
         real_seconds += now() - begun
         digests[outcome.seed] = outcome.digest
-        marks.update(outcome.marks)
+        coverage.update(outcome.marks)
         events += outcome.events
         points += outcome.points
         runs += outcome.runs
@@ -203,7 +203,7 @@ def run_campaign(
         runs=runs,
         waiting=waiting,
         failed=failed,
-        marks=marks,
+        marks=coverage,
     )
 
 

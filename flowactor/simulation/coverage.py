@@ -1,4 +1,4 @@
-"""Coverage marks: rare states that a campaign should reach, and how often it did.
+"""Coverage counters: rare states that a campaign should reach, and how often it did.
 
 A checker that never fires may never have seen the state it guards against. So rare and important
 states are counted by name, and a campaign reports the names it never reached.
@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 OUTCOME_UNKNOWN: Final = "at-most-once step interrupted"
-"""The mark of a run in which a workflow got ``StepOutcomeUnknown``."""
+"""The counter of a run in which a workflow got ``StepOutcomeUnknown``."""
 
 EXPECTED: Final = {
     "leader changed": "leadership moved to another node",
@@ -42,14 +42,14 @@ EXPECTED: Final = {
     "quiet group woken by a silence": "a quiet group was woken because a node had failed",
     "key rotated": "the nodes switched to a new encryption key",
 }
-"""Mark -> meaning, for every run."""
+"""Counter -> meaning, for every run."""
 
 WITH_WORKERS: Final = {
     "worker killed in a step": "a worker died while it executed a step",
     "body adopted": "a later attempt took over a body that was still running on a worker",
     "result adopted": "a later attempt got the result that a worker had kept",
 }
-"""Mark -> meaning, for apps with workers."""
+"""Counter -> meaning, for apps with workers."""
 
 CHANGING: Final = {
     "members changed": "a membership change was committed",
@@ -76,7 +76,7 @@ CHANGING: Final = {
     "message waited in an outbox": "it was not handled in the entry that sent it",
     "message moved with its sender": "its slot moved before it had its answer",
 }
-"""Mark -> meaning, for clusters that change; node depth."""
+"""Counter -> meaning, for clusters that change; node depth."""
 
 RESHAPING: Final = {
     "members changed": "a membership change was committed",
@@ -85,7 +85,7 @@ RESHAPING: Final = {
     "stranger asked for votes": "a removed node campaigned among its former group",
     "message waited in an outbox": "it was not handled in the entry that sent it",
 }
-"""Mark -> meaning, for changes of voters; core depth, which also has joint configurations."""
+"""Counter -> meaning, for changes of voters; core depth, which also has joint configurations."""
 
 SCENARIOS_ONLY: Final = {
     "run became dormant": "a waiting run left the memory of all nodes",
@@ -99,10 +99,10 @@ SCENARIOS_ONLY: Final = {
 
 
 class Coverage(Counter[str]):
-    """Mark -> count, for one run, or summed over a campaign by ``update``."""
+    """Counter -> count, for one run, or summed over a campaign by ``update``."""
 
     def missing(self, expected: Iterable[str] = EXPECTED) -> list[str]:
-        """The expected marks that were never reached, sorted."""
+        """The expected counters that were never reached, sorted."""
         return sorted(name for name in expected if not self[name])
 
     def as_dict(self) -> Mapping[str, int]:

@@ -85,10 +85,10 @@ class FaultyDisk(Protocol):
     def pace(self) -> FaultyDiskSpeed:
         """Speed of the disk."""
 
-    def flip_bit(self, place: float) -> object:
+    def flip_bit(self, fraction: float) -> object:
         """Flip one bit of synced data."""
 
-    def misdirect_next_write(self, place: float) -> None:
+    def misdirect_next_write(self, fraction: float) -> None:
         """Let one sector of the next write land on another sector."""
 
 
@@ -303,10 +303,10 @@ class Machines(ABC, Generic[M]):
                 self.pause(node)
             case ClockOffset() | ClockDrift() | ClockJump():
                 self.machines[one.node].clock.begin(one)
-            case BitFlip(node=node, place=place):
-                self.machines[node].disk.flip_bit(place)
-            case MisdirectedWrite(node=node, place=place):
-                self.machines[node].disk.misdirect_next_write(place)
+            case BitFlip(node=node, place=fraction):
+                self.machines[node].disk.flip_bit(fraction)
+            case MisdirectedWrite(node=node, place=fraction):
+                self.machines[node].disk.misdirect_next_write(fraction)
             case DiskSlow() | DiskStall() | DiskFull() | SyncError():
                 self._break_disk(one)
             case _:
@@ -349,7 +349,7 @@ class Machines(ABC, Generic[M]):
     def _wipe(self, node: int) -> None:
         self.lose_disk(node)
         if not self.may_join(node):
-            self._checkers.marks["wiped disk refused"] += 1
+            self._checkers.coverage["wiped disk refused"] += 1
             self.machines[node].lost = True
 
     def may_join(self, node: int) -> bool:  # noqa: ARG002

@@ -127,10 +127,10 @@ def request_of(
     if not groups:
         return None
     match order:
-        case Split(group=place):
-            return SplitGroup(_at(groups, place))
-        case Drain(group=place):
-            return DrainGroup(_at(groups, place))
+        case Split(group=index):
+            return SplitGroup(_at(groups, index))
+        case Drain(group=index):
+            return DrainGroup(_at(groups, index))
         case Found(nodes=nodes):
             return CreateGroup(tuple(NodeId(node_of(node)) for node in nodes))
         case Shift():
@@ -138,18 +138,18 @@ def request_of(
         case Abort():
             moves = [move.id for move in topology.moves_in_order() if move.can_abort]
             return AbortMove(moves[0]) if moves else None
-        case Enlist(node=node, group=place):
-            return AddMember(_at(groups, place), NodeId(node_of(node)))
-        case Dismiss(node=node, group=place):
-            return RemoveMember(_at(groups, place), NodeId(node_of(node)))
+        case Enlist(node=node, group=index):
+            return AddMember(_at(groups, index), NodeId(node_of(node)))
+        case Dismiss(node=node, group=index):
+            return RemoveMember(_at(groups, index), NodeId(node_of(node)))
         case Tune(settings=settings):
             return ChangeSettings(settings)
         case _:
             assert_never(order)
 
 
-def _at(groups: Sequence[GroupId], place: int) -> GroupId:
-    return groups[place % len(groups)]
+def _at(groups: Sequence[GroupId], index: int) -> GroupId:
+    return groups[index % len(groups)]
 
 
 def _shift(order: Shift, topology: Topology, target: GroupId) -> MoveSlots | None:

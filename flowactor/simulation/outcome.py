@@ -44,11 +44,11 @@ class Failure:
         """Describe the exception that ended a run."""
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
-        place = ""
+        location = ""
         match error:
             case CheckFailed():
                 checker = error.checker
-                place = f" (at {', '.join(error.places)})" if error.places else ""
+                location = f" (at {', '.join(error.places)})" if error.places else ""
             case Endless():
                 checker = ENDLESS
             case Deadlocked():
@@ -57,15 +57,15 @@ class Failure:
                 checker = ESCAPE
             case AssertionError():
                 checker = "assertion"
-                place = _place(error)
+                location = _location(error)
             case _:
                 checker = type(error).__name__
-                place = _place(error)
-        message = str(error).removeprefix(f"{checker}: ") + place
-        return cls(checker, message, at_seconds, place)
+                location = _location(error)
+        message = str(error).removeprefix(f"{checker}: ") + location
+        return cls(checker, message, at_seconds, location)
 
 
-def _place(error: BaseException) -> str:
+def _location(error: BaseException) -> str:
     """The innermost line of user code in the traceback; empty if there is none."""
     lines = [(f.f_code.co_filename, n) for f, n in walk_tb(error.__traceback__) if is_user(f)]
     return " (at {}:{})".format(*lines[-1]) if lines else ""

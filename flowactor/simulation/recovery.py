@@ -231,8 +231,8 @@ class Recovery:
     def located(self, failed: CheckFailed) -> CheckFailed:
         """Add to the failure the source lines at which the runs it names are waiting."""
         runs = self._checkers.runs
-        places = (runs.place(run_id) for run_id in failed.runs if run_id in runs.open)
-        failed.places = tuple(dict.fromkeys(filter(None, places)))
+        locations = (runs.wait_location(run_id) for run_id in failed.runs if run_id in runs.open)
+        failed.places = tuple(dict.fromkeys(filter(None, locations)))
         if failed.places:
             failed.add_note(f"the code waits at {', '.join(failed.places)}")
         return failed
@@ -523,9 +523,9 @@ class Recovery:
         try:
             check_linearizable([*operations, *final])
         except Undecided:
-            self._checkers.marks["linearizability undecided"] += 1
+            self._checkers.coverage["linearizability undecided"] += 1
 
-    def tell(self, world: World, app: App) -> None:
+    def publish_results(self, world: World, app: App) -> None:
         """Hand the results of all runs to the world, for the user's invariants."""
         keys = self._checkers.keys
         for book in self._checkers.runs.runs.values():
@@ -538,7 +538,7 @@ class Recovery:
                 for run_id in self._checkers.runs.books.workflows.values():
                     run = replicas[node].machine.find("", run_id)
                     if run is not None:
-                        _tell_streams(world, replicas[node], run, keys)
+                        _publish_streams(world, replicas[node], run, keys)
                     if run is not None and not run.status.is_open:
                         world.ended(run.workflow_id, _outcome(run, app, keys))
         if self.is_promised:
@@ -548,7 +548,7 @@ class Recovery:
                     world.actors[book.info.workflow_id] = state
                     if not actor.current:
                         continue
-                waits_at = self._checkers.runs.place(run_id) or book.info.workflow_type
+                waits_at = self._checkers.runs.wait_location(run_id) or book.info.workflow_type
                 name = book.info.workflow_id
                 world.never_ended(name, self._describe_unfinished(name, waits_at))
 
@@ -602,13 +602,15 @@ async def wait_until_idle(
                 raise recovery.located(missing)
             await trio.sleep(LOOK_NS / NANOSECONDS)
         if not recovery.is_promised:  # a group without a majority may only be discovered late
-            checkers.marks["a majority was lost"] += 1
+            checkers.coverage["a majority was lost"] += 1
             return recovery
     recovery.check()
     return recovery
 
 
-def _tell_streams(world: World, group: ExecutionGroup, run: RunSummary, keys: ClusterKeys) -> None:
+def _publish_streams(
+    world: World, group: ExecutionGroup, run: RunSummary, keys: ClusterKeys
+) -> None:
     streams = group.machine.streams
     for name in streams.names(run.run_id):
         values = map(keys.opener.open, streams.read(run.run_id, name, 0))

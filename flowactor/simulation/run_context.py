@@ -80,7 +80,7 @@ class RunContext:
 
     Attributes:
         checkers: all checkers of the run.
-        marks: rare states reached so far.
+        coverage: rare states reached so far.
         world: the simulated outside world.
         points: number of points passed so far (see ``strike``).
     """
@@ -94,14 +94,14 @@ class RunContext:
         windows: Windows = USUAL,
     ) -> None:
         self.scenario: Final = scenario
-        self.marks: Final = Coverage()
+        self.coverage: Final = Coverage()
         self.world: Final = World(self._effect)
         self.checkers: Final = Checkers(
             scenario.app,
             scenario.nodes,
             event_queue,
             trace,
-            self.marks,
+            self.coverage,
             self._point,
             windows,
             keys=ClusterKeys(scenario.sealing, scenario.seed),
@@ -121,7 +121,7 @@ class RunContext:
         self.checkers.write(0, Kind.PHASE, "faults")
         for one in (*self.scenario.changes, *self.scenario.faults):
             self._event_queue.at(_ns(one.at), partial(self._begin, one))
-        self.checkers.keys.schedule(self._event_queue, self.scenario.seconds, self.marks)
+        self.checkers.keys.schedule(self._event_queue, self.scenario.seconds, self.coverage)
 
     def heal(self) -> tuple[int, ...]:
         """End the fault phase and return the healed nodes.
@@ -129,7 +129,7 @@ class RunContext:
         Faults that only concern other nodes are never ended.
         """
         self.checkers.write(0, Kind.PHASE, "healing")
-        self.marks["only a core healed"] += bool(self.scenario.core)
+        self.coverage["only a core healed"] += bool(self.scenario.core)
         healed = self.scenario.core or tuple(range(1, self.scenario.machines + 1))
         for number, one in list(self._active.items()):
             if isinstance(one, WorkerFault) or any(node in healed for node in _concerned(one)):
@@ -152,7 +152,7 @@ class RunContext:
         self._begun += 1
         number = self._begun
         last = self.scenario.seconds
-        self._tell(one, 1)
+        self._trace_fault(one, 1)
         if hasattr(one, "until"):
             self._active[number] = one
             end = end_of(one, last) if isinstance(one, Fault) else change_ends(one, last)
@@ -163,10 +163,10 @@ class RunContext:
         """End a fault or change, unless ``heal`` has already ended it or made it permanent."""
         one = self._active.pop(number, None)
         if one is not None:
-            self._tell(one, 0)
+            self._trace_fault(one, 0)
             self._target.end(one)
 
-    def _tell(self, one: Fault | Change, begins: int) -> None:
+    def _trace_fault(self, one: Fault | Change, begins: int) -> None:
         """Trace the start (``begins`` is 1) or the end (0). Changes are recorded like faults."""
         if isinstance(one, Fault):
             self.checkers.write(0, Kind.FAULT, kind_of(one), source_of(one), begins)

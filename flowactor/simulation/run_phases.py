@@ -96,7 +96,7 @@ class SimulationRun:
                 patience_seconds=scenario.healing_seconds,
                 horizon_seconds=scenario.horizon_seconds,
             )
-            rest.tell(context.world, scenario.app)
+            rest.publish_results(context.world, scenario.app)
             context.leave()
             self.waiting.update(run.waits_at for run in context.world.unfinished.values())
             if self.afterwards is not None:
@@ -174,7 +174,7 @@ def _perform(scenario: Scenario, make: Make, trace: Trace) -> Outcome:
         failure=failure,
         events=play.count(),
         virtual_seconds=runtime.time.now_ns / NANOSECONDS,
-        marks=play.context.marks.as_dict(),
+        marks=play.context.coverage.as_dict(),
         runs=len(play.context.checkers.runs.runs),
         waiting=dict(play.waiting),
         failed=play.context.world.failed,

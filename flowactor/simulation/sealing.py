@@ -95,21 +95,23 @@ class ClusterKeys:
             return None
         return self._machines.setdefault(machine, Keys(self._newest.ring))
 
-    def schedule(self, events: EventQueue, last: float, marks: Coverage) -> None:
+    def schedule(self, events: EventQueue, last: float, coverage: Coverage) -> None:
         """Schedule the rotations. Every machine has all keys by the time ``last``."""
         for rotation in self._sealing.rotations:
             if rotation.at < last:
                 until = min(max(rotation.until, rotation.at), last)
-                events.at(round(rotation.at * NANOSECONDS), partial(self._rotate, rotation, marks))
+                events.at(
+                    round(rotation.at * NANOSECONDS), partial(self._rotate, rotation, coverage)
+                )
                 # The extra nanosecond puts this after the rotation even if ``until`` equals ``at``.
                 events.at(round(until * NANOSECONDS) + 1, partial(self._catch_up, rotation))
 
-    def _rotate(self, rotation: Rotation, marks: Coverage) -> None:
+    def _rotate(self, rotation: Rotation, coverage: Coverage) -> None:
         # Create the late machine's keys now, or its first call of ``of`` would get the new key.
         self.of(rotation.late)
         self._late.append(rotation)
         self._add_key()
-        marks["key rotated"] += 1
+        coverage["key rotated"] += 1
 
     def _catch_up(self, rotation: Rotation) -> None:
         self._late.remove(rotation)

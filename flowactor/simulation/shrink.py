@@ -373,15 +373,15 @@ def _nodes(search: _Search) -> None:
 
 def _details(search: _Search) -> None:
     """Simplify each fault, then each request, while all others stay the same."""
-    for place in range(len(search.best.faults)):
-        _simplest(search.best.faults, place, simpler_faults, lambda f: search.keeps(faults=f))
-    for place in range(len(search.best.acts)):
-        _simplest(search.best.acts, place, simpler_acts, lambda acts: search.keeps(acts=acts))
+    for index in range(len(search.best.faults)):
+        _simplest(search.best.faults, index, simpler_faults, lambda f: search.keeps(faults=f))
+    for index in range(len(search.best.acts)):
+        _simplest(search.best.acts, index, simpler_acts, lambda acts: search.keeps(acts=acts))
 
 
 def _simplest(
     items: tuple[T, ...],
-    place: int,
+    index: int,
     simpler: Callable[[T], Iterable[T]],
     keeps: Callable[[tuple[T, ...]], bool],
 ) -> None:
@@ -389,8 +389,8 @@ def _simplest(
     searching = True
     while searching:
         searching = False
-        for candidate in simpler(items[place]):
-            changed = (*items[:place], candidate, *items[place + 1 :])
+        for candidate in simpler(items[index]):
+            changed = (*items[:index], candidate, *items[index + 1 :])
             if keeps(changed):
                 items = changed
                 searching = True

@@ -132,7 +132,7 @@ def _simpler_sides(sides: Sides) -> Iterator[Sides]:
         ((node,), tuple(other for other in everyone if other != node)) for node in everyone
     ]
     for one, other in combinations(range(len(sides)), 2):
-        rest = [side for place, side in enumerate(sides) if place not in (one, other)]
+        rest = [side for index, side in enumerate(sides) if index not in (one, other)]
         candidates.append((*rest, tuple(sorted({*sides[one], *sides[other]}))))
     for candidate in candidates:
         if _cut_links(candidate) > 0 and _size(candidate) < _size(sides):

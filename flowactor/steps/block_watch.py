@@ -45,15 +45,16 @@ class _Block:
     """One task that has not let others run since ``since_ns``.
 
     Attributes:
-        place: the line of user code at the first look.
+        location: the line of user code at the first look.
         is_known: the loop's ``on_block`` has been called.
-        is_reported: ``_tell`` has handled it, which happens only once it has ended or lasted long.
+        is_reported: ``_report_block`` has handled it, which happens only once it has ended or
+            lasted long.
     """
 
     turn: Turn
     since_ns: int
     info: StepInfo
-    place: str
+    location: str
     is_known: bool = False
     is_reported: bool = False
 
@@ -142,7 +143,7 @@ class BlockWatch:
         self._back: Final = back
         self._observer: Final = observer
         self._loops: Final[dict[WatchedLoop, Enrolled]] = {}
-        self._places: Final[set[str]] = set()  # the source lines that have been reported
+        self._locations: Final[set[str]] = set()  # the source lines that have been reported
         self._wake: Final[TimedQueue[None]] = TimedQueue()
         self._rests = True  # the thread waits for ``_wake`` without a timeout
         self._is_closed = False
@@ -204,22 +205,24 @@ class BlockWatch:
             if turn != block.turn:  # the task has yielded, so the report can say how long it took
                 loop.block = None
                 if seconds >= BLOCKED_REPORT_SECONDS:
-                    self._tell(block, seconds)
+                    self._report_block(block, seconds)
             elif seconds >= 10 * BLOCKED_REPORT_SECONDS:
-                self._tell(block, seconds)  # it may never end
+                self._report_block(block, seconds)  # it may never end
         if turn is not None and loop.block is None:
             info = loop.info(turn)
             frame = current_frames().get(loop.thread)
             if info is not None and frame is not None:
                 loop.block = _Block(turn, now_ns, info, user_line(frame))
 
-    def _tell(self, block: _Block, seconds: float) -> None:
+    def _report_block(self, block: _Block, seconds: float) -> None:
         """Send ``StepBlocked`` to the observer, once for each line of code."""
-        if not block.is_reported and block.place not in self._places:
-            self._places.add(block.place)
+        if not block.is_reported and block.location not in self._locations:
+            self._locations.add(block.location)
             info = block.info
             self._back.put(
                 self._observer,
-                StepBlocked(info.run_id, info.name, info.attempt, block.place, round(seconds, 1)),
+                StepBlocked(
+                    info.run_id, info.name, info.attempt, block.location, round(seconds, 1)
+                ),
             )
         block.is_reported = True

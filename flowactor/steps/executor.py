@@ -7,7 +7,7 @@
 - A step whose label is in ``App(executors=)`` runs on that executor.
 - In simulations and under mock clocks, all bodies run in the node's event loop (``inline``).
 
-A *body* is one execution of a step's function, and a *place* (``BodyRunner``) is something that
+A *body* is one execution of a step's function, and a *runner* (``BodyRunner``) is something that
 runs bodies. *Slots* limit how many run at once.
 
 The body travels as a ``Job``, and its outcome comes back as bytes or as a ``Failure``, so users'
@@ -50,13 +50,13 @@ from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
 
 
 class IsolatedSteps:
-    """A ``StepExecutor`` with a place for each kind of body.
+    """A ``StepExecutor`` with a runner for each kind of body.
 
     Args:
         own_loops: event loops in threads of the node, of the kind of ``default_loop``.
         slots: the node's slots.
         watch: told when async bodies begin.
-        loops: return the place for async bodies of Trio and of asyncio.
+        loops: return the runner for async bodies of Trio and of asyncio.
         default_loop: for bodies that do not say which they need.
         threads: for plain functions.
         processes: for those that ask for one.
@@ -109,7 +109,7 @@ class IsolatedSteps:
             outcome = disturbances.unwrap(reported)
         else:
             job = Job(call, info, seconds, ended, disturbances)
-            outcome = await attend(job, self._place_for(job))
+            outcome = await attend(job, self._runner_for(job))
         if isinstance(outcome, Failure) and self._stop.is_needed(call, info, outcome, disturbances):
             return await self._stop.review(info, outcome)
         return outcome
@@ -117,7 +117,7 @@ class IsolatedSteps:
     def begin(self, call: StepCall, info: StepInfo, ended: Callable[[], None]) -> Body:
         """See ``StepExecutor``."""
         job = Job(call, info, None, ended, Disturbances(self._stop.is_stopping))
-        return ReviewedJob(job, self._place_for(job), self._stop, self._tasks)
+        return ReviewedJob(job, self._runner_for(job), self._stop, self._tasks)
 
     def is_on_executor(self, call: StepCall) -> bool:
         """True if the body runs on one of the app's executors."""
@@ -125,8 +125,8 @@ class IsolatedSteps:
         # cannot import.
         return call.on in self._executors and not call.is_replaced
 
-    def _place_for(self, job: Job) -> BodyRunner:
-        """Choose the job's place. Also wake the watchdogs, and register the job for the limit on
+    def _runner_for(self, job: Job) -> BodyRunner:
+        """Choose the job's runner. Also wake the watchdogs, and register the job for the limit on
         Django's connections.
         """
         # ``stir`` wakes a watchdog thread, which rests while there is no work.
@@ -180,21 +180,22 @@ def open_steps(
     back = current_loop().inbox
     watch = BlockWatch(clock, own_slots, back, observer)
     with ExitStack() as closing:
-        # The callbacks run in reverse order, so these two follow the closing of all places.
+        # The callbacks run in reverse order, so these two follow the closing of all runners.
         closing.callback(close_spare_connections)
         closing.callback(watch.close)
 
-        def own_loops(place: type[OwnLoops], kind: type[LoopThread]) -> OwnLoops:
-            """Create a pool of the class ``place``, whose threads have the class ``kind``."""
+        def own_loops(runner: type[OwnLoops], kind: type[LoopThread]) -> OwnLoops:
+            """Create a pool of the class ``runner``, whose threads have the class ``kind``."""
             pass_end = PassEnd()  # flushes the queues to those threads
-            loops = place(kind, pass_end, back, watch, variables)
+            loops = runner(kind, pass_end, back, watch, variables)
             trio.lowlevel.add_instrument(pass_end)
             closing.callback(loops.close)
             closing.callback(trio.lowlevel.remove_instrument, pass_end)
             tasks.start_soon(loops.watch, name="step loops")
             return loops
 
-        # ``cache`` creates each place when it is first needed, and returns the same one afterwards.
+        # ``cache`` creates each runner when it is first needed, and returns the same one
+        # afterwards.
         node_loops: dict[LoopKind, Callable[[], OwnLoops]] = {
             "trio": cache(partial(own_loops, OwnLoops, TrioThread)),
             "asyncio": cache(partial(own_loops, OneLoop, AsyncioThread)),

@@ -270,7 +270,7 @@ def _cut_off(job: Job, error: Failure | None = None) -> Failure:
 
 
 def host_loop(host: EventLoop, watch: BlockWatch, variables: StepVariables) -> HostLoop:
-    """The place for bodies in the event loop ``host``. Created in the event loop of the node."""
+    """The runner for bodies in the event loop ``host``. Created in the event loop of the node."""
     if isinstance(host, AsyncioLoop):
         return _AsyncioHost(host, watch, variables)
     return _TrioHost(host, watch, variables)

@@ -1,7 +1,7 @@
 """Runs step bodies in the event loop of the node, for simulations and mock clocks.
 
 A simulation needs all code in one thread, and a mock clock would jump ahead of other threads. Only
-the place of a body differs from production: it is started, timed out and cancelled as a ``Job``.
+the runner of a body differs from production: it is started, timed out and cancelled as a ``Job``.
 
 A *body* is one execution of a step's function, and a *plain* function is not async. The app's
 *lifespan* is a context manager that yields the resources that its steps share.
@@ -61,7 +61,7 @@ class InlineSteps:
     ) -> None:
         self.slots = Slots(slots)
         self._default_loop: Final[LoopKind] = default_loop
-        self._place: Final = _ThisLoop(start_soon, default_loop, resources)
+        self._runner: Final = _ThisLoop(start_soon, default_loop, resources)
 
     async def open_resources(
         self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
@@ -96,11 +96,11 @@ class InlineSteps:
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:
         """See ``StepExecutor``."""
-        return await attend(Job(call, info, seconds, ended), self._place)
+        return await attend(Job(call, info, seconds, ended), self._runner)
 
     def begin(self, call: StepCall, info: StepInfo, ended: Callable[[], None]) -> Body:
         """See ``StepExecutor``."""
-        return BegunJob(Job(call, info, None, ended), self._place)
+        return BegunJob(Job(call, info, None, ended), self._runner)
 
 
 class _ThisLoop:

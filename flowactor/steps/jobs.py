@@ -1,9 +1,9 @@
 """Hands an attempt of a step to the code that runs it, and enforces its time limit.
 
-A ``Job`` is one attempt, and its *body* is the user's function. A *place* is a ``BodyRunner``, such
-as the worker threads. A job normally passes through three stages:
+A ``Job`` is one attempt, and its *body* is the user's function. A *runner* is a ``BodyRunner``,
+such as the worker threads. A job normally passes through three stages:
 
-1. In the node's event loop, ``attend`` passes the job to ``place.begin``.
+1. In the node's event loop, ``attend`` passes the job to ``runner.begin``.
 2. A thread or an event loop calls ``job.take``, which makes it the *taker*, and runs the body.
 3. Back in the node's event loop, ``job.settle`` delivers the outcome.
 
@@ -39,7 +39,7 @@ class Job:
         waited: the seconds for which the body has been held back since it began. They do not
             count toward its time limit.
         outcome: settled in the node's event loop, with None if the body was cancelled.
-        running: what the place needs to cancel the body. Only the place uses it.
+        running: what the runner needs to cancel the body. Only the runner uses it.
     """
 
     call: StepCall
@@ -141,8 +141,8 @@ class Job:
 
 
 class BodyRunner(Protocol):
-    """A place in which bodies run. All methods are called in the node's event loop and never
-    block.
+    """Runs bodies, for example in threads. All methods are called in the node's event loop and
+    never block.
     """
 
     cancels: bool
@@ -160,13 +160,13 @@ class BodyRunner(Protocol):
 class BegunJob:
     """Begins a job without a time limit, and is its ``Body``."""
 
-    __slots__ = ("_job", "_place", "outcome")
+    __slots__ = ("_job", "_runner", "outcome")
 
-    def __init__(self, job: Job, place: BodyRunner) -> None:
+    def __init__(self, job: Job, runner: BodyRunner) -> None:
         self._job = job
-        self._place = place
+        self._runner = runner
         self.outcome = job.outcome
-        _begin(job, place)
+        _begin(job, runner)
 
     def result(self) -> Outcome | None:
         """See ``Body``."""
@@ -174,11 +174,11 @@ class BegunJob:
 
     def cancel(self) -> None:
         """See ``Body``."""
-        _cancel(self._job, self._place)
+        _cancel(self._job, self._runner)
 
     async def wait_for_cleanup(self) -> None:
         """See ``Body``."""
-        await _wait_for_cleanup(self._job, self._place)
+        await _wait_for_cleanup(self._job, self._runner)
 
 
 class ReviewedJob(BegunJob):
@@ -186,8 +186,8 @@ class ReviewedJob(BegunJob):
 
     __slots__ = ("_stop", "_tasks")
 
-    def __init__(self, job: Job, place: BodyRunner, stop: StopReview, tasks: trio.Nursery) -> None:
-        super().__init__(job, place)
+    def __init__(self, job: Job, runner: BodyRunner, stop: StopReview, tasks: trio.Nursery) -> None:
+        super().__init__(job, runner)
         self._stop = stop
         self._tasks = tasks
         self.outcome = Promise()
@@ -217,14 +217,14 @@ class ReviewedJob(BegunJob):
         self.outcome.set(await self._stop.review(self._job.info, failure))
 
 
-async def attend(job: Job, place: BodyRunner) -> Outcome | None:
-    """Run the job at ``place`` and wait for its outcome. Return None after a timeout.
+async def attend(job: Job, runner: BodyRunner) -> Outcome | None:
+    """Run the job with ``runner`` and wait for its outcome. Return None after a timeout.
 
     The time limit counts from the beginning of the body, which may be late on a busy node, and
     stops while the body is held back. A cancelled body has ``STEP_GRACE_SECONDS`` to clean up. Then
     it is abandoned.
     """
-    _begin(job, place)
+    _begin(job, runner)
     try:
         if job.seconds is None:
             return await job.outcome.wait()
@@ -232,41 +232,41 @@ async def attend(job: Job, place: BodyRunner) -> Outcome | None:
             with trio.move_on_at(deadline):
                 return await job.outcome.wait()
     except trio.Cancelled:
-        await _end(job, place)
+        await _end(job, runner)
         raise
-    return await _end(job, place)
+    return await _end(job, runner)
 
 
-def _begin(job: Job, place: BodyRunner) -> None:
+def _begin(job: Job, runner: BodyRunner) -> None:
     try:
-        place.begin(job)
+        runner.begin(job)
     except RuntimeError as error:  # the system has no more threads
         job.give_up()
         job.settle(encode_failure(error))
 
 
-async def _end(job: Job, place: BodyRunner) -> Outcome | None:
+async def _end(job: Job, runner: BodyRunner) -> Outcome | None:
     """Cancel the job. If the body still produces an outcome in time, return that outcome."""
-    _cancel(job, place)
-    return await _wait_for_cleanup(job, place)
+    _cancel(job, runner)
+    return await _wait_for_cleanup(job, runner)
 
 
-def _cancel(job: Job, place: BodyRunner) -> None:
+def _cancel(job: Job, runner: BodyRunner) -> None:
     """Prevent the body from beginning, or tell it to end."""
     if job.outcome.done:
         return
     taker = job.give_up()
-    if taker is not None and place.cancels:
-        place.cancel(job, taker)
+    if taker is not None and runner.cancels:
+        runner.cancel(job, taker)
 
 
-async def _wait_for_cleanup(job: Job, place: BodyRunner) -> Outcome | None:
+async def _wait_for_cleanup(job: Job, runner: BodyRunner) -> Outcome | None:
     """After ``_cancel``: return the body's outcome, if it produces one in time."""
     if job.outcome.done:
         return job.outcome.result()
-    if job.taker is None:  # the body never began, so no place will call ``settle``
+    if job.taker is None:  # the body never began, so no runner will call ``settle``
         job.ended()
-    elif place.cancels:
+    elif runner.cancels:
         with trio.move_on_after(STEP_GRACE_SECONDS, shield=True):
             return await job.outcome.wait()
     return None

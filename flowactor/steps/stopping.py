@@ -62,23 +62,23 @@ class Disturbances:
         is_stopping: returns whether this process knows of a stop. Any thread may call it.
     """
 
-    __slots__ = ("_is_cleared", "_is_marked", "_is_stopping", "_usage")
+    __slots__ = ("_is_cleared", "_is_noted", "_is_stopping", "_usage")
 
     def __init__(self, is_stopping: Callable[[], bool] = lambda: False) -> None:
         self._is_stopping: Final = is_stopping
-        self._is_marked = False
+        self._is_noted = False
         self._is_cleared = False  # the body has waited for a stop, and none came
         # These totals change whenever a child process has ended and was waited for.
         self._usage: Final = resource.getrusage(resource.RUSAGE_CHILDREN)
 
-    def mark(self) -> None:
+    def note_disturbance(self) -> None:
         """Note a disturbance that only the caller knows of."""
-        self._is_marked = True
+        self._is_noted = True
 
     def unwrap(self, outcome: Outcome | Disturbed | None) -> Outcome | None:
         """Note what another process has reported, and return the plain outcome."""
         if isinstance(outcome, Disturbed):
-            self.mark()
+            self.note_disturbance()
             return outcome.failure
         return outcome
 
@@ -88,7 +88,7 @@ class Disturbances:
 
     def _found(self) -> bool:
         return (
-            self._is_marked
+            self._is_noted
             or _PYTHON_EXITS.is_set()
             or _has_signalled_child()  # first, because another thread may be about to wait for it
             or resource.getrusage(resource.RUSAGE_CHILDREN) != self._usage

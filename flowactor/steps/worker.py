@@ -136,12 +136,12 @@ def preparation() -> dict[str, Any]:
 
 
 def serve(
-    tell_guard: Callable[[bool, set[int]], None],
+    notify_guard: Callable[[bool, set[int]], None],
     jobs_descriptor: int,
     reports_descriptor: int,
     tracker_descriptor: int,
 ) -> None:
-    """Run jobs until the node has no more. For ``tell_guard``, see ``_Descendants``."""
+    """Run jobs until the node has no more. For ``notify_guard``, see ``_Descendants``."""
     for descriptor in (jobs_descriptor, reports_descriptor, tracker_descriptor):
         os.set_inheritable(descriptor, False)
     # As in a spawned process, shared memory and semaphores are cleaned up when the node ends.
@@ -151,7 +151,7 @@ def serve(
     logs = LogForwarder(partial(reports.write, ReportKind.LOG))
     with open(jobs_descriptor, "rb") as jobs, suppress(EOFError, BrokenPipeError):
         receive = partial(pickle.load, jobs)
-        descendants = _Descendants(tell_guard)
+        descendants = _Descendants(notify_guard)
         with logs.importing(), descendants.importing():
             _prepare(receive())
         collector = GrowthCollector()
@@ -202,12 +202,12 @@ class _Descendants:
     The last two kinds may be doing the work of any attempt. Other programs that finished attempts
     have left running are spared.
 
-    ``tell_guard`` takes either True and the ids of the processes to spare, or False and the ids of
-    the processes to kill.
+    ``notify_guard`` takes either True and the ids of the processes to spare, or False and the ids
+    of the processes to kill.
     """
 
-    def __init__(self, tell_guard: Callable[[bool, set[int]], None]) -> None:
-        self._tell_guard: Final = tell_guard
+    def __init__(self, notify_guard: Callable[[bool, set[int]], None]) -> None:
+        self._notify_guard: Final = notify_guard
         self._guard: Final = os.getppid()
         self._of_imports: set[int] = set()
 
@@ -227,9 +227,9 @@ class _Descendants:
         """
         running = self._all()
         self._of_imports &= running
-        self._tell_guard(True, running - self._own())
+        self._notify_guard(True, running - self._own())
         yield
-        self._tell_guard(False, self._own())
+        self._notify_guard(False, self._own())
 
     def _own(self) -> set[int]:
         """Return the ids of the processes that imports and ``multiprocessing`` have started."""
@@ -337,7 +337,7 @@ def call_body(
         # The empty tuple means that no error ends the worker, not even ``SystemExit``.
         failure = failure_of(error, info, ())
         if isinstance(error, KeyboardInterrupt | SystemExit):  # as raised by signal handlers
-            disturbances.mark()
+            disturbances.note_disturbance()
         return Disturbed(failure) if disturbances.may_explain(failure) else failure
     exit_if_forked(info)  # a process that the body has forked must not report an outcome too
     return result

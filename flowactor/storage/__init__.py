@@ -4,7 +4,7 @@
 
     identity.db       Identity: cluster, node, notes for the next start   rollback journal
     joining           the id with which a new node asks to join           synced once
-    marks             MarksFile: detects old copies of directories        synced every mark
+    marks             VersionsFile: detects old copies of directories     synced every write
     log.db            LogStore: hard state and entries of all groups      WAL, synced every commit
     state-<group>.db  StateStore: rows and their applied index            WAL, synced by checkpoint
     state-<group>-<generation>.db     the same, received from another node
@@ -59,11 +59,16 @@ if TYPE_CHECKING:
         remember,
     )
     from flowactor.storage.log_store import LogSize, LogStore
-    from flowactor.storage.marks_file import MARKS_FILE, DirectoryMark, Marks, MarksFile
     from flowactor.storage.snapshot_import import IncomingSnapshot
     from flowactor.storage.snapshots import Chunk, Image, SnapshotFile
     from flowactor.storage.state_files import StateFiles
     from flowactor.storage.state_store import StateStore
+    from flowactor.storage.versions_file import (
+        VERSIONS_FILE,
+        DirectoryVersion,
+        KnownVersions,
+        VersionsFile,
+    )
     from flowactor.storage.workers import InlineWorker, ThreadWorker
     from flowactor.storage.writer import LogStatistics, LogWriter
 else:
@@ -71,27 +76,27 @@ else:
 
 __all__ = [
     "IDENTITY_FILE",
-    "MARKS_FILE",
     "OUTDATED",
     "RESTORING",
+    "VERSIONS_FILE",
     "Chunk",
     "DirectoryDisk",
-    "DirectoryMark",
+    "DirectoryVersion",
     "Identity",
     "Image",
     "IncomingSnapshot",
     "InlineWorker",
+    "KnownVersions",
     "LogSize",
     "LogStatistics",
     "LogStore",
     "LogWriter",
-    "Marks",
-    "MarksFile",
     "Select",
     "SnapshotFile",
     "StateFiles",
     "StateStore",
     "ThreadWorker",
+    "VersionsFile",
     "change_cluster",
     "forget_disk_id",
     "keep_disk_id",

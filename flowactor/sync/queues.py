@@ -74,17 +74,17 @@ class Queues:
         # it.
         changed = evolve(view.queue, **limits)
         if key is not None:
-            self._tell(view, "change_key", (checked_key(key), changed, [*limits]))
+            self._call_shards(view, "change_key", (checked_key(key), changed, [*limits]))
             return
         if changed.rate_per_key is None and view.queue.rate_per_key is None:
             limits.pop("rate_per_key", None)  # older nodes do not know it
-        self._tell(view, "change", (changed, [*limits]))
+        self._call_shards(view, "change", (changed, [*limits]))
 
     def reset(self, queue: Queue | str, *, key: str) -> bool:
         """Give a key the queue's limits again. Returns False if it had no limits of its own."""
         view = self.describe(queue)
         # An empty list of names removes the key's own limits.
-        return self._tell(view, "change_key", (checked_key(key), view.queue, []))
+        return self._call_shards(view, "change_key", (checked_key(key), view.queue, []))
 
     def keys(
         self, queue: Queue | str, *, prefix: str = "", limit: int = 1000
@@ -103,7 +103,7 @@ class Queues:
 
     def pause(self, queue: Queue | str, note: str = "") -> bool:
         """Stop admitting runs. New runs can still be queued. Returns False if already paused."""
-        return self._tell(self.describe(queue), "pause", (note or "",))
+        return self._call_shards(self.describe(queue), "pause", (note or "",))
 
     def resume(self, queue: Queue | str, *, key: str | None = None) -> bool:
         """Resume admitting runs. Returns False if the queue was not paused.
@@ -112,10 +112,11 @@ class Queues:
         ``""`` stands for the runs and steps without a key.
         """
         if key is not None:
-            return self._tell(self.describe(queue), "resume_key", (checked_key(key),))
-        return self._tell(self.describe(queue), "pause", (None,))  # no note: not paused
+            return self._call_shards(self.describe(queue), "resume_key", (checked_key(key),))
+        # A queue without a note is not paused.
+        return self._call_shards(self.describe(queue), "pause", (None,))
 
-    def _tell(self, view: QueueView, name: str, args: tuple[Any, ...]) -> bool:
+    def _call_shards(self, view: QueueView, name: str, args: tuple[Any, ...]) -> bool:
         """Send the update ``name`` to every shard. Returns True if any of them has changed."""
         shards = [shard_id(view.name, shard) for shard in range(view.actors)]
         changed = [self._actors.update(shard, name, *args) for shard in shards]

@@ -58,9 +58,9 @@ class EventStream(Iterator[EventView]):
         self, sender: BlockingSender, after: Iterable[EventPlace], *, from_now: bool
     ) -> None:
         self._sender = sender
-        # ``_places`` advances as the reader takes events, so it can lag behind ``_page_end``.
-        self._places = {place.group: place for place in after}
-        self._page_end = tuple(self._places.values())  # where the current page ends
+        # ``_cursors`` advances as the reader takes events, so it can lag behind ``_page_end``.
+        self._cursors = {cursor.group: cursor for cursor in after}
+        self._page_end = tuple(self._cursors.values())  # where the current page ends
         self._from_now = from_now
         self._page: deque[EventView] = deque()
 
@@ -69,7 +69,7 @@ class EventStream(Iterator[EventView]):
         """The positions up to which events were read. Pass them to a new stream to continue from
         there.
         """
-        return tuple(self._places.values())
+        return tuple(self._cursors.values())
 
     def __next__(self) -> EventView:
         while not self._page:
@@ -89,8 +89,8 @@ class EventStream(Iterator[EventView]):
             self._mark_read(self._page_end)
         return event
 
-    def _mark_read(self, places: Iterable[EventPlace]) -> None:
-        self._places.update((place.group, place) for place in places)
+    def _mark_read(self, cursors: Iterable[EventPlace]) -> None:
+        self._cursors.update((cursor.group, cursor) for cursor in cursors)
 
 
 def newest_events(
@@ -136,7 +136,7 @@ class RunEventStream(Iterator[EventView]):
         self._run_id = run_id
         self._wait_seconds = POLL_SECONDS if follow else 0.0
         self._page: deque[EventView] = deque()
-        self._place = (0, 0)  # ``next_after`` and ``next_offset`` of the previous page
+        self._cursor = (0, 0)  # ``next_after`` and ``next_offset`` of the previous page
         self._last_kind = ""
         self._types = EventTypes()
 
@@ -153,7 +153,7 @@ class RunEventStream(Iterator[EventView]):
         return event
 
     def _load_page(self) -> None:
-        number, offset = self._place
+        number, offset = self._cursor
         body = GetHistory(
             self._workflow_id,
             self._run_id,
@@ -166,7 +166,7 @@ class RunEventStream(Iterator[EventView]):
         page = expect(answer, EventPage)
         self._types.attach(page.events)
         self._page.extend(page.events)
-        self._place = (page.next_after, page.next_offset)
+        self._cursor = (page.next_after, page.next_offset)
 
 
 class StreamReader(Iterator[T]):

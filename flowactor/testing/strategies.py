@@ -246,8 +246,8 @@ def _fault(kind: str, nodes: int, seconds: float) -> st.SearchStrategy[Fault]:
             return st.one_of(_made(make, node, at), _made(make, node, span, st.just((True,))))
         case "bit-flip" | "misdirected-write":
             # This fraction selects where in the stored data the damage is.
-            place = st.integers(0, 999).map(lambda thousandths: thousandths / 1000)
-            return _made(make, node, _one(place), at)
+            fraction = st.integers(0, 999).map(lambda thousandths: thousandths / 1000)
+            return _made(make, node, _one(fraction), at)
         case _:
             raise AssertionError(f"there is no strategy for the fault {kind!r}")
 

@@ -25,8 +25,8 @@ import attrs
 import trio
 
 from flowactor.codec import records
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.payloads.input_shape import excess_in_frame
-from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.errors import MalformedDataError, Refused, Unavailable
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, HELLO_BYTES_MAX, PROTOCOL_VERSION
@@ -258,14 +258,14 @@ async def _exchange(
     return theirs
 
 
-def outdated_hello(node: int, known_mark: str) -> str:
+def outdated_hello(node: int, known_version: str) -> str:
     """The reason to refuse a hello whose disk mark is not the latest. It accuses nobody: the hello
     may have been delayed, and only its sender can tell.
     """
     return (
-        f"node {node} sent a greeting from before its disk mark {known_mark}. This is harmless if"
-        " the network delayed it, and the node then connects again. If the node stops instead, its"
-        " own log says why"
+        f"node {node} sent a greeting from before its disk mark {known_version}. This is harmless"
+        " if the network delayed it, and the node then connects again. If the node stops instead,"
+        " its own log says why"
     )
 
 

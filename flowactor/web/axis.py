@@ -1,8 +1,8 @@
 """The axis of a timeline. Idle time is squeezed, so that a wait of days does not hide the work.
 
 For example, a run works for 5 seconds, sleeps for a day, and works for 5 more. The day becomes a
-*break* that is drawn as if it had lasted 1.2 seconds. The *place* of a time is its distance from
-the start after this squeezing, in nanoseconds, and its *position* is that place in percent.
+*break* that is drawn as if it had lasted 1.2 seconds. The *distance* of a time is measured from the
+start after this squeezing, in nanoseconds, and its *position* is that distance in percent.
 """
 
 from bisect import bisect_right
@@ -28,7 +28,7 @@ _SECOND: Final = 1_000_000_000
 
 @frozen
 class AxisTick:
-    """A mark on the axis: its position in percent, and the time since the run began or, if it
+    """A tick on the axis: its position in percent, and the time since the run began or, if it
     ``is_relative``, since the last break.
     """
 
@@ -64,22 +64,22 @@ class PercentAxis:
         waits = (next_start - end for (_, end), (next_start, _) in pairwise(busy))
         if sum(wait > break_length * _WIDE for wait in waits) > _BREAKS_MAX:
             break_length = end_ns - start_ns
-        # (time, place) at both ends of each busy period. Times in between are interpolated.
-        place = 0.0
-        points = [(start_ns, place)]
+        # (time, distance) at both ends of each busy period. Times in between are interpolated.
+        distance = 0.0
+        points = [(start_ns, distance)]
         squeezed = []
         for (start, end), (next_start, _) in pairwise([*busy, (end_ns, end_ns)]):
-            place += end - start  # subtract first, because a float cannot hold ``end`` exactly
-            points.append((end, place))
+            distance += end - start  # subtract first, because a float cannot hold ``end`` exactly
+            points.append((end, distance))
             idle = next_start - end
             drawn = break_length if idle > break_length * _WIDE else idle
             if drawn < idle:
                 squeezed.append((end, next_start))
-            place += drawn
-            points.append((next_start, place))
+            distance += drawn
+            points.append((next_start, distance))
         self._times: Final = [time for time, _ in points]
-        self._places: Final = [place for _, place in points]
-        self._length: Final = self._places[-1] or 1.0
+        self._distances: Final = [distance for _, distance in points]
+        self._length: Final = self._distances[-1] or 1.0
         self._start: Final = start_ns
         self._squeezed: Final = {start for start, _ in squeezed}
         self.breaks: Final = [
@@ -90,20 +90,22 @@ class PercentAxis:
         ]
 
     def position(self, stamp_ns: int) -> float:
-        """The place of a time in percent."""
+        """The distance of a time in percent."""
         after = min(bisect_right(self._times, stamp_ns), len(self._times) - 1)
         before = max(after - 1, 0)
         first, last = self._times[before], self._times[after]
         share = min(1.0, max(0.0, (stamp_ns - first) / (last - first))) if last > first else 1.0
-        place = self._places[before] + share * (self._places[after] - self._places[before])
-        return round(100 * place / self._length, 3)
+        distance = self._distances[before] + share * (
+            self._distances[after] - self._distances[before]
+        )
+        return round(100 * distance / self._length, 3)
 
     def time_at(self, percent: float) -> int:
         """The time at a position in percent: the inverse of ``position``."""
-        place = percent * self._length / 100
-        after = min(bisect_right(self._places, place), len(self._places) - 1)
-        first, last = self._places[after - 1], self._places[after]
-        share = min(1.0, (place - first) / (last - first)) if last > first else 1.0
+        distance = percent * self._length / 100
+        after = min(bisect_right(self._distances, distance), len(self._distances) - 1)
+        first, last = self._distances[after - 1], self._distances[after]
+        share = min(1.0, (distance - first) / (last - first)) if last > first else 1.0
         start_ns, end_ns = self._times[after - 1], self._times[after]
         return start_ns + round(share * (end_ns - start_ns))
 

@@ -71,7 +71,7 @@ class Chart:
     Attributes:
         columns: the buckets that are not empty. Each is ``width`` wide.
         levels: the position and label of each horizontal line.
-        times: the position and label of each mark on the time axis.
+        times: the position and label of each tick on the time axis.
         description: what the chart shows, for people who cannot see it.
     """
 
@@ -127,14 +127,14 @@ def _stacked(counts: Mapping[str, int], top: int) -> tuple[ColumnSegment, ...]:
 
 
 def _times(period: Period, start: datetime) -> tuple[tuple[float, str], ...]:
-    """Return the position and the label of each mark on the time axis."""
+    """Return the position and the label of each tick on the time axis."""
     length = period.buckets * period.bucket
     form = "%b %d" if period.tick >= _DAY else "%H:%M"
     # The time from ``start`` to the next multiple of ``tick``.
     first = -(start - _EPOCH) % period.tick
     offsets = (first + number * period.tick for number in range(length // period.tick + 1))
-    marks = ((round(100 * offset / length, 2), f"{start + offset:{form}}") for offset in offsets)
-    return tuple(mark for mark in marks if _LABEL_MARGIN <= mark[0] <= 100 - _LABEL_MARGIN)
+    ticks = ((round(100 * offset / length, 2), f"{start + offset:{form}}") for offset in offsets)
+    return tuple(tick for tick in ticks if _LABEL_MARGIN <= tick[0] <= 100 - _LABEL_MARGIN)
 
 
 def _round_up(count: int) -> int:

@@ -149,10 +149,10 @@ def _is_done(shape: PlacedShape) -> bool:
 
 def _free_row(used: list[float], wanted: float) -> float:
     """Reserve and return the free y position in a column that is nearest to ``wanted``."""
-    candidates = [wanted, *(place + way for place in used for way in (-_ROW, _ROW))]
-    free = [place for place in candidates if all(abs(place - other) >= _ROW for other in used)]
+    candidates = [wanted, *(y + way for y in used for way in (-_ROW, _ROW))]
+    free = [y for y in candidates if all(abs(y - other) >= _ROW for other in used)]
     # Of two equally near positions, take the one further down the page.
-    chosen = min(free, key=lambda place: (abs(place - wanted), -place))
+    chosen = min(free, key=lambda y: (abs(y - wanted), -y))
     used.append(chosen)
     return chosen
 

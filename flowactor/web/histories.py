@@ -4,9 +4,9 @@ Long histories are cached, and the next request reads only their new events. Eac
 own entries, because accounts may see different values. A history is dropped from the cache if a
 missing encryption key has hidden some of its values, since the key may arrive later.
 
-A *place* is the cursor ``(after, offset)`` of a ``GetHistory`` request. The place of every page is
-cached too, so that later pages of a closed run can be fetched directly. No other request is used,
-so this also works with older nodes.
+A *cursor* is the cursor ``(after, offset)`` of a ``GetHistory`` request. The cursor of every page
+is cached too, so that later pages of a closed run can be fetched directly. No other request is
+used, so this also works with older nodes.
 """
 
 from collections.abc import Sequence
@@ -37,16 +37,16 @@ _PLACEHOLDER: Final = placeholder("")[:-1]
 
 
 class _Reading:
-    """The rows of a history, and the place from which to continue.
+    """The rows of a history, and the cursor from which to continue.
 
     Attributes:
-        places: number of events -> the place after them, for each page that was read.
+        cursors: number of events -> the cursor after them, for each page that was read.
     """
 
     def __init__(self) -> None:
         self.rows: Final = DisplayRows()
-        self.place = (0, 0)
-        self.places: Final = {0: self.place}
+        self.cursor = (0, 0)
+        self.cursors: Final = {0: self.cursor}
         self.has_placeholders = False
 
 
@@ -65,9 +65,9 @@ class Histories:
         deadline_ns = clock.now_ns() + _READ_SECONDS_MAX * NANOSECONDS
         is_whole = bool(reading.rows.closed_ns)  # set once the run's last event has been read
         while not is_whole and clock.now_ns() < deadline_ns:
-            place = reading.place
-            page = await _page_at(handle, place, PAGE_ITEMS_MAX)
-            if place != reading.place:  # another request has read this page meanwhile
+            cursor = reading.cursor
+            page = await _page_at(handle, cursor, PAGE_ITEMS_MAX)
+            if cursor != reading.cursor:  # another request has read this page meanwhile
                 continue
             # Continue-as-new has replaced the history that was read so far, so start again.
             if reading.rows.input is not None and _continues_as_new(page.events):
@@ -77,8 +77,8 @@ class Histories:
             for event in page.events:
                 reading.rows.read(event)
             reading.has_placeholders |= any(map(_is_encrypted, page.events))
-            reading.place = (page.next_after, page.next_offset)
-            reading.places[reading.rows.count] = reading.place
+            reading.cursor = (page.next_after, page.next_offset)
+            reading.cursors[reading.rows.count] = reading.cursor
             is_whole = not page.events or bool(reading.rows.closed_ns)
         is_long = reading.rows.count > _SHORT_EVENTS_MAX or not is_whole
         # A reader gets placeholders even if the node has the key, so its entry can stay cached.
@@ -92,20 +92,20 @@ class Histories:
         self, account: Account, handle: WorkflowHandle[Any], run: RunView, skip: int, count: int
     ) -> list[EventView]:
         """Up to ``count`` events that follow the first ``skip`` ones."""
-        place = (0, 0)
+        cursor = (0, 0)
         reading = self._readings.get(_key(account, run))
         if reading and reading.rows.closed_ns:  # an open run may replace its history at any time
-            before = max(number for number in reading.places if number <= skip)
+            before = max(number for number in reading.cursors if number <= skip)
             skip = skip - before
-            place = reading.places[before]
+            cursor = reading.cursors[before]
         events: list[EventView] = []
         while len(events) < count:
-            page = await _page_at(handle, place, min(PAGE_ITEMS_MAX, skip + count - len(events)))
+            page = await _page_at(handle, cursor, min(PAGE_ITEMS_MAX, skip + count - len(events)))
             if not page.events:
                 break
             events += page.events[skip:]
             skip = max(0, skip - len(page.events))
-            place = (page.next_after, page.next_offset)
+            cursor = (page.next_after, page.next_offset)
         return events
 
     def _remember(self, key: tuple[Account, str, int], reading: _Reading) -> None:
@@ -123,8 +123,8 @@ def _key(account: Account, run: RunView) -> tuple[Account, str, int]:
     return (account, run.run_id, run.started_ns)
 
 
-async def _page_at(handle: WorkflowHandle[Any], place: tuple[int, int], limit: int) -> EventPage:
-    after, offset = place
+async def _page_at(handle: WorkflowHandle[Any], cursor: tuple[int, int], limit: int) -> EventPage:
+    after, offset = cursor
     body = GetHistory(handle.id, handle.run_id, after, limit, offset=offset)
     return expect(await handle._sender.read(body), EventPage)  # noqa: SLF001
 

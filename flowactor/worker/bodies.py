@@ -20,8 +20,8 @@ attempt goes straight to the holder. If that information was outdated, the worke
 because their owner may die before it has recorded them. A first attempt never adopts anything,
 because a held key then belongs to an earlier use of the same run id.
 
-``may_hold`` decides what can be adopted. It excludes bodies that have failed, were cancelled, or
-have sent to a stream. Checkpoints need no such rule: the body waits until each one is committed,
+``is_adoptable`` decides what can be adopted. It excludes bodies that have failed, were cancelled,
+or have sent to a stream. Checkpoints need no such rule: the body waits until each one is committed,
 and the worker sends unanswered requests again to the next owner.
 
 Adoption saves work, but correctness does not depend on it. If a new owner has not yet heard of a
@@ -112,7 +112,7 @@ class WorkerBody:
         return self.outcome is not None and not isinstance(self.outcome, bytes)
 
 
-def may_hold(body: WorkerBody) -> bool:
+def is_adoptable(body: WorkerBody) -> bool:
     """True if another attempt may adopt the body or its result.
 
     The stream values of a body may have died with its owner. An attempt that adopted it would then
@@ -194,7 +194,7 @@ class Bodies:
     def held(self) -> tuple[str, ...]:
         """Return the keys of the bodies and results that can be adopted, which each beat lists."""
         self._forget_results()
-        return (*(key for key, body in self._bodies.items() if may_hold(body)), *self._results)
+        return (*(key for key, body in self._bodies.items() if is_adoptable(body)), *self._results)
 
     @property
     def is_busy(self) -> bool:
@@ -223,7 +223,7 @@ class Bodies:
         body = self._bodies.get(begin.key)
         if body is None and begin.key in self._results:
             body, _ = self._results[begin.key]
-        if body is not None and begin.attempt > 1 and may_hold(body):
+        if body is not None and begin.attempt > 1 and is_adoptable(body):
             if taken is not None:
                 taken.release()
             self.probe.adopted(body, begin)
@@ -250,7 +250,7 @@ class Bodies:
         body.claimed_until = max(body.claimed_until, lease_end(claimant, self._lease))
         if cancel and all(other <= attempt for other in body.claims.values()):
             body.scope.cancel()
-        elif not body.claims and may_hold(body):
+        elif not body.claims and is_adoptable(body):
             # Keep it running until the lease ends, so that another owner can adopt it.
             body.scope.deadline = body.claimed_until
             self.on_unclaimed()
@@ -290,7 +290,7 @@ class Bodies:
                 for (claimant, number), attempt in body.claims.items():
                     if attempt == newest:
                         claimant.send(message(number))
-        elif not may_hold(body):
+        elif not is_adoptable(body):
             body.scope.cancel()
 
     async def _run(self, body: WorkerBody, begin: Begin, taken: TakenSlots) -> None:
@@ -364,7 +364,7 @@ class Bodies:
         del self._running[body]
         if self._bodies.get(body.key) is body:
             del self._bodies[body.key]
-            if may_hold(body):
+            if is_adoptable(body):
                 # Clear the deadline. Once it had passed, the scope would count as cancelled, and
                 # the result could no longer be adopted.
                 body.scope.deadline = math.inf

@@ -110,8 +110,8 @@ class WorkflowDefinition:
     steps: tuple[Any, ...] = field(repr=False, default=(), init=False)
 
     def __attrs_post_init__(self) -> None:
-        place = (self.version, self.cls.__module__, self.cls.__qualname__)
-        _IMPORTED.setdefault(self.name, {})[place] = self
+        identity = (self.version, self.cls.__module__, self.cls.__qualname__)
+        _IMPORTED.setdefault(self.name, {})[identity] = self
 
     def with_hooks(self, around: tuple[Hook, ...]) -> Self:
         """Return the definition for an app with these hooks. Other apps may have other hooks."""

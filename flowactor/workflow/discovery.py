@@ -67,5 +67,5 @@ def _of_type(objects: Iterable[Any], kind: type[T]) -> list[T]:
 def _definitions(objects: Iterable[Any]) -> Iterator[WorkflowDefinition]:
     """The definitions of the user's workflows and actors among ``objects``, each once."""
     kinds = (type, FunctionType, WorkflowFunction)
-    marks = (vars(each).get(DEFINITION) for each in objects if issubclass(type(each), kinds))
-    return (each for each in dict.fromkeys(marks) if each and each.name not in BUILT_IN_TYPES)
+    definitions = (vars(each).get(DEFINITION) for each in objects if issubclass(type(each), kinds))
+    return (each for each in dict.fromkeys(definitions) if each and each.name not in BUILT_IN_TYPES)

@@ -2,7 +2,7 @@
 
 from attrs import evolve
 
-from flowactor.cluster.peers import disk_marks
+from flowactor.cluster.peers import directory_versions
 from flowactor.identity import NodeId
 from flowactor.raft import Entry, election, follower, handover, quorum, replication
 from flowactor.raft.core import Raft
@@ -13,7 +13,7 @@ from flowactor.raft.log import RaftLog
 from flowactor.raft.messages import Append, Message, Vote, VoteReply
 from flowactor.raft.roles import Follower, Leader
 from flowactor.raft.state import RaftState
-from flowactor.storage import DirectoryMark
+from flowactor.storage import DirectoryVersion
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import scripted
 from simulations.scenarios import an_old_copy, half_heard_leader, hanging_disk
@@ -24,7 +24,7 @@ ELECTIONS = "tests/raft/test_elections.py"
 # -- votes ----------------------------------------------------------------------------------------
 
 
-@mutant(RaftState.hold, rule="vote_is_durable_before_reply")
+@mutant(RaftState.send_when_durable, rule="vote_is_durable_before_reply")
 def vote_before_sync(original: Original, state: RaftState, peer: NodeId, message: Message) -> None:
     """A vote is sent before it is durable; after a crash the node votes again."""
     if isinstance(message, VoteReply):
@@ -34,10 +34,12 @@ def vote_before_sync(original: Original, state: RaftState, peer: NodeId, message
 
 
 @mutant(
-    disk_marks.is_behind, rule="vote_is_durable_before_reply", workload=scripted(an_old_copy.STORY)
+    directory_versions.is_behind,
+    rule="vote_is_durable_before_reply",
+    workload=scripted(an_old_copy.STORY),
 )
 def old_copy_let_in(
-    original: Original, mark: DirectoryMark | None, known: DirectoryMark | None
+    original: Original, version: DirectoryVersion | None, known: DirectoryVersion | None
 ) -> bool:
     """A node with an old copy of its data directory is accepted, and votes again."""
     return False

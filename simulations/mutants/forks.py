@@ -59,13 +59,13 @@ def rerun_stops_at_the_child(original: Original, lineage: Lineage, run_id: Any, 
 
 @mutant(Matching.judge, rule="retry_reuses_finished_work", workload=FORKED)
 def retry_repeats_later_calls(
-    original: Original, matching: Any, place: Any, new: Any, known: Any
+    original: Original, matching: Any, cursor: Any, new: Any, known: Any
 ) -> None:
     """A retry runs the steps and children again that finished after the failure."""
 
 
 @mutant(Matching._equal_call, rule="result_stays_with_its_call", workload=FORKED)
-def equal_calls_match_in_order(original: Original, matching: Any, place: Any, known: Any) -> Any:
+def equal_calls_match_in_order(original: Original, matching: Any, cursor: Any, known: Any) -> Any:
     """A retry gives the repaired item the result of the next item's equal call."""
     return next(iter(known.equal), None)
 

@@ -53,7 +53,7 @@ def moved_outbox_is_not_read(
 @mutant(slot_rows.copies, rule="message_once_and_in_order", test=WALK)
 def lanes_stay_behind(original: Original, rows: Any, slots: Any, after: Any) -> Any:
     """The next group of a slot handles again what the last one has handled."""
-    return ((place, row) for place, row in original(rows, slots, after) if row.table != "lanes")
+    return ((cursor, row) for cursor, row in original(rows, slots, after) if row.table != "lanes")
 
 
 @mutant(GroupOutbox.freeze, rule="message_once_and_in_order", test=WALK)

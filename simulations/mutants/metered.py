@@ -27,7 +27,7 @@ def token_returns_early(original: Original, queue: QueueActor, due_ns: int, wind
     original(queue, due_ns - window[1] // 2, window)
 
 
-@mutant(QueueActor._hold, rule="key_keeps_its_limits", workload=METERED)
+@mutant(QueueActor._suspend_key, rule="key_keeps_its_limits", workload=METERED)
 def retry_after_holds_no_key(original: Original, queue: QueueActor, key: str, until: int) -> None:
     """The other calls of a tenant continue after a ``RetryAfter``."""
 

@@ -45,13 +45,13 @@ MOVING_FILMS: Final = Workload(
 CROWDED: Final = Workload(lambda seed: _one_film(seed, nodes=1, seconds=1.0, worker_slots=1))
 
 
-@mutant(bodies.may_hold, rule="adopts_only_whole_bodies", workload=FILMS)
+@mutant(bodies.is_adoptable, rule="adopts_only_whole_bodies", workload=FILMS)
 def worker_adopts_a_cancelled_body(original: Original, body: WorkerBody) -> bool:
     """The next attempt takes over a body that has timed out and is still cleaning up."""
     return not (body.has_failed or body.has_streamed)
 
 
-@mutant(bodies.may_hold, rule="adopts_only_whole_bodies", workload=Workload(_owner_crashes))
+@mutant(bodies.is_adoptable, rule="adopts_only_whole_bodies", workload=Workload(_owner_crashes))
 def worker_adopts_a_body_that_streamed(original: Original, body: WorkerBody) -> bool:
     """A new owner takes over a body whose stream values may have died with the old owner."""
     return not (body.has_failed or body.is_cancelled)

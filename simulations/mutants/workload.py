@@ -171,8 +171,8 @@ def _disk_failure(rng: Random, damaged: int, at: float) -> list[Fault]:
             return [DiskFull(node, at, soon), power]
         case "rot" if damaged:
             crash = Crash(damaged, soon, round(soon + 0.3, 3))
-            place = rng.uniform(*rng.choice(((0, 1), (0.7, 1))))  # the newest data comes last
-            return [BitFlip(damaged, round(place * 0.999, 3), at), crash]
+            fraction = rng.uniform(*rng.choice(((0, 1), (0.7, 1))))  # the newest data comes last
+            return [BitFlip(damaged, round(fraction * 0.999, 3), at), crash]
         case _:  # with slow disks the power usually fails during a write
             return [*(DiskSlow(one, 0.1, at, soon) for one in restarted), power]
 

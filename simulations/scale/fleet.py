@@ -59,7 +59,10 @@ class Fleet:
         self._runtime: Final = runtime
         self._nursery: Final = nursery
         self._network: Final = Network(
-            runtime.time, runtime.random("network"), nodes=shape.nodes, told=self.census.arrived
+            runtime.time,
+            runtime.random("network"),
+            nodes=shape.nodes,
+            on_arrival=self.census.arrived,
         )
         self._nodes: Final[dict[int, fa.Node]] = {}
 
@@ -150,8 +153,8 @@ class Fleet:
         """Choose the nodes of a group: equal load for each node, different groups if possible."""
         replicas, nodes = self.shape.replicas, self.shape.nodes
         first = group * replicas
-        places = (first + STRIDE * number for number in range(replicas))
-        return tuple(sorted(NodeId(1 + place % nodes) for place in places))
+        offsets = (first + STRIDE * number for number in range(replicas))
+        return tuple(sorted(NodeId(1 + offset % nodes) for offset in offsets))
 
     def _present(self) -> list[NodeId]:
         nodes = self.topology.nodes_in_order()

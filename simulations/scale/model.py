@@ -19,7 +19,7 @@ NODE_BYTES: Final = 76
 CORE_BYTES: Final = 52
 """What a further process of a machine adds to ``NODE_BYTES``: its labels."""
 GROUP_BYTES: Final = 38
-PLACE_BYTES: Final = 9
+SEAT_BYTES: Final = 9
 """Size of one group member in the management state: planned member, founder and voter."""
 RANGE_BYTES: Final = 10
 """Each range of hash slots beyond one for each group. Their number depends on past moves."""
@@ -90,7 +90,7 @@ def costs_of(shape: Shape) -> Costs:
     """The predicted costs."""
     nodes, groups, followers = shape.nodes, shape.groups, shape.replicas - 1
     round_trips = (nodes - 1) + groups * followers
-    places = groups * shape.replicas
+    seats = groups * shape.replicas
     node_bytes = nodes * NODE_BYTES + (nodes - nodes // shape.cores) * CORE_BYTES
     return Costs(
         command_messages=2 * followers,
@@ -101,7 +101,7 @@ def costs_of(shape: Shape) -> Costs:
         awake_messages=2 * round_trips * BEATS_PER_SECOND,
         lead_messages=(nodes - 1) * BEATS_PER_SECOND,
         rest_frames=2 / BEAT_SECONDS,
-        state_bytes=STATE_BYTES + node_bytes + groups * GROUP_BYTES + places * PLACE_BYTES,
+        state_bytes=STATE_BYTES + node_bytes + groups * GROUP_BYTES + seats * SEAT_BYTES,
         busy_entries=0,
     )
 

@@ -52,5 +52,5 @@ STORY = ScenarioTest(
         invariants=(check_attempts,),
         sockets=False,
     ),
-    marks=("leader changed",),
+    coverage=("leader changed",),
 )

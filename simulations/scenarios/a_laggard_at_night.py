@@ -24,5 +24,5 @@ STORY = ScenarioTest(
         seconds=45.0,
         invariants=INVARIANTS,
     ),
-    marks=("snapshot installed", "group went quiet"),
+    coverage=("snapshot installed", "group went quiet"),
 )

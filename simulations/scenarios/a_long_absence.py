@@ -24,5 +24,5 @@ STORY = ScenarioTest(
         invariants=INVARIANTS,
         sockets=False,
     ),
-    marks=("members changed", "leader changed", "node left"),
+    coverage=("members changed", "leader changed", "node left"),
 )

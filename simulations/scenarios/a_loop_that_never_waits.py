@@ -39,5 +39,5 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), Crash(1, 1.7, 4.0), Crash(2, 4.5, 6.0)),
         invariants=(check_pollers, *INVARIANTS),
     ),
-    marks=("leader changed",),
+    coverage=("leader changed",),
 )

@@ -34,5 +34,5 @@ STORY = ScenarioTest(
         invariants=INVARIANTS,
         sockets=False,
     ),
-    marks=("group went quiet", "quiet group woken by a silence"),
+    coverage=("group went quiet", "quiet group woken by a silence"),
 )

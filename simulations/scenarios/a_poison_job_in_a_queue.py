@@ -51,5 +51,5 @@ STORY = ScenarioTest(
         ),
         seconds=120.0,
     ),
-    marks=("step repeated", "run stepped aside"),
+    coverage=("step repeated", "run stepped aside"),
 )

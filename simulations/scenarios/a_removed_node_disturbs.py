@@ -25,6 +25,6 @@ STORY = ScenarioTest(
         seconds=10.0,
         invariants=INVARIANTS,
     ),
-    marks=("members changed", "stranger asked for votes"),
+    coverage=("members changed", "stranger asked for votes"),
     expectations=(term_stays(1.5),),
 )

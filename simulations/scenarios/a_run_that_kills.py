@@ -69,7 +69,7 @@ STORY = ScenarioTest(
         seconds=10.0,
         invariants=INVARIANTS,
     ),
-    marks=("owner killed in a step", "step repeated"),
+    coverage=("owner killed in a step", "step repeated"),
     expectations=(parked_after_three,),
     open_ended=(KILLER,),
 )

@@ -52,7 +52,7 @@ STORY = ScenarioTest(
         seconds=40.0,
         invariants=INVARIANTS,
     ),
-    marks=("group went quiet", "quiet group woken by a silence"),
+    coverage=("group went quiet", "quiet group woken by a silence"),
     expectations=(
         leader_is_replaced(1, at=GONE, within=NOTICED),
         the_isolated_leader_steps_down,

@@ -39,5 +39,5 @@ STORY = ScenarioTest(
         seconds=15.0,
         invariants=INVARIANTS,
     ),
-    marks=("follower truncated",),
+    coverage=("follower truncated",),
 )

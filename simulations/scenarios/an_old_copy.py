@@ -6,7 +6,7 @@ acknowledged entries. But node 3 has heard of marks that the copy lacks.
 
 Protects: a voter needs its latest data directory; an older copy is refused.
 Source: hashicorp/raft#661, a forgotten vote;
-flowactor/cluster/peers/disk_marks.py.
+flowactor/cluster/peers/directory_versions.py.
 """
 
 from flowactor.simulation.faults import Crash, OldCopy
@@ -30,5 +30,5 @@ STORY = ScenarioTest(
         invariants=INVARIANTS,
         sockets=False,
     ),
-    marks=("old copy refused",),
+    coverage=("old copy refused",),
 )

@@ -36,5 +36,5 @@ STORY = ScenarioTest(
         seconds=5.5,
         sockets=False,
     ),
-    marks=("backup made under faults", "backup restored"),
+    coverage=("backup made under faults", "backup restored"),
 )

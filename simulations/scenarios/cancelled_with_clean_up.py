@@ -24,5 +24,5 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), Crash(1, 4.25, 6.0), Crash(2, 6.3, 8.0)),
         invariants=INVARIANTS,
     ),
-    marks=("owner killed in a step",),
+    coverage=("owner killed in a step",),
 )

@@ -35,6 +35,6 @@ STORY = ScenarioTest(
         seconds=12.0,
         invariants=INVARIANTS,
     ),
-    marks=("leader changed",),
+    coverage=("leader changed",),
     expectations=(term_stays(1.6, 9.0),),
 )

@@ -21,5 +21,5 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), BitFlip(3, 0.5, 3.0), Crash(3, 3.5, 4.0), Crash(1, 6.0)),
         invariants=INVARIANTS,
     ),
-    marks=("damage found",),
+    coverage=("damage found",),
 )

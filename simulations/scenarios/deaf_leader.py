@@ -21,6 +21,6 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), *deafen(1, at=3.0, until=9.0)),
         invariants=INVARIANTS,
     ),
-    marks=("leader changed", "leader without a quorum"),
+    coverage=("leader changed", "leader without a quorum"),
     expectations=(leader_is_replaced(1, at=3.0, within=5.0),),
 )

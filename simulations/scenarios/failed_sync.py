@@ -22,5 +22,5 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), SyncError(1, 3.0), SyncError(2, 6.0)),
         invariants=INVARIANTS,
     ),
-    marks=("sync failed", "leader changed"),
+    coverage=("sync failed", "leader changed"),
 )

@@ -32,5 +32,5 @@ STORY = ScenarioTest(
         ),
         invariants=INVARIANTS,
     ),
-    marks=("follower truncated", "leader changed"),
+    coverage=("follower truncated", "leader changed"),
 )

@@ -42,5 +42,5 @@ STORY = ScenarioTest(
         ),
         invariants=INVARIANTS,
     ),
-    marks=("figure 8", "leader changed"),
+    coverage=("figure 8", "leader changed"),
 )

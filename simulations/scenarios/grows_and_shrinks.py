@@ -46,6 +46,6 @@ STORY = ScenarioTest(
         invariants=INVARIANTS,
         sockets=False,
     ),
-    marks=("members changed", "leader changed", "node left", "removed node stopped"),
+    coverage=("members changed", "leader changed", "node left", "removed node stopped"),
     expectations=(signals_in_order,),
 )

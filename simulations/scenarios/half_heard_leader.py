@@ -23,6 +23,6 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), Block(1, 2, 3.0, 9.0), Block(3, 1, 3.0, 9.0)),
         invariants=INVARIANTS,
     ),
-    marks=("leader changed", "leader without a quorum"),
+    coverage=("leader changed", "leader without a quorum"),
     expectations=(leader_is_replaced(1, at=3.0, within=5.0),),
 )

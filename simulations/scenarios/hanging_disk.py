@@ -22,6 +22,6 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), DiskStall(1, 3.0, 9.5)),
         invariants=INVARIANTS,
     ),
-    marks=("leader changed", "leader over its disk"),
+    coverage=("leader changed", "leader over its disk"),
     expectations=(leader_is_replaced(1, at=3.0, within=6.0),),
 )

@@ -30,5 +30,5 @@ STORY = ScenarioTest(
         core=(3, 4, 5),
         invariants=INVARIANTS,
     ),
-    marks=("leader changed",),
+    coverage=("leader changed",),
 )

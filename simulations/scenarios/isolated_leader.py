@@ -31,6 +31,6 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), cut_off(1, at=3.0, until=9.0)),
         invariants=INVARIANTS,
     ),
-    marks=("leader changed", "leader without a quorum", "follower truncated"),
+    coverage=("leader changed", "leader without a quorum", "follower truncated"),
     expectations=(leader_is_replaced(1, at=3.0, within=4.0), nothing_is_committed_alone),
 )

@@ -28,6 +28,6 @@ STORY = ScenarioTest(
         seconds=62.0,
         invariants=INVARIANTS,
     ),
-    marks=("leader changed", "owner killed in a step", "step repeated"),
+    coverage=("leader changed", "owner killed in a step", "step repeated"),
     expectations=(signals_in_order,),
 )

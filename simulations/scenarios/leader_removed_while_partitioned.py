@@ -36,6 +36,6 @@ STORY = ScenarioTest(
         invariants=INVARIANTS,
         sockets=False,
     ),
-    marks=("members changed", "leader changed"),
+    coverage=("members changed", "leader changed"),
     expectations=(leader_is_replaced(1, at=3.0, within=3.0), one_never_leads_again),
 )

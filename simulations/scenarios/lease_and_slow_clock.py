@@ -31,5 +31,5 @@ STORY = ScenarioTest(
         ),
         invariants=INVARIANTS,
     ),
-    marks=("stale epoch refused", "step repeated"),
+    coverage=("stale epoch refused", "step repeated"),
 )

@@ -27,5 +27,5 @@ STORY = ScenarioTest(
         ),
         invariants=INVARIANTS,
     ),
-    marks=("wiped disk refused",),
+    coverage=("wiped disk refused",),
 )

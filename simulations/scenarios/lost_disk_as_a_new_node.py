@@ -27,5 +27,5 @@ STORY = ScenarioTest(
         invariants=INVARIANTS,
         sockets=False,
     ),
-    marks=("members changed", "node lost"),
+    coverage=("members changed", "node lost"),
 )

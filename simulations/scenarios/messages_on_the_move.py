@@ -31,5 +31,5 @@ STORY = ScenarioTest(
         invariants=(check_families,),
         sockets=False,
     ),
-    marks=("message moved with its sender",),
+    coverage=("message moved with its sender",),
 )

@@ -26,5 +26,5 @@ STORY = ScenarioTest(
         invariants=(check_families,),
         sockets=False,
     ),
-    marks=("message waited in an outbox",),
+    coverage=("message waited in an outbox",),
 )

@@ -20,6 +20,6 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), *mute(1, at=3.0, until=9.0)),
         invariants=INVARIANTS,
     ),
-    marks=("leader changed",),
+    coverage=("leader changed",),
     expectations=(leader_is_replaced(1, at=3.0, within=4.0),),
 )

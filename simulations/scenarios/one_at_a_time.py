@@ -36,5 +36,5 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), Crash(1, 1.9, 4.0), Crash(2, 4.5, 6.0)),
         invariants=(check_the_bench,),
     ),
-    marks=("leader changed",),
+    coverage=("leader changed",),
 )

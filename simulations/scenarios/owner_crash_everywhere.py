@@ -19,6 +19,6 @@ STORY = ScenarioTest(
         seconds=8.0,
         invariants=INVARIANTS,
     ),
-    marks=("owner killed in a step", "step repeated"),
+    coverage=("owner killed in a step", "step repeated"),
     strike="owner-crash",
 )

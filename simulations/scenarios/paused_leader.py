@@ -26,6 +26,6 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), Pause(1, 2.5, 6.0)),
         invariants=INVARIANTS,
     ),
-    marks=("leader changed", "step repeated"),
+    coverage=("leader changed", "step repeated"),
     expectations=(leader_is_replaced(1, at=2.5, within=4.0),),
 )

@@ -23,5 +23,5 @@ STORY = ScenarioTest(
         ),
         invariants=INVARIANTS,
     ),
-    marks=("torn tail", "unsynced write survived"),
+    coverage=("torn tail", "unsynced write survived"),
 )

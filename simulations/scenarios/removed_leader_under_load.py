@@ -24,6 +24,6 @@ STORY = ScenarioTest(
         seconds=6.0,
         invariants=INVARIANTS,
     ),
-    marks=("members changed", "leader changed"),
+    coverage=("members changed", "leader changed"),
     expectations=(leader_is_replaced(1, at=3.0, within=0.3),),
 )

@@ -20,5 +20,5 @@ STORY = ScenarioTest(
         seconds=14.0,
         invariants=INVARIANTS,
     ),
-    marks=("leader changed", "owner killed in a step", "step repeated"),
+    coverage=("leader changed", "owner killed in a step", "step repeated"),
 )

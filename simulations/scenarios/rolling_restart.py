@@ -42,6 +42,6 @@ STORY = ScenarioTest(
         invariants=INVARIANTS,
         sockets=False,
     ),
-    marks=("leader changed",),
+    coverage=("leader changed",),
     expectations=(everybody_is_served,),
 )

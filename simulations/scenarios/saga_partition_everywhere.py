@@ -18,6 +18,6 @@ STORY = ScenarioTest(
         seconds=8.0,
         invariants=INVARIANTS,
     ),
-    marks=("step repeated",),
+    coverage=("step repeated",),
     strike="partition",
 )

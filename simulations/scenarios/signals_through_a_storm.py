@@ -33,6 +33,6 @@ STORY = ScenarioTest(
         ),
         invariants=INVARIANTS,
     ),
-    marks=("duplicate answered", "leader changed"),
+    coverage=("duplicate answered", "leader changed"),
     expectations=(signals_in_order,),
 )

@@ -39,5 +39,5 @@ STORY = ScenarioTest(
         seconds=6.0,
         invariants=INVARIANTS,
     ),
-    marks=("members changed", "leader changed", "follower truncated"),
+    coverage=("members changed", "leader changed", "follower truncated"),
 )

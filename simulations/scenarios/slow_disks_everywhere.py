@@ -27,6 +27,6 @@ STORY = ScenarioTest(
         seconds=30.0,
         invariants=INVARIANTS,
     ),
-    marks=("leader changed",),
+    coverage=("leader changed",),
     expectations=(term_stays(3.0, until=15.0), leader_is_replaced(1, at=14.9, within=10.0)),
 )

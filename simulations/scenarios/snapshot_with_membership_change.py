@@ -44,6 +44,6 @@ STORY = ScenarioTest(
         seconds=10.0,
         invariants=INVARIANTS,
     ),
-    marks=("members changed", "leader changed", "snapshot installed"),
+    coverage=("members changed", "leader changed", "snapshot installed"),
     expectations=(the_two_go_on,),
 )

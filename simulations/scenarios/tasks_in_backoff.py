@@ -45,5 +45,5 @@ STORY = ScenarioTest(
         faults=(Crash(1, 7.0, 9.0), Crash(2, 11.0, 13.0)),
         seconds=45.0,
     ),
-    marks=("run stepped aside",),
+    coverage=("run stepped aside",),
 )

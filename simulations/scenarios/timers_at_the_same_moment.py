@@ -23,5 +23,5 @@ STORY = ScenarioTest(
         ),
         faults=(*let_lead(1), Crash(1, 3.6, 5.0)),
     ),
-    marks=("leader changed",),
+    coverage=("leader changed",),
 )

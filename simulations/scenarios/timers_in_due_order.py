@@ -23,5 +23,5 @@ STORY = ScenarioTest(
         faults=(*let_lead(1), Crash(1, 2.5, 4.0), Crash(2, 4.5, 6.0)),
         invariants=INVARIANTS,
     ),
-    marks=("leader changed",),
+    coverage=("leader changed",),
 )

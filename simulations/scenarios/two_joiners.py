@@ -29,6 +29,6 @@ STORY = ScenarioTest(
         invariants=INVARIANTS,
         sockets=False,
     ),
-    marks=("members changed",),
+    coverage=("members changed",),
     expectations=(signals_in_order,),
 )

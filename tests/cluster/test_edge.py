@@ -296,7 +296,7 @@ def links_of(node, observer):
         refusal=lambda _: None,
         on_greeted=lambda _: None,
         on_removed=lambda _: None,
-        on_marks=lambda _: None,
+        on_versions=lambda _: None,
         observer=observer,
     )
 

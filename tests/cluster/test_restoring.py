@@ -23,7 +23,7 @@ from flowactor.cluster.restoring_copies import (
 from flowactor.cluster.stored_group import open_group, open_log
 from flowactor.errors import ConfigurationError, StorageRefused
 from flowactor.identity import slot_of
-from flowactor.limits import MARK_SECONDS, SLOTS
+from flowactor.limits import DIRECTORY_VERSION_SECONDS, SLOTS
 from flowactor.machine import ALL_SLOTS
 from flowactor.machine.migration.slots import SlotState
 from flowactor.placement.operations import (
@@ -122,7 +122,7 @@ async def test_backups_of_different_times(tmp_path, autojump_clock):
         await c.settle()
         for number in (2, 3, 1):
             await c.client(1).variable("x", int).set(number)
-            await trio.sleep(2 * MARK_SECONDS)
+            await trio.sleep(2 * DIRECTORY_VERSION_SECONDS)
             shutil.copytree(c.members[number].data, tmp_path / f"copy-{number}")
         await c.client(1).variable("x", int).set(99)
         await kill_all(c)
@@ -384,7 +384,7 @@ async def test_groups_that_disagree_about_a_move(tmp_path, autojump_clock, old_g
                 while not any(each.phase is phase for each in moves.values()):  # noqa: ASYNC110
                     await trio.sleep(0 if moves or not c.node(1).group.status.quiet else 1e-9)
                 copy()
-        await trio.sleep(2 * MARK_SECONDS)
+        await trio.sleep(2 * DIRECTORY_VERSION_SECONDS)
         await kill_all(c)
         shutil.rmtree(c.members[old_group].data)
         (tmp_path / "copy").rename(c.members[old_group].data)

@@ -81,7 +81,7 @@ class Leader:
         self.disk = DirectoryDisk(folder)
         self.states = CountedStates(open_states(self.disk))
         self.sent: list[tuple[int, object]] = []
-        self.told: list[object] = []
+        self.events: list[object] = []
         self.observed: list[object] = []
         self.log = Log()
         self.match: dict[int, int] = {}
@@ -95,9 +95,9 @@ class Leader:
             flush=state.flush,
             send=lambda peer, envelope: self.sent.append((peer, envelope)),
             defer=lambda action: action(),
-            queue_event=self.told.append,
+            queue_event=self.events.append,
             clock=self.clock,
-            on_failure=self.told.append,
+            on_failure=self.events.append,
             observer=self.observed.append,
             transfer_rate=lambda: self.rate,
         )

@@ -21,7 +21,7 @@ from flowactor.flows import (
     join,
     merge,
 )
-from flowactor.library.flow_context import Places
+from flowactor.library.flow_context import Positions
 from tests.library.work_flow import EMPTY, Context, Work, begin, collect, noted, work
 from tests.workflow.driver import Driver
 
@@ -521,8 +521,8 @@ def test_a_context_must_be_complete():
 @given(st.integers(2, 5), st.integers(0, 4), st.integers(1, 4))
 def test_places_are_in_the_order_of_a_sequential_run(count, depth, steps):
     """What follows from a piece of work is after it, and before the next branch and the join."""
-    places = Places(2)
-    child, after_all = places.child, places.after_all
+    positions = Positions(2)
+    child, after_all = positions.child, positions.after_all
     parent = (0,)
     for _ in range(depth):
         parent = child(child(parent, 1, 3), 0, 1)

@@ -6,7 +6,7 @@ import pytest
 
 from flowactor._support.lazy_names import import_everything
 from flowactor.codec import records
-from flowactor.codec.payloads.marks import Mark
+from flowactor.codec.payloads.bytes_kinds import BytesKind
 from flowactor.codec.record_layouts import BY_CLASS
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import UnsealError
@@ -23,13 +23,13 @@ SEALER = Sealer(
 
 def has_unmarked_bytes(hint) -> bool:
     if typing.get_origin(hint) is typing.Annotated:
-        return not isinstance(hint.__metadata__[0], Mark)
+        return not isinstance(hint.__metadata__[0], BytesKind)
     hint = getattr(hint, "__supertype__", hint)
     return hint is bytes or any(map(has_unmarked_bytes, typing.get_args(hint)))
 
 
 def test_every_bytes_field_is_marked():
-    """A new field must be a ``Payload`` or a ``NotPayload`` (``codec/payloads/marks.py``)."""
+    """A new field must be a ``Payload`` or a ``NotPayload`` (``codec/payloads/bytes_kinds.py``)."""
     import_everything()
     unmarked = [
         f"{cls.__module__}.{cls.__name__}.{name}"

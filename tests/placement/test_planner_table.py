@@ -10,8 +10,8 @@ from flowactor.placement.planner import (
     GroupShape,
     PlannerInput,
     RemoveReplica,
+    assign,
     consolidate,
-    place,
     plan,
     rebalance,
     split,
@@ -29,7 +29,7 @@ def groups(*members, draining=()):
 
 
 SIX = [1, 2, 3, 4, 5, 6]
-PLACES = [
+ASSIGNMENTS = [
     (groups(), 1, [CreateReplicas((1,))]),
     (groups([1], [2, 3]), 4, [AddReplica(1, 4)]),
     (groups([1, 2, 3], [4, 5, 6]), 7, [CreateReplicas((7,))]),
@@ -65,13 +65,13 @@ def all_members(shapes):
 
 
 @pytest.mark.parametrize("settings", [Settings(), ALONE], ids=["shared", "alone"])
-@pytest.mark.parametrize(("shapes", "node", "expected"), PLACES)
+@pytest.mark.parametrize(("shapes", "node", "expected"), ASSIGNMENTS)
 def test_a_new_node_gets_its_place(shapes, node, expected, settings):
     """A new node joins the smallest group below the target, else a new group, and never a draining
     one.
     """
     planner_input = PlannerInput(shapes, all_members(shapes) | {node}, settings)
-    assert list(place(planner_input, node)) == expected
+    assert list(assign(planner_input, node)) == expected
     assert list(plan(planner_input)) == expected
 
 

@@ -108,9 +108,9 @@ class Cluster:
             node: Member(config(node, **settings), disks.get(node) or SyncedLog())
             for node in voters
         }
-        self.marks = Coverage()
+        self.coverage = Coverage()
         patience = config(1, **settings).election_ticks_min
-        self.checker = ConsensusChecker(voters, self.marks, patience)
+        self.checker = ConsensusChecker(voters, self.coverage, patience)
         for node in voters:
             self.start(node)
 

@@ -152,8 +152,8 @@ class RandomFaults:
                 same = other.last_index == status.last_index
                 same &= other.commit_index == status.last_index or not other.quiet
                 assert same or other.term > status.term, f"I16: {node} leaves {peer} behind"
-        self.cluster.marks["quiet"] += 1
-        self.cluster.marks["quiet without the dead"] += len(awake) < len(members)
+        self.cluster.coverage["quiet"] += 1
+        self.cluster.coverage["quiet without the dead"] += len(awake) < len(members)
 
     def stall(self) -> None:
         """The disk of a leader hangs, or works again."""
@@ -259,7 +259,7 @@ class RandomFaults:
         if dropped and leader is not None:
             node = self.random.choice(dropped)
             self.cluster.drop(node)
-            self.cluster.marks["log deleted"] += 1
+            self.cluster.coverage["log deleted"] += 1
             voters = self.cluster.status(leader).configuration.voters
             self.cluster.change(leader, *voters, node)
 

@@ -61,7 +61,7 @@ def test_group_grows_to_five_and_shrinks_to_three():
     for node in (3, 4, 5):
         assert voters(cluster, node) == (3, 4, 5)
         assert cluster.members[node].applied == cluster.status(leader).last_index
-    assert cluster.marks["members changed"] >= 6
+    assert cluster.coverage["members changed"] >= 6
 
 
 def test_learner_receives_entries_but_does_not_count(cluster):
@@ -426,7 +426,7 @@ def test_removed_node_gets_no_snapshot(cluster):
     cluster.state(1).log.shrink(0, member.applied)
     cluster.heal()
     cluster.tick(times=3 * member.config.election_ticks_max)
-    assert cluster.marks["snapshot installed"] == 0
+    assert cluster.coverage["snapshot installed"] == 0
     assert [peer for peer, _ in cluster.status(1).peers] == [2]
 
 

@@ -31,7 +31,7 @@ MUTANT_RUNS = 120
 
 QUIET_RUNS = 30
 
-MARKS = (
+COUNTERS = (
     "leader changed",
     "leader without a quorum",
     "leader over its disk",
@@ -50,7 +50,7 @@ MARKS = (
 )
 
 
-QUIET_MARKS = ("quiet", "quiet without the dead", "leader changed", "members changed")
+QUIET_COUNTERS = ("quiet", "quiet without the dead", "leader changed", "members changed")
 
 
 def run_faults(seed, *, quiet=False, large=False):
@@ -63,15 +63,15 @@ def run_faults(seed, *, quiet=False, large=False):
             faults.check_quiescence()
     except AssertionError as error:
         raise AssertionError(f"seed {seed}: {error}") from error
-    return faults.cluster.marks
+    return faults.cluster.coverage
 
 
 def run_many(seeds, *, quiet=False):
     """Run random faults with many seeds. Returns the situations that they reached together."""
-    marks = Coverage()
+    coverage = Coverage()
     for seed in seeds:
-        marks.update(run_faults(seed, quiet=quiet))
-    return marks
+        coverage.update(run_faults(seed, quiet=quiet))
+    return coverage
 
 
 @pytest.mark.long
@@ -80,8 +80,8 @@ def test_invariants_hold_under_random_faults(runs):
     """I1 to I8, I10 to I12 and I14 hold after each event of many runs with 3 and 5 nodes. Every
     run ends in agreement, and together they reach the rare situations.
     """
-    marks = run_many(range(runs))
-    assert marks.missing(MARKS) == []
+    coverage = run_many(range(runs))
+    assert coverage.missing(COUNTERS) == []
 
 
 @pytest.mark.long
@@ -93,17 +93,17 @@ def test_quiet_groups_wake_after_random_faults(runs):
     as its leader. An idle group goes quiet after the faults. It works again in bounded time after a
     request, the restart of a member, or the failure of the leader's node.
     """
-    marks = run_many(range(runs), quiet=True)
-    assert marks.missing(QUIET_MARKS) == []
+    coverage = run_many(range(runs), quiet=True)
+    assert coverage.missing(QUIET_COUNTERS) == []
 
 
 @pytest.mark.long
 def test_invariants_hold_while_large_messages_arrive():
     """Counting parts of messages as signs of life breaks no invariant, in quiet groups either."""
-    marks = Coverage()
+    coverage = Coverage()
     for seed in range(12):
-        marks.update(run_faults(seed, quiet=seed % 3 == 0, large=True))
-    assert marks.missing(("leader changed", "leader without a quorum")) == []
+        coverage.update(run_faults(seed, quiet=seed % 3 == 0, large=True))
+    assert coverage.missing(("leader changed", "leader without a quorum")) == []
 
 
 def test_run_is_repeatable():
@@ -155,7 +155,7 @@ def commit_of_older_terms(patch):
 
 
 def vote_reply_before_durable(patch):
-    patch.setattr(RaftState, "hold", RaftState.send)
+    patch.setattr(RaftState, "send_when_durable", RaftState.send)
 
 
 def vote_apart_from_term(patch):

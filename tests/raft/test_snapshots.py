@@ -54,7 +54,7 @@ def test_follower_below_the_log_gets_a_snapshot():
     cluster = left_behind()
     cluster.heal()
     cluster.tick(times=6)
-    assert cluster.marks["snapshot installed"] == 1
+    assert cluster.coverage["snapshot installed"] == 1
     assert cluster.status(3).commit_index == cluster.status(1).commit_index
     assert cluster.state(1).role.peers[3].mode is ReplicationMode.REPLICATE
     cluster.propose(1, b"after")
@@ -84,7 +84,7 @@ def test_follower_overtaken_by_compaction_gets_a_snapshot():
     cluster.heal()
     cluster.tick(times=8)
     assert cluster.status(3).commit_index == cluster.status(1).commit_index
-    assert cluster.marks["snapshot installed"] == 2
+    assert cluster.coverage["snapshot installed"] == 2
 
 
 def test_only_one_snapshot_is_requested():

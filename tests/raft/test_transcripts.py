@@ -124,7 +124,7 @@ def figure_8():
     cluster.elect(1)
     cluster.tick(1, times=2)
     cluster.record_logs()
-    holding = [node for node in (1, 2, 3) if cluster.members[node].disk.holds(2, 2)]
+    holding = [node for node in (1, 2, 3) if cluster.members[node].disk.contains(2, 2)]
     assert holding == [1, 2, 3], "entry 2 of term 2 is on a majority"
     assert cluster.status(1).commit_index == 0
     return cluster

@@ -69,7 +69,7 @@ def test_scenario_is_described(name):
     text, story = STORIES[name]
     assert "\nProtects: " in text
     assert len(text.splitlines()) >= 5
-    assert set(story.marks) <= {*EXPECTED, *CHANGING, *RESHAPING, *SCENARIOS_ONLY}
+    assert set(story.coverage) <= {*EXPECTED, *CHANGING, *RESHAPING, *SCENARIOS_ONLY}
 
 
 @pytest.mark.long

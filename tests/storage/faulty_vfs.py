@@ -42,7 +42,7 @@ class Deleted:
 
 
 @frozen
-class Mark:
+class Acknowledgement:
     """What the test has been promised at this point."""
 
     value: object
@@ -59,7 +59,7 @@ class Device:
     happened: list = Factory(list)
 
     def mark(self, value):
-        self.happened.append(Mark(value))
+        self.happened.append(Acknowledgement(value))
 
 
 class _File(apsw.VFSFile):
@@ -144,7 +144,7 @@ def crash_image(happened, length, random):
             case Deleted(file):
                 for content in (current, synced, unsynced):
                     content.pop(file, None)
-            case Mark():
+            case Acknowledgement():
                 pass
     if random is None:
         return {name: bytes(content) for name, content in current.items()}

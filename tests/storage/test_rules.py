@@ -35,7 +35,7 @@ from tests.storage.corruption_cases import (
     test_missing_entry_is_corruption,
     test_state_ahead_of_its_log_is_corruption,
 )
-from tests.storage.faulty_vfs import Mark, faulty_vfs
+from tests.storage.faulty_vfs import Acknowledgement, faulty_vfs
 
 __all__ = ["test_missing_entry_is_corruption", "test_state_ahead_of_its_log_is_corruption"]
 
@@ -334,7 +334,9 @@ def test_applied_index_atomic(tmp_path_factory, seed, checkpoints, power_cut):
         store.close()
         disk.close()
     at = random.randrange(made, len(happened) + 1)
-    promised = max((event.value for event in happened[:at] if isinstance(event, Mark)), default=0)
+    promised = max(
+        (event.value for event in happened[:at] if isinstance(event, Acknowledgement)), default=0
+    )
     with disk_after_crash(base / "after", happened, at, random if power_cut else None) as after:
         again = StateStore(after, ONE, TABLES, InlineWorker(), on_failure=_raise)
         assert again.scan("runs") == states[again.applied_index]
@@ -404,7 +406,7 @@ def test_recovery_idempotent(tmp_path_factory, script, seed, power_cut):
         store.close()
         disk.close()
     at = random.randrange(made, len(happened) + 1)
-    acknowledged = sum(isinstance(event, Mark) for event in happened[:at])
+    acknowledged = sum(isinstance(event, Acknowledgement) for event in happened[:at])
     expected = [{ONE: (), TWO: ()}] + [logs for _, logs in script]
     with disk_after_crash(base / "after", happened, at, random if power_cut else None) as after:
         first = {group: restored(after, group) for group in (ONE, TWO)}

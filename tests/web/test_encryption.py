@@ -35,7 +35,7 @@ def test_only_operators_see_values(tmp_path, monkeypatch):
     monkeypatch.setattr(vaults, "OUTAGE", {"down"})
     monkeypatch.setattr(histories, "_SHORT_EVENTS_MAX", 0)
     keys, refusals = Keys(K1), []
-    monkeypatch.setattr(Access, "_tell", lambda _, event, body, why: refusals.append((event, why)))
+    monkeypatch.setattr(Access, "_emit", lambda _, event, body, why: refusals.append((event, why)))
     config = fa.NodeConfig(
         data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0", api=True
     )

@@ -309,13 +309,13 @@ def restore(store: Store, name: str | None, data: Path, address: str, as_json: b
             # This marker makes a node refuse to start without --keys.
             (data / ENCRYPTED_FILE).touch()
         if as_json:
-            place = {"address": address, "data": str(data)}
+            node_fields = {"address": address, "data": str(data)}
             output.document(
                 {
                     "backup": _document(found),
                     "cluster": identity.cluster,
                     "node": identity.node,
-                    **place,
+                    **node_fields,
                 }
             )
         else:

@@ -13,7 +13,7 @@ A node never reloads or daemonizes itself, because process managers do that bett
 With ``--cores``, the process replaces itself with a supervisor before stage 2. The supervisor runs
 the same command line once for each core, and in those processes ``supervised`` is the link to it.
 
-From ``hold_signals`` to ``release_signals``, signals are kept pending, so that none is lost before
+From ``defer_signals`` to ``release_signals``, signals are kept pending, so that none is lost before
 it has a handler. Inside ``ended_by_signals``, a signal ends the process. ``fork_if_init`` leaves a
 parent behind to reap orphans if this is process 1 of a container. ``ForcedEnd`` ends the process if
 users' code blocks the shutdown. Its ``follow`` takes the time limits after the first and the second
@@ -40,8 +40,8 @@ import trio
 from flowactor.cli.cores.process import Supervised, find_supervisor, supervise_if_needed
 from flowactor.cli.early_signals import (
     SIGNALS,
+    defer_signals,
     ended_by_signals,
-    hold_signals,
     release_signals,
     reset_signals_in_forks,
 )
@@ -394,7 +394,7 @@ def run_node(
         supervised: the link to the supervisor, in a process of ``--cores``.
         leave: the value of ``--leave``.
     """
-    hold_signals()
+    defer_signals()
     fix_hash_seed(os.environ, os.execve)
     fork_if_init()
     level = logging.getLevelNamesMapping()[log_level.upper()]

@@ -388,7 +388,7 @@ def control_command(control: type[RunControl]) -> click.Command:
 
 # -- the drawing of a graph ------------------------------------------------------------------------
 
-MARKS: Final = {"waiting": " ", "running": ">", "done": "x", "failed": "!", "stopped": "-"}
+SYMBOLS: Final = {"waiting": " ", "running": ">", "done": "x", "failed": "!", "stopped": "-"}
 """The sign of each state. An unknown one is shown by its first letter."""
 
 
@@ -421,7 +421,7 @@ def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     arrow_width = len("<- ") + max(map(len, sources), default=0)
     for node, name, source in zip(nodes, names, sources, strict=True):
         arrow = f"<- {source}" if source else ""
-        mark = MARKS.get(node["state"], node["state"][:1])
-        yield f"[{mark}] {name:{name_width}}  {arrow:{arrow_width}}  {node['note']}".rstrip()
+        symbol = SYMBOLS.get(node["state"], node["state"][:1])
+        yield f"[{symbol}] {name:{name_width}}  {arrow:{arrow_width}}  {node['note']}".rstrip()
     done = sum(node["state"] == "done" for node in nodes)
     yield f"{done} of {len(nodes)} nodes are done"

@@ -117,20 +117,20 @@ async def list_runs(
 async def _show_page(
     output: Output, selection: Selection, limit: int, after: str | None, *, failing: bool
 ) -> None:
-    page = await selection.page(limit, after=_place(after) if after else None)
-    place = None
+    page = await selection.page(limit, after=_parse_cursor(after) if after else None)
+    cursor = None
     if len(page.runs) == limit:
         last = page.runs[-1]
         # Look whether another page follows, without counting the matches again.
         if (await selection.page(1, after=last, count_max=0)).runs:
-            # The cursor for --after, which ``_place`` parses. Hex keeps dots out of the workflow
-            # id.
-            place = f"{last.started_ns}.{last.workflow_id.encode().hex()}.{last.run_id}"
-    summary = {"total": page.total, "exact": page.is_exact, "next": place}
+            # The cursor for --after, which ``_parse_cursor`` parses. Hex keeps dots out of the
+            # workflow id.
+            cursor = f"{last.started_ns}.{last.workflow_id.encode().hex()}.{last.run_id}"
+    summary = {"total": page.total, "exact": page.is_exact, "next": cursor}
     _show(output, page.runs, summary, failing=failing)
 
 
-def _place(text: str) -> ListPlace:
+def _parse_cursor(text: str) -> ListPlace:
     try:
         started_ns, workflow_id, run_id = text.split(".", 2)
         return ListPlace(int(started_ns), bytes.fromhex(workflow_id).decode(), run_id)

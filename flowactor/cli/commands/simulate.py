@@ -68,8 +68,8 @@ REAL_STEPS_NOTICE: Final = (
     "real steps: your steps run many times, and their effects on databases and servers are real"
 )
 
-TOLD_MAX: Final = 5
-"""Maximum number of listed places at which runs wait forever, and of errors with which they
+LISTED_MAX: Final = 5
+"""Maximum number of listed locations at which runs wait forever, and of errors with which they
 fail.
 """
 
@@ -365,8 +365,8 @@ class _Session:
                 keep_going=self._keep_going,
                 budget=self._budget,
                 progress=lambda _: progress.advance(runs),
-                shrinking=lambda told: progress.update(
-                    shrinking, completed=told.executions, visible=True
+                shrinking=lambda state: progress.update(
+                    shrinking, completed=state.executions, visible=True
                 ),
             )
         # ``points`` counts the positions in the histories at which a fault could have struck.
@@ -413,8 +413,8 @@ class _Session:
         self._report_runs(campaign.runs, campaign.waiting, campaign.failed)
         self._report_uncompared(campaign.marks)
 
-    def _report_uncompared(self, marks: Mapping[str, int]) -> None:
-        if count := marks.get(NOT_COMPARED):
+    def _report_uncompared(self, coverage: Mapping[str, int]) -> None:
+        if count := coverage.get(NOT_COMPARED):
             self.output.text(
                 f"the state was not compared in {count} of the runs, because the timing of signals"
                 " or cancellations changed which steps ran, or an at-most-once step was interrupted"
@@ -623,6 +623,6 @@ def _exit(passed: bool) -> Exit:
 def _most(counted: Mapping[str, int]) -> str:
     """The most frequent items with their numbers, and how many more there are."""
     ranked = sorted(counted.items(), key=lambda item: (-item[1], item[0]))
-    named = "; ".join(f"{what} ({number})" for what, number in ranked[:TOLD_MAX])
-    more = f"; {len(ranked) - TOLD_MAX} more" if len(ranked) > TOLD_MAX else ""
+    named = "; ".join(f"{what} ({number})" for what, number in ranked[:LISTED_MAX])
+    more = f"; {len(ranked) - LISTED_MAX} more" if len(ranked) > LISTED_MAX else ""
     return named + more

@@ -1,6 +1,6 @@
 """``worker``: executes steps for a cluster until it is stopped.
 
-From ``hold_signals`` to ``release_signals``, signals are kept pending, so that none is lost before
+From ``defer_signals`` to ``release_signals``, signals are kept pending, so that none is lost before
 it has a handler. Inside ``ended_by_signals``, a signal ends the process. ``fork_if_init`` leaves a
 parent behind to reap orphans if this is process 1 of a container. ``ForcedEnd`` ends the process if
 users' code blocks the shutdown. Its ``follow`` takes the time limits after the first and the second
@@ -26,8 +26,8 @@ from flowactor.cli.commands.node import (
 )
 from flowactor.cli.early_signals import (
     SIGNALS,
+    defer_signals,
     ended_by_signals,
-    hold_signals,
     release_signals,
     reset_signals_in_forks,
 )
@@ -144,7 +144,7 @@ def worker(
     are still running after that, or after a second signal, are retried on another worker.
     """
     output = Output(as_json)
-    hold_signals()
+    defer_signals()
     fork_if_init()
     level = logging.getLevelNamesMapping()[log_level.upper()]
     handler = start_logging(level, as_json=as_json)

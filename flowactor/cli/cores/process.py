@@ -30,7 +30,7 @@ from attrs import evolve
 
 from flowactor._support.thread_errors import keep_running
 from flowactor.cli.cores import supervisor
-from flowactor.cli.early_signals import hold_signals
+from flowactor.cli.early_signals import defer_signals
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import only_error
 from flowactor.cli.wrapping_tools import wrapping_tool
@@ -91,7 +91,7 @@ def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> Non
     # line of each process.
     program = [sys.executable, "-I", "-S", supervisor.__file__, sys.executable, *sys.orig_argv[1:]]
     environment = {**os.environ, supervisor.VARIABLE: json.dumps(plan)}
-    hold_signals()
+    defer_signals()
     os.execve(sys.executable, program, environment)  # noqa: S606
 
 

@@ -8,7 +8,7 @@ Everything here runs in the event loop of the connection, except for the user's 
    that index on.
 2. **Cut.** The client's node asks all leaders at once to hold. A leader stops appending, and
    reports its term and last index. When all leaders have answered, the node releases them. A hold
-   ends by itself after ``BACKUP_HOLD_SECONDS``.
+   ends by itself after ``BACKUP_PAUSE_SECONDS``.
 3. **Confirm.** Each leader checks that its log did not grow until the release, passes a read
    barrier in the same term, and waits until it has applied the index. The management group (group
    0) must name exactly the groups that were cut. Otherwise the cut is repeated with the same
@@ -75,8 +75,8 @@ from flowactor.identity import GroupId, NodeId
 from flowactor.limits import (
     BACKUP_CHUNK_BYTES,
     BACKUP_CUTS_MAX,
-    BACKUP_HOLD_SECONDS,
     BACKUP_IDLE_SECONDS,
+    BACKUP_PAUSE_SECONDS,
 )
 from flowactor.placement.state import MANAGEMENT_GROUP
 from flowactor.ports import Entropy
@@ -271,7 +271,7 @@ class _Attempt:
         reason = ""
         for failures in range(BACKUP_CUTS_MAX):
             # Writes get time to catch up, and two backups do not disturb each other's cuts again.
-            await trio.sleep(failures * BACKUP_HOLD_SECONDS * self._random.uniform(1, 2))
+            await trio.sleep(failures * BACKUP_PAUSE_SECONDS * self._random.uniform(1, 2))
             leaders = await self._find_leaders()
             try:
                 if missing := self._missing(leaders):
@@ -437,19 +437,19 @@ async def _gather(functions: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
     results: dict[int, T] = {}
     errors: list[Exception] = []
 
-    async def call(place: int, function: Callable[[], Awaitable[T]]) -> None:
+    async def call(index: int, function: Callable[[], Awaitable[T]]) -> None:
         try:
-            results[place] = await function()
+            results[index] = await function()
         except (_CopyLost, FlowactorError) as error:
             errors.append(error)
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        for place, function in enumerate(functions):
-            nursery.start_soon(call, place, function)
+        for index, function in enumerate(functions):
+            nursery.start_soon(call, index, function)
     if errors:
         raise errors[0]
-    return [results[place] for place in sorted(results)]
+    return [results[index] for index in sorted(results)]
 
 
 class BackgroundBackup:

@@ -422,7 +422,7 @@ class RequestSender:
             request = self._request(session, sequence, body, trace, wait_ms)
             if must_wait:
                 request = _within(request, deadline - trio.current_time())
-            return await self._send_until_answered(request, deadline, place=(window, key))
+            return await self._send_until_answered(request, deadline, window_slot=(window, key))
         finally:
             if sequence:
                 session.end(sequence)
@@ -513,12 +513,12 @@ class RequestSender:
         request: Request,
         deadline: float,
         first: Rejected | None = None,
-        place: tuple[Window, object] | None = None,
+        window_slot: tuple[Window, object] | None = None,
     ) -> Answer:
         """Send a request until there is a definite answer or no time is left. On timeout, raise
         the last error, with ``outcome_unknown`` set if any attempt had an unknown outcome.
         ``first`` is the answer to an attempt that has already been made. The request gives up its
-        ``place`` in a window if its group is stopped.
+        ``window_slot`` in a window if its group is stopped.
 
         The ``try`` block makes one attempt and classifies its answer. It raises a refusal as an
         error, so that the ``except`` block decides for both refusals and errors of the channel
@@ -543,8 +543,8 @@ class RequestSender:
                 is_busy = answer.try_again and not is_stopped
                 if is_busy:
                     self._answered_changes += 1
-                if is_stopped and place:  # make room for changes to other groups
-                    window, key = place
+                if is_stopped and window_slot:  # make room for changes to other groups
+                    window, key = window_slot
                     window.leave(key)
                 if is_stopped and not self.waits_for_groups:
                     deadline = -math.inf  # leaves no time for another attempt

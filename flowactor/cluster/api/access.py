@@ -92,7 +92,7 @@ class Access:
             account.check(body.needs, what)
             answer = await serve(request)
         except Forbidden as error:
-            self._tell(AccountRefused, body, str(error))
+            self._emit(AccountRefused, body, str(error))
             return rejection_of(error)
         except BaseException:
             self._acted(body, "unknown")  # a change is applied even if its client hangs up
@@ -103,7 +103,7 @@ class Access:
             and request.hides_values
         ):
             # The node has refused to show encrypted values, in an answer rather than by raising.
-            self._tell(AccountRefused, body, answer.message)
+            self._emit(AccountRefused, body, answer.message)
         self._acted(body, _outcome_of(answer))
         return answer
 
@@ -125,9 +125,9 @@ class Access:
         if isinstance(body, SettlePromiseJson) and not body.arguments:
             return  # it cannot change anything, and a webhook's token is tested that way
         if body.needs is not Role.READER and not isinstance(body, _NOT_AUDITED):
-            self._tell(AccountActed, body, outcome)
+            self._emit(AccountActed, body, outcome)
 
-    def _tell(
+    def _emit(
         self, event: Callable[..., AccountActed | AccountRefused], body: Body, outcome: str
     ) -> None:
         account = self._account

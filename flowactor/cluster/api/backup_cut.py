@@ -36,7 +36,7 @@ from attrs import evolve
 
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.identity import GroupId, NodeId
-from flowactor.limits import BACKUP_HOLD_SECONDS, LOOK_SECONDS
+from flowactor.limits import BACKUP_PAUSE_SECONDS, LOOK_SECONDS
 from flowactor.placement.machine import ManagementMachine
 from flowactor.placement.state import MANAGEMENT_GROUP, Topology
 from flowactor.protocol.backups import Held, HoldWrites, NoCut, ReleaseWrites
@@ -57,7 +57,7 @@ def all_groups(topology: Topology) -> tuple[GroupId, ...]:
 
 async def cut(leaders: Mapping[GroupId, NodeId], ask: AskLeader) -> dict[GroupId, int] | NoCut:
     """Make one attempt. Return the last index of each group, or why there is no cut."""
-    held = await _hold_all(leaders, ask)
+    held = await _pause_all(leaders, ask)
     confirmed: dict[GroupId, Held | NoCut] = {}
 
     async def release(group: GroupId, end: Held) -> None:
@@ -83,28 +83,28 @@ async def cut(leaders: Mapping[GroupId, NodeId], ask: AskLeader) -> dict[GroupId
     return {group: end.index for group, end in ends.items()}
 
 
-async def _hold_all(
+async def _pause_all(
     leaders: Mapping[GroupId, NodeId], ask: AskLeader
 ) -> dict[GroupId, Held | NoCut]:
     held: dict[GroupId, Held | NoCut] = {}
 
-    async def hold_one(group: GroupId) -> None:
+    async def pause_one(group: GroupId) -> None:
         held[group] = await ask(HoldWrites(group, leaders[group]))
 
     async with trio.open_nursery() as nursery:
         for group in leaders:
-            nursery.start_soon(hold_one, group)
+            nursery.start_soon(pause_one, group)
     return held
 
 
 # -- on a leader ----------------------------------------------------------------------------------
 
 
-def hold(group: GroupActor[Any]) -> Held | NoCut:
+def pause_writes(group: GroupActor[Any]) -> Held | NoCut:
     """Stop appending to the log for a moment, and report where it ends."""
     if not group.is_leader:
         return NoCut("its leader has changed")
-    group.pause_writes(BACKUP_HOLD_SECONDS)
+    group.pause_writes(BACKUP_PAUSE_SECONDS)
     status = group.progress()
     return _with_groups(group, Held(status.term, status.last_index))
 
@@ -122,7 +122,7 @@ async def release(group: GroupActor[Any], term: int, index: int, seconds: float)
         return NoCut("its leader has changed")
     if not has_lasted:
         return NoCut(
-            f"its leader held back writes for {BACKUP_HOLD_SECONDS * 1000:g} ms, but not all other"
+            f"its leader held back writes for {BACKUP_PAUSE_SECONDS * 1000:g} ms, but not all other"
             " leaders answered in that time"
         )
     return _with_groups(group, Held(term, index))

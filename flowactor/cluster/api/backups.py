@@ -144,7 +144,7 @@ class BackupService:
             if group is None:
                 return NoCut("its leader has changed")
             if isinstance(body, HoldWrites):
-                return backup_cut.hold(group)
+                return backup_cut.pause_writes(group)
             return await backup_cut.release(group, body.term, body.index, seconds * _WORK_SHARE)
         raise Unavailable(
             f"node {body.node} did not answer for group {body.group} within {seconds:g} s"

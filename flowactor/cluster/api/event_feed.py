@@ -1,13 +1,13 @@
 """Merges the events of all groups into one stream for a client.
 
 Each group has its own log, so no single number can say how far a client has read. The client keeps
-a cursor for each group, called its *place*, and sends all of them with each request:
+a cursor for each group (``EventPlace``), and sends all of them with each request:
 
-1. The feed asks every group for the events after the client's place, without waiting.
+1. The feed asks every group for the events after the client's cursor, without waiting.
 2. If there are none, it asks them all to wait, and stops as soon as one has events.
-3. It merges the events by time, and returns them with the new places.
+3. It merges the events by time, and returns them with the new cursors.
 
-If a group does not answer in time, or its events do not fit into the reply, the client's place in
+If a group does not answer in time, or its events do not fit into the reply, the client's cursor in
 it stays the same. A later request gets those events, so none is lost.
 """
 
@@ -55,15 +55,15 @@ class EventFeed:
         self._ask: Final = ask
 
     async def follow(self, request: Request, asked: FollowEvents) -> Answer:
-        """Return the next events of all groups, and the places to continue from."""
+        """Return the next events of all groups, and the cursors to continue from."""
         deadline = trio.current_time() + asked.wait_ms / 1000
         answers = await self._ask_all(request, evolve(asked, wait_ms=0))
-        # ``from_now`` only asks for the current place in each group, so it does not wait.
+        # ``from_now`` only asks for the current cursor in each group, so it does not wait.
         while not asked.from_now and _must_wait(answers) and trio.current_time() < deadline:
             left_ms = int((deadline - trio.current_time()) * 1000)
             answers = await self._ask_all(request, evolve(asked, wait_ms=left_ms))
         if asked.from_now and answers.keys() != set(self._groups()):
-            # Without a place, a group would be followed from its beginning.
+            # Without a cursor, a group would be followed from its beginning.
             return rejection_of(Unavailable("a group of the cluster did not answer: retry later"))
         return _merged(asked, answers)
 
@@ -112,20 +112,20 @@ def _merged(asked: FollowEvents, answers: dict[GroupId, Answer]) -> Answer:
     followed = [answer for answer in answers.values() if isinstance(answer, FollowedEvents)]
     if rejected and (asked.from_now or not followed):
         return rejected[0]
-    places = {place.group: place for place in asked.places}
+    cursors = {cursor.group: cursor for cursor in asked.places}
     pages: list[tuple[EventView, ...]] = []
     bytes_left = PAGE_BYTES_MAX
     events_left = asked.limit
     for answer in sorted(followed, key=_first_stamp):
         bytes_left -= sum(map(event_bytes, answer.events))
         events_left -= len(answer.events)
-        # A group's page is taken whole or not at all, because its place refers to its end. The
+        # A group's page is taken whole or not at all, because its cursor refers to its end. The
         # first page with events is always taken, so that the client makes progress.
         if not any(pages) or (bytes_left >= 0 and events_left >= 0):
             pages.append(answer.events)
-            places.update((place.group, place) for place in answer.places)
+            cursors.update((cursor.group, cursor) for cursor in answer.places)
     events = merge(*pages, key=lambda event: event.stamp_ns)
-    return FollowedEvents(tuple(events), tuple(places[group] for group in sorted(places)))
+    return FollowedEvents(tuple(events), tuple(cursors[group] for group in sorted(cursors)))
 
 
 def _first_stamp(answer: FollowedEvents) -> int:

@@ -46,7 +46,7 @@ class TrackedCalls:
         """Record that the group has applied the report."""
         self._recorder.reported(self._group)
 
-    def holds_back(self, run_id: RunId) -> bool:
+    def must_wait(self, run_id: RunId) -> bool:
         """True if workflow code of the run may have killed an earlier process, and the group does
         not know it yet. If the code ran now, it might kill this process, too, before the report.
         """

@@ -43,11 +43,11 @@ class SuspectReports:
         """
         for suspect in list(self.waiting):
             run = machine.runs.get(suspect.run_id)
-            place = "" if run is None else call_sites.described(self._site(run, suspect))
-            if place or not self._calls.suspects:
+            location = "" if run is None else call_sites.described(self._site(run, suspect))
+            if location or not self._calls.suspects:
                 self.waiting.remove(suspect)
                 workflow_id = "" if run is None else run.workflow_id
-                self._observer(RunSuspected(suspect.run_id, suspect.step, workflow_id, place))
+                self._observer(RunSuspected(suspect.run_id, suspect.step, workflow_id, location))
 
     def _site(self, run: RunState, suspect: Suspect) -> str:
         """Return the source location of the suspected step or workflow, or "" if it is unknown."""

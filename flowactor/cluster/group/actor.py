@@ -561,7 +561,7 @@ class GroupActor(Generic[M]):
             if self._next.paused_until_ns and self._next.pauses(batch):
                 return
             if has_backlog:
-                self._next.hold(batch)
+                self._next.defer(batch)
             elif batch.operations or batch.forwarded or self._next.is_holding:
                 self._next.exchange(batch, self.applied)
             operations = batch.operations + batch.forwarded
@@ -672,7 +672,7 @@ class GroupActor(Generic[M]):
         """Apply committed entries. Return the peers that should learn of this commit at once,
         because they wait for a reply or now have work to do.
         """
-        peers_to_tell: dict[NodeId, None] = {}
+        peers_to_notify: dict[NodeId, None] = {}
         for entry in entries:
             if entry.index != self.applied + 1:
                 raise AssertionError("entries are applied in order, each once")
@@ -688,12 +688,12 @@ class GroupActor(Generic[M]):
                     self._unwritten_notices += len(outcome.notices)
                     if self.is_leader and self.status.peers:
                         busy = nodes_with_work(self.machine, outcome.notices, self.leader)
-                        peers_to_tell.update(dict.fromkeys(busy))
+                        peers_to_notify.update(dict.fromkeys(busy))
             self.applied = entry.index
             if len(entry.data) >= LARGE_BYTES_MIN or self._large:
                 self._applied_large(entry)
             for sender in self._next.applied(entry.index):
-                peers_to_tell[sender] = None
+                peers_to_notify[sender] = None
         if self._unwritten_notices > NOTICES_UNWRITTEN_MAX:
             self.hand_over_rows()
         self._reads.applied(self.applied)
@@ -701,7 +701,7 @@ class GroupActor(Generic[M]):
         if not self.is_leader or self.clock.now_ns() < self.machine.clock_ns:
             self.clock.follow_entry(self.applied, self.machine.clock_ns)
         self._callbacks.progressed()
-        return tuple(peers_to_tell)
+        return tuple(peers_to_notify)
 
     def _applied_large(self, entry: Entry) -> None:
         """Update the limits on large operations, and flush early if many bytes are only in

@@ -91,7 +91,7 @@ class NextEntry:
         self.is_holding = bool(self._bytes)
         return True
 
-    def hold(self, batch: BatchInput) -> None:
+    def defer(self, batch: BatchInput) -> None:
         """Take the operations out of ``batch``, because a backlog goes first."""
         self._take(batch)
         self.is_holding = bool(self._bytes)
@@ -134,7 +134,7 @@ class NextEntry:
         entry is applied. A node applies all committed entries in one pass, so releasing more would
         stall it.
         """
-        self.hold(batch)
+        self.defer(batch)
         if applied >= self._last_index:
             # Own and forwarded operations get half each, plus whatever the others leave unused.
             held = self._held

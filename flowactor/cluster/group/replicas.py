@@ -417,7 +417,7 @@ class Replicas:
     async def _forget(self, group: GroupId) -> object:
         """Delete the log of a group and return the outcome."""
         dropped: Promise[object] = Promise()
-        self.writer.drop(group, lambda outcome: _tell(dropped, outcome))
+        self.writer.drop(group, lambda outcome: _report_outcome(dropped, outcome))
         return await dropped.wait()
 
     def hand_over_rows(self) -> None:
@@ -440,7 +440,7 @@ class Replicas:
                 closing.callback(replica.states.current.cancel_conversion)
 
 
-def _tell(promise: Promise[object], outcome: object) -> None:
+def _report_outcome(promise: Promise[object], outcome: object) -> None:
     promise.set(outcome)
 
 

@@ -1,1 +1,1 @@
-"""The other nodes: connections, failure detector, wall clocks, and marks of data directories."""
+"""The other nodes: connections, failure detector, wall clocks, and versions of data directories."""

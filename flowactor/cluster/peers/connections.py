@@ -14,7 +14,7 @@ to keep. The usual rules for that lose messages or flap.
 listener cannot replace a dead connection until the other side notices, which TCP's user timeout
 bounds.
 
-A *mark* is a counter in a node's data directory, by which peers recognize an old copy of it.
+A *version* is a counter in a node's data directory, by which peers recognize an old copy of it.
 ``TakenOut`` is a peer's answer that this node was removed, or has such a copy.
 """
 
@@ -33,7 +33,7 @@ from flowactor.codec.records import encode, join
 from flowactor.concurrency import TURN, Promise
 from flowactor.errors import InvalidInput, Refused, Unavailable, WorldError
 from flowactor.identity import NodeId
-from flowactor.levels import DISK_MARKS
+from flowactor.levels import DIRECTORY_VERSIONS
 from flowactor.limits import (
     BEAT_SECONDS,
     CONNECT_TIMEOUT_SECONDS,
@@ -123,7 +123,7 @@ class PeerConnections:
         refusal: returns why the sender of a hello must be refused, or None.
         on_greeted: called when both sides have accepted each other.
         on_removed: called with the reported state if a peer says that this node was removed.
-        on_marks: handles marks of data directories.
+        on_versions: handles versions of data directories.
         observer: receives events about connections.
         on_receiving: called once per tick while a large frame from a peer is arriving.
     """
@@ -141,7 +141,7 @@ class PeerConnections:
         refusal: Callable[[Hello], str | None],
         on_greeted: Callable[[Hello], None],
         on_removed: Callable[[str], None],
-        on_marks: Callable[[Marked], None],
+        on_versions: Callable[[Marked], None],
         observer: Observer,
         on_receiving: Callable[[NodeId], None] = lambda _: None,
     ) -> None:
@@ -156,7 +156,7 @@ class PeerConnections:
         self._refusal: Final = refusal
         self._on_greeted: Final = on_greeted
         self._on_removed: Final = on_removed
-        self._on_marks: Final = on_marks
+        self._on_versions: Final = on_versions
         self._observer: Final = observer
         self._links: Final[dict[NodeId, PeerConnection]] = {}
         # The arguments of ``open``. Until it is called, no peer is dialled.
@@ -183,12 +183,14 @@ class PeerConnections:
             else:
                 link.outbox.put(self._last_encoded)
 
-    def send_marks(self, marked: Marked, to: Container[NodeId] | None = None) -> None:
-        """Send marks to these peers or to all, if they are connected and support them."""
-        encoded = encode(marked)
+    def send_versions(self, message: Marked, to: Container[NodeId] | None = None) -> None:
+        """Send directory versions to these peers or to all, if they are connected and support
+        them.
+        """
+        encoded = encode(message)
         for link in self._links.values():
             is_chosen = to is None or link.peer in to
-            if is_chosen and link.connection is not None and link.level >= DISK_MARKS:
+            if is_chosen and link.connection is not None and link.level >= DIRECTORY_VERSIONS:
                 link.outbox.put(encoded)
 
     def connected(self, peer: NodeId) -> bool:
@@ -400,11 +402,11 @@ class PeerConnections:
             connection, theirs = await dial_and_greet(self._transport, link.address, hello, accept)
         except TakenOut as error:
             self._on_removed(error.state)
-            # The peer suspects an old copy of this node's directory (``disk_marks``). Older
+            # The peer suspects an old copy of this node's directory (``directory_versions``). Older
             # versions state that as certain, although the hello may only have been delayed.
             if error.state.startswith(OLD_COPY):
-                mark = error.state.removeprefix(OLD_COPY)
-                raise Unavailable(outdated_hello(self._node, mark)) from None
+                version = error.state.removeprefix(OLD_COPY)
+                raise Unavailable(outdated_hello(self._node, version)) from None
             raise
         except OtherCluster as error:
             if error.theirs.cluster != link.other_cluster:
@@ -503,7 +505,7 @@ class PeerConnections:
                 if wall_ns:
                     self._clocks.on_reading(link.peer, wall_ns)
             case Marked():
-                self._on_marks(envelope)
+                self._on_versions(envelope)
             case _:
                 self._receive(link.peer, envelope)
 

@@ -217,8 +217,8 @@ class EarlierValues:
         """
         newest_first = list[CandidateValue]()
         bytes_left = _SCAN_BYTES_MAX
-        places = [(number, row, value) for number, row in rows for value in _large_values(row)]
-        for number, whole, value in reversed(places[-CANDIDATES_MAX:]):
+        locations = [(number, row, value) for number, row in rows for value in _large_values(row)]
+        for number, whole, value in reversed(locations[-CANDIDATES_MAX:]):
             size = plain_size(value)
             try:
                 samples = self._sampled.get(_hint(value))
@@ -360,9 +360,9 @@ class EarlierValues:
             parts = [sealer.seal(value)]
         new = _sealed_from(parts, similar, pieces, own_row, may_copy=outlives)
         samples = self._sampled[_hint(new.stored)] = samples_of(value)
-        place = (own_row, 0, len(new.stored))
+        location = (own_row, 0, len(new.stored))
         return new._replace(
-            candidate=CandidateValue(*place, len(value), samples, is_delta(new.stored))
+            candidate=CandidateValue(*location, len(value), samples, is_delta(new.stored))
         )
 
 
@@ -429,8 +429,8 @@ def _without_shared(
             if row == ~index:
                 unshared += value.own[start : start + size]
             else:
-                place = (row, start) if row > 0 else (SAME_ROW, starts[~row] + start)
-                shared.append(SharedValue(len(unshared), *place, size))
+                location = (row, start) if row > 0 else (SAME_ROW, starts[~row] + start)
+                shared.append(SharedValue(len(unshared), *location, size))
     return tuple(shared), bytes(unshared) + encoded[consumed:]
 
 

@@ -30,7 +30,7 @@ up on it. If the node owns the run, it parks it, where people can see it; other 
 are not affected. If it only follows the run, it tries again when it becomes the owner. A broken
 invariant (``AssertionError``) does stop the node, as nothing it did afterwards could be trusted.
 
-``_calls.holds_back`` is true for a run whose code may have killed an earlier process, until the
+``_calls.must_wait`` is true for a run whose code may have killed an earlier process, until the
 group has learned of that. Such a run must not get an actor yet, or it could kill this process
 before the report.
 
@@ -441,7 +441,7 @@ class RunActors:
     def _adopt(self, run_ids: Iterable[RunId]) -> None:
         """Start the actors of open runs that have work, and let the others sleep."""
         for run_id in sorted(run_ids):
-            if self._has_work(run_id) and not self._calls.holds_back(run_id):
+            if self._has_work(run_id) and not self._calls.must_wait(run_id):
                 self._start_actor(run_id)
             elif self._is_queued(run_id):
                 self._dropped.add(run_id)
@@ -453,7 +453,7 @@ class RunActors:
         work itself.
         """
         has_no_actor = run_id in self._sleeping or run_id in self._dropped or run_id in self._young
-        if has_no_actor and not self._calls.holds_back(run_id):
+        if has_no_actor and not self._calls.must_wait(run_id):
             self._forget(run_id)
             self._start_actor(run_id)
 
@@ -471,7 +471,7 @@ class RunActors:
 
     def _hold_changed(self, run_id: RunId) -> None:
         """React to a change of the run's *hold*, such as a pause or a wait in a queue."""
-        if run_id in self._dropped and not self._calls.holds_back(run_id):
+        if run_id in self._dropped and not self._calls.must_wait(run_id):
             self._forget(run_id)
             self._opened(run_id)  # a run is young from its admission on
         self._tell(run_id, notices.StepsDue(run_id, ()))
@@ -513,7 +513,7 @@ class RunActors:
         is_keyed_elsewhere = run and run.version == ACTOR_VERSION and run.owner != self._node
         if run is not None and is_keyed_elsewhere and not run.has_mismatch:
             self._dropped.add(run_id)  # keyed actors have no standbys
-        elif run is not None and self._calls.holds_back(run_id):
+        elif run is not None and self._calls.must_wait(run_id):
             self._sleeping[run_id] = None  # a restart applies the entry that opened it once more
         elif run is not None:  # otherwise the same log entry closed it
             self._turns.add(self._create_actor(run_id), self._actor_ended)

@@ -332,7 +332,7 @@ class CellSearch:
         return self.page(None, most), True
 
     def page(self, after: ListPlace | None, limit: int, last_id: str = "") -> list[Key]:
-        """Return the first ``limit`` matches after a place, and perhaps more, in any order. A list
+        """Return the first ``limit`` matches after a cursor, and perhaps more, in any order. A list
         by id may leave out the ids after ``last_id``.
         """
         if self._criteria.id_prefix:
@@ -364,18 +364,22 @@ class CellSearch:
         """
         # These values override ``_values`` for one query. In ``_PREFIX``, ``from_id`` is the lower
         # bound of the ids, and ``prefix`` gives only the upper bound.
-        place: dict[str, Any] = {"prefix": last_prefix}
+        cursor: dict[str, Any] = {"prefix": last_prefix}
         is_later = "TRUE"
         if after is not None:
-            place |= {"at_ns": after.started_ns, "at_id": after.workflow_id, "at_run": after.run_id}
-            place["from_id"] = max(self._criteria.id_prefix, after.workflow_id)
+            cursor |= {
+                "at_ns": after.started_ns,
+                "at_id": after.workflow_id,
+                "at_run": after.run_id,
+            }
+            cursor["from_id"] = max(self._criteria.id_prefix, after.workflow_id)
             is_later = f"(workflow_id != :at_id OR {_AFTER})"
         if self._short is not None and self._short.table != BY_ID:
             rows = f"({self._matches()}) CROSS JOIN {BY_START} USING (started_ns, run_id)"
             sql = f"SELECT started_ns, run_id FROM {rows} WHERE {_IN_CELL} AND {is_later}"
         else:
             sql = self._looked_up(_Source(BY_ID, _IN_CELL), is_later)
-        return self._keys(f"{sql} ORDER BY workflow_id, started_ns DESC, run_id", limit, **place)
+        return self._keys(f"{sql} ORDER BY workflow_id, started_ns DESC, run_id", limit, **cursor)
 
     def _keys(self, matches: str, most: int, **values: Any) -> list[Key]:
         """Run a query, and return the sort keys of its first ``most`` matches. They are fetched as

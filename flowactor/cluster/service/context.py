@@ -105,7 +105,7 @@ HOPS_MAX: Final = 2
 """How often a request may be relayed: to a node with the group, and then to one with the code."""
 
 ADMITTED: Final[ContextVar[tuple[Window, object] | None]] = ContextVar("admitted", default=None)
-"""The place of the current request among the node's small changes, if it has one. The request
+"""The slot of the current request among the node's small changes, if it has one. The request
 gives it up once it is committed, because it may then wait for a run or a queue.
 """
 

@@ -26,7 +26,7 @@ from flowactor.cluster.service.context import (
 )
 from flowactor.errors import Unavailable
 from flowactor.levels import SEALED_VALUES
-from flowactor.machine.values.record_values import holds_values
+from flowactor.machine.values.record_values import contains_values
 from flowactor.protocol.requests import Answer, Body, ClusterRequest, Read, Request
 
 HANDLERS: Final = handler_table(
@@ -95,7 +95,7 @@ class GroupService:
                 answer = await handler(context, request, body)
                 # Stored values may be encrypted or compressed. Convert them to the form that this
                 # caller may see.
-                if holds_values(type(answer)):
+                if contains_values(type(answer)):
                     return await context.revealed(request, answer)
                 return answer
             finally:

@@ -460,8 +460,8 @@ class _Found:
         self._count(cell, len(keys) if are_all or exceeds_budget else search.count(self._left + 1))
         has_page = are_all or (are_first and after is None)
         if has_page:
-            place = None if after is None else self._asked.criteria.order(after)
-            self.keys.extend(key for key in keys if place is None or key > place)
+            cursor = None if after is None else self._asked.criteria.order(after)
+            self.keys.extend(key for key in keys if cursor is None or key > cursor)
         return has_page
 
     def _count(self, cell: Cell, found: int) -> None:

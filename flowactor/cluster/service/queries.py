@@ -5,8 +5,8 @@ everything that was acknowledged before the request. Following events needs no p
 that finds no new events sleeps until the next flush.
 
 One history row can hold many events. A cursor within a run is ``(number, offset)``: the last row
-that was read completely, and how much of the next one was read. A cursor across runs, a *place*, is
-``(log index, ordinal)``, where the ordinal counts the events of one log entry.
+that was read completely, and how much of the next one was read. A cursor across runs
+(``EventPlace``) is ``(log index, ordinal)``, where the ordinal counts the events of one log entry.
 
 ``Reveal`` decrypts the values that the caller may see. A group's *level* is the feature level that
 all its nodes support. Newer fields of a view stay empty below their level, because an older node
@@ -422,43 +422,43 @@ class RunQueries:
             raise NotFound(f"run {summary.workflow_id} has just been deleted")
 
     async def follow(self, asked: FollowEvents, reveal: Reveal) -> FollowedEvents:
-        """Return the events of all runs of this group after a place, in log order. Waits for the
+        """Return the events of all runs of this group after a cursor, in log order. Waits for the
         first one.
         """
         deadline = trio.current_time() + asked.wait_ms / 1000
-        known = {place.group: (place.index, place.ordinal) for place in asked.places}
-        place = known.get(self._group.group, (0, 0))
+        known = {cursor.group: (cursor.index, cursor.ordinal) for cursor in asked.places}
+        cursor = known.get(self._group.group, (0, 0))
         if asked.from_now:
             await self._flushed()
-            place = (self._states.current.applied_index, _ORDINAL_MAX)
+            cursor = (self._states.current.applied_index, _ORDINAL_MAX)
         while True:
             page = _Page(asked.limit, reveal)
-            place = await self._fill(page, place)
+            cursor = await self._fill(page, cursor)
             if page.events or asked.from_now or trio.current_time() >= deadline:
-                return FollowedEvents(page.events, (EventPlace(self._group.group, *place),))
+                return FollowedEvents(page.events, (EventPlace(self._group.group, *cursor),))
             with trio.move_on_at(deadline):
                 await self._group.next_flush()
 
-    async def _fill(self, page: "_Page", place: tuple[int, int]) -> tuple[int, int]:
-        """Fill the page with the events after ``place``. Return the place to continue from: it may
-        advance without any event, as not every row has one to show.
+    async def _fill(self, page: "_Page", cursor: tuple[int, int]) -> tuple[int, int]:
+        """Fill the page with the events after ``cursor``. Return the cursor to continue from: it
+        may advance without any event, as not every row has one to show.
         """
         is_last = False
         while not is_last:
-            rows = self._rows(_FOLLOW_SQL, *place)
+            rows = self._rows(_FOLLOW_SQL, *cursor)
             for row in rows:
-                log_index, ordinal = place
+                log_index, ordinal = cursor
                 # How many ordinals of this row the caller has already passed. It may be negative.
                 seen = ordinal + 1 - row.ordinal if row.log_index == log_index else 0
                 for event in self._events_from(row, seen, page.reveal):
                     if not page.add(event):
-                        return place
-                    place = (event.index, event.ordinal)
-                place = max(place, (row.log_index, row.ordinal))
+                        return cursor
+                    cursor = (event.index, event.ordinal)
+                cursor = max(cursor, (row.log_index, row.ordinal))
             is_last = len(rows) < _ROWS_READ
             if not is_last:
                 await trio.lowlevel.checkpoint()
-        return place
+        return cursor
 
     def _rows(self, sql: str, *parameters: str | int) -> list[HistoryRow]:
         rows = self._states.current.select(sql, (*parameters, _ROWS_READ))
@@ -510,5 +510,5 @@ class _Page:
         return EventPage(self.events, number, offset)
 
     def reversed(self) -> EventPage:
-        """Return a page whose events were added newest first. It has no place to continue from."""
+        """Return a page whose events were added newest first. It has no cursor to continue from."""
         return EventPage(tuple(reversed(self._events)), 0, 0)

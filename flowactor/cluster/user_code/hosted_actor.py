@@ -118,10 +118,10 @@ class _HostedActor(HostedRun):
         consumed, commands = yield from actor.activate_in_slices(
             now_ns, request.consumed, self._events(request), request.level
         )
-        place = (ticket.run_id, ticket.epoch, ticket.position)
+        header = (ticket.run_id, ticket.epoch, ticket.position)
         # The Python version is recorded only once all nodes of the group know that field.
         python = PYTHON if request.level >= RECORDED_READINGS else 0
-        advance = Advance(*place, now_ns, consumed, commands, python=python)
+        advance = Advance(*header, now_ns, consumed, commands, python=python)
         advance = self._searchable(advance, request.level)
         calls = self._calls(each.step for each in commands if isinstance(each, ScheduleStep))
         return Activated(*self.recorded(advance), calls, actor.unfinished, None)

@@ -202,7 +202,7 @@ class CodeWatch:
         self._observer: Final = observer
         self._displace: Final = displace
         self._threads: Final[dict[Watched, None]] = {}  # an ordered set, oldest first
-        self._places: Final[set[str]] = set()  # the source lines that were reported as blocking
+        self._locations: Final[set[str]] = set()  # the source lines that were reported as blocking
         self._stirred: trio.Event | None = None  # wakes ``run`` from its rest
         self._has_work = False  # work was submitted since the last look
         # The tasks that were interrupted to make room, each with the function that retries it.
@@ -300,13 +300,13 @@ class CodeWatch:
         """Interrupt the code if it is blocked, or at a line where other code was. Return True if
         so. Without the second rule, each run of a faulty workflow would delay all others.
         """
-        place = _place_of(thread)
-        if place is None or (stall.spent_ns < _BLOCKED_NS and place not in self._places):
+        location = _location_of(thread)
+        if location is None or (stall.spent_ns < _BLOCKED_NS and location not in self._locations):
             return False
         if not self._abandon(thread, stall, task):
             return False
         advice = _advice_for(thread)
-        reason = f"{place} did not await anything, while other code kept the node busy. {advice}"
+        reason = f"{location} did not await anything, while other code kept the node busy. {advice}"
         if (retry := task.postpone(item, reason)) is not None:
             self._postponed.append((task, retry))
         _interrupt(thread.thread)
@@ -348,23 +348,23 @@ class CodeWatch:
         is_over = spent_ns >= limit_ns or used_ns >= self._cpu_ns or task.is_closed
         if stall.is_reported and not is_over:
             return
-        place = _place_of(thread)
+        location = _location_of(thread)
         seconds = round(spent_ns / NANOSECONDS, 1)
-        if place is None:
+        if location is None:
             return
         if not stall.is_reported:
             stall.is_reported = True
-            if place not in self._places:
-                self._places.add(place)
-                self._observer(WorkflowBlocked(RunId(task.run_id), place, seconds))
+            if location not in self._locations:
+                self._locations.add(location)
+                self._observer(WorkflowBlocked(RunId(task.run_id), location, seconds))
         if is_over and self._abandon(thread, stall, task):
             task.give_up(
-                item, f"{place} did not await anything for {seconds:g} s. {_advice_for(thread)}"
+                item, f"{location} did not await anything for {seconds:g} s. {_advice_for(thread)}"
             )
             _interrupt(thread.thread)
 
 
-def _place_of(thread: Watched) -> str | None:
+def _location_of(thread: Watched) -> str | None:
     """File and line of the user's code in a thread, or None if the thread has ended."""
     frame = current_frames().get(thread.thread.ident or 0)
     return None if frame is None else user_line(frame)

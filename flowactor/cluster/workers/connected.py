@@ -592,8 +592,8 @@ class WorkerPool:
                 raise MalformedDataError("the time of a log line is out of range")
             level = line.level if line.level in _LOG_LEVELS else "info"
             text = shortened(line.text, LOG_LINE_BYTES_MAX)
-            place = partial(LogLine, line.time_us * 1000, self._logs.node)
-            kept = place(level, info.name, info.attempt, text)
+            make_line = partial(LogLine, line.time_us * 1000, self._logs.node)
+            kept = make_line(level, info.name, info.attempt, text)
             self._logs.add(info.run_id, info.workflow_type, kept, info)
 
 

@@ -1,4 +1,4 @@
-"""Finds the places where two decoded values differ, and validates the names of such places.
+"""Finds the locations where two decoded values differ, and validates the names of such locations.
 
 A *path* names a part of a value, such as ``("lines", "label")``. It consists of field names and
 dict keys, and ``*`` stands for every key. It has no indexes, so it applies to each item of a list.
@@ -49,7 +49,7 @@ _LISTS: Final = (list, tuple, deque)
 _DICTS: Final = (dict, defaultdict)
 
 
-class Place(NamedTuple):
+class ValueLocation(NamedTuple):
     """A part of a value.
 
     Attributes:
@@ -61,15 +61,15 @@ class Place(NamedTuple):
     text: str
     has_key: bool = False
 
-    def field(self, name: str) -> "Place":
-        return Place((*self.path, name), f"{self.text}.{name}", self.has_key)
+    def field(self, name: str) -> "ValueLocation":
+        return ValueLocation((*self.path, name), f"{self.text}.{name}", self.has_key)
 
-    def item(self, number: int) -> "Place":
-        return Place(self.path, f"{self.text}[{number}]", self.has_key)
+    def item(self, number: int) -> "ValueLocation":
+        return ValueLocation(self.path, f"{self.text}[{number}]", self.has_key)
 
-    def key(self, key: object) -> "Place":
+    def key(self, key: object) -> "ValueLocation":
         name = key if type(key) is str and key and "." not in key else _EVERY_KEY
-        return Place((*self.path, name), f"{self.text}[{key!r:.60}]", has_key=True)
+        return ValueLocation((*self.path, name), f"{self.text}[{key!r:.60}]", has_key=True)
 
     def is_within(self, path: Path) -> bool:
         pairs = zip(path, self.path, strict=False)
@@ -77,45 +77,49 @@ class Place(NamedTuple):
 
 
 class Difference(NamedTuple):
-    """The two values at a place. With ``is_length``, they are the lengths of a list."""
+    """The two values at a location. With ``is_length``, they are the lengths of a list."""
 
-    place: Place
+    location: ValueLocation
     old: Any
     new: Any
     is_length: bool = False
 
 
-def differences(old: Any, new: Any, place: Place, new_fields: NewFields) -> Iterator[Difference]:
+def differences(
+    old: Any, new: Any, location: ValueLocation, new_fields: NewFields
+) -> Iterator[Difference]:
     """Yield the innermost parts in which two values differ."""
     kind = type(old)
     if old is new:
         return
     if kind is not type(new):
-        yield Difference(place, old, new)
+        yield Difference(location, old, new)
     elif kind in _ATOMS:
         if old != new:
-            yield Difference(place, old, new)
+            yield Difference(location, old, new)
     elif kind in _LISTS:
         if len(old) != len(new):
-            yield Difference(place, len(old), len(new), is_length=True)
+            yield Difference(location, len(old), len(new), is_length=True)
         for number, (before, after) in enumerate(zip(old, new, strict=False)):
-            yield from differences(before, after, place.item(number), new_fields)
+            yield from differences(before, after, location.item(number), new_fields)
     elif kind in _DICTS:
         old_keys = {key: key for key in old}
         for key, after in new.items():
             # Python considers keys such as 1 and True equal.
             is_shared = key in old and _is_identical(old_keys[key], key)
             before = old[key] if is_shared else ABSENT
-            yield from differences(before, after, place.key(key), new_fields)
-        yield from (Difference(place.key(key), old[key], ABSENT) for key in old if key not in new)
+            yield from differences(before, after, location.key(key), new_fields)
+        yield from (
+            Difference(location.key(key), old[key], ABSENT) for key in old if key not in new
+        )
     elif _has_fields(kind):
-        yield from _field_differences(old, new, place, new_fields)
+        yield from _field_differences(old, new, location, new_fields)
     elif not _is_identical(old, new):
-        yield Difference(place, old, new)
+        yield Difference(location, old, new)
 
 
 def _field_differences(
-    old: Any, new: Any, place: Place, new_fields: NewFields
+    old: Any, new: Any, location: ValueLocation, new_fields: NewFields
 ) -> Iterator[Difference]:
     """Compare two objects of one class. In a model, it also matters whether a field was set,
     because ``exclude_unset`` reveals that. The recorded code could not have set a new field.
@@ -128,7 +132,7 @@ def _field_differences(
         before, after = old_fields.get(name, ABSENT), fields.get(name, ABSENT)
         if name in set_in_one and name not in extra and (cls, name) not in new_fields:
             before, after = (before, UNSET) if name in old.model_fields_set else (UNSET, after)
-        inner = place.key(name) if name in extra else place.field(name)
+        inner = location.key(name) if name in extra else location.field(name)
         yield from differences(before, after, inner, new_fields)
 
 

@@ -19,7 +19,7 @@ _MODEL_PARTS: Final = 4
 
 
 def with_new_fields_unset(data: bytes, other: bytes) -> bytes:
-    """The payload ``data``, in which a field does not count as set if the model at the same place
+    """The payload ``data``, in which a field does not count as set if the model at the same path
     in ``other`` lacks it. All values stay as they are.
 
     Raises:

@@ -88,16 +88,16 @@ class Parameters:
         """Pair the parameters that are gone with the new ones in their place. If there are more new
         ones, the parameters without a default must be the renamed ones.
 
-        A parameter's place is the nearest unchanged parameter before it. From ``(order, address)``
-        to ``(order, destination, note="")``, the other three all follow ``order``. As ``note`` has
-        a default, the result is ``{"address": "destination"}``.
+        A parameter's position is the nearest unchanged parameter before it. From
+        ``(order, address)`` to ``(order, destination, note="")``, the other three all follow
+        ``order``. As ``note`` has a default, the result is ``{"address": "destination"}``.
         """
         old = [match.renamed.get(name, name) for name in stored.current]
         unchanged = set(old).intersection(self._current)
-        places = _by_predecessor(self._current, unchanged, match.new)
+        new_by_predecessor = _by_predecessor(self._current, unchanged, match.new)
         new_names = dict[str, str]()
         for predecessor, gone in _by_predecessor(old, unchanged, match.gone).items():
-            new = places.get(predecessor, [])
+            new = new_by_predecessor.get(predecessor, [])
             if len(new) > len(gone):
                 new = [name for name in new if name not in self.optional]
             if len(new) == len(gone):

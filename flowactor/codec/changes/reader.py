@@ -224,7 +224,7 @@ def argument_types(types: StoredTypes) -> list[Any]:
 
 
 def stored_arguments(items: list[Any], types: StoredTypes) -> list[Any]:
-    """Wrap each argument for ``read_changed``, except for the marks of omitted arguments."""
+    """Wrap each argument for ``read_changed``, except for the markers of omitted arguments."""
     reading = Reading(types)  # shared, because a field may move from one argument to another
     return [
         item
@@ -753,11 +753,13 @@ class _Part:
         }
 
     def _field(self, plain: Any, old: Any, keeps_type: bool) -> Any:
-        """Like ``_part``, but preserve the mark on a model's field that does not match its hint."""
+        """Like ``_part``, but preserve the marker on a model's field that does not match its
+        hint.
+        """
         if not (is_annotated(plain) and plain.value[0] == UNDECLARED):
             return self._part(plain, old, keeps_type)
-        # Item 2 of the mark is the field's value. It may hold the plain values of enums, in a model
-        # with ``use_enum_values``.
+        # Item 2 of the marker is the field's value. It may hold the plain values of enums, in a
+        # model with ``use_enum_values``.
         inner = self._part(plain.value[2], old, keeps_type=False)
         return annotated(UNDECLARED, NO_FIRST_FORM, inner)
 
@@ -794,12 +796,14 @@ class _Part:
         others, *more = parts
         # A ``cattrs.override`` may store a field under another key. Compare the real names, and
         # then restore the keys that cattrs expects.
-        marks = cattrs_overrides(cls) if self.rest is None else {}
-        names = {mark.rename: name for name, mark in marks.items() if mark.rename}
+        overrides = cattrs_overrides(cls) if self.rest is None else {}
+        names = {override.rename: name for name, override in overrides.items() if override.rename}
         given = {names.get(key, key): item for key, item in {**first, **others}.items()}
         fields = self._fields(given, hint, keeps_types=not is_model(cls))
-        if marks:
-            fields = dict(_overridden(name, item, marks.get(name)) for name, item in fields.items())
+        if overrides:
+            fields = dict(
+                _overridden(name, item, overrides.get(name)) for name, item in fields.items()
+            )
         if self.rest is None or is_model(cls):
             is_other_class = self.name and not same_name(self.name, type_name(cls))
             return CBORTag(OBJECT_TAG, (self.name, fields)) if is_other_class else fields
@@ -851,13 +855,13 @@ def _values(cls: Any) -> list[Any]:
     return [member.value for member in cls]
 
 
-def _overridden(name: str, item: Any, mark: Any) -> tuple[str, Any]:
+def _overridden(name: str, item: Any, override: Any) -> tuple[str, Any]:
     """The key and the value of a field in the form that its ``cattrs.override`` expects."""
-    if mark is None:
+    if override is None:
         return name, item
-    if mark.struct_hook and type(item) is Stored:
+    if override.struct_hook and type(item) is Stored:
         item = item.plain  # the user's hook expects a wire form
-    return mark.rename or name, item
+    return override.rename or name, item
 
 
 def _as_dict(plain: Any) -> dict[Any, Any]:

@@ -228,7 +228,7 @@ def from_api_json(value: Any, hint: Any, where: str, path: str = "$") -> Any:
         value: the parsed JSON.
         hint: its type.
         where: describes the call in error messages.
-        path: the place of the value in that call.
+        path: the location of the value in that call.
 
     Raises:
         InvalidInput: it does not match the type. The message has the path of the field.
@@ -522,5 +522,9 @@ def _is_special(cls: type) -> bool:
 
 def _is_strict(cls: Any) -> bool:
     """In strict mode, Pydantic would not take a string for a date, or a list for a tuple."""
-    marks = (mark for field in declared_fields(cls).values() for mark in field.metadata)
-    return bool(cls.model_config.get("strict")) or any(getattr(x, "strict", False) for x in marks)
+    constraints = (
+        constraint for field in declared_fields(cls).values() for constraint in field.metadata
+    )
+    return bool(cls.model_config.get("strict")) or any(
+        getattr(x, "strict", False) for x in constraints
+    )

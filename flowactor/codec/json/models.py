@@ -64,7 +64,7 @@ def _fields_in_own_form(cls: Any, _converters: int) -> frozenset[str]:
     names = set()
     for name, field in fields.items():
         has_serializer = name in serialized or any(
-            type(mark).__name__ in _SERIALIZERS for mark in _marks_of(field)
+            type(annotation).__name__ in _SERIALIZERS for annotation in _metadata_of(field)
         )
         if has_serializer:
             continue
@@ -78,7 +78,7 @@ def _fields_in_own_form(cls: Any, _converters: int) -> frozenset[str]:
     return frozenset(names)
 
 
-def _marks_of(field: Any) -> Iterator[Any]:
+def _metadata_of(field: Any) -> Iterator[Any]:
     """The metadata of a field, and of every ``Annotated`` in its type."""
     yield from field.metadata
     waiting = [field.annotation]

@@ -206,8 +206,8 @@ class _Walk:
         if any(hint is outer for outer in self.above):
             return {}
         found = attrs.evolve(self, above=(*self.above, hint))._of_bare(bare(hint))  # noqa: SLF001
-        marks = hint.__metadata__ if typing.get_origin(hint) is typing.Annotated else ()
-        return _constrained(found, marks) if self.is_validated else found
+        constraints = hint.__metadata__ if typing.get_origin(hint) is typing.Annotated else ()
+        return _constrained(found, constraints) if self.is_validated else found
 
     def _of_bare(self, hint: Any) -> Schema:
         """The schema of a hint from which wrappers such as ``Annotated`` have been removed."""
@@ -407,19 +407,19 @@ def _constant_defaults(cls: Any) -> dict[str, Any]:
     }
 
 
-def _constrained(schema: Schema, marks: Collection[Any]) -> Schema:
+def _constrained(schema: Schema, constraints: Collection[Any]) -> Schema:
     """Add the constraints of a Pydantic field, such as ``Field(gt=0)``."""
-    if marks and "anyOf" in schema:
-        return schema | {"anyOf": [_constrained(choice, marks) for choice in schema["anyOf"]]}
+    if constraints and "anyOf" in schema:
+        return schema | {"anyOf": [_constrained(choice, constraints) for choice in schema["anyOf"]]}
     kind = schema.get("type", "")
     if "contentEncoding" in schema:  # the length of bytes is not the length of their text
         return schema
     schema = dict(schema)
-    for mark in marks:
-        schema = _constrained(schema, getattr(mark, "metadata", ()))
+    for constraint in constraints:
+        schema = _constrained(schema, getattr(constraint, "metadata", ()))
         json_type = kind if type(kind) is str else kind[0]  # as in ``["number", "null"]``
         for name, keyword in _CONSTRAINTS.get(json_type, {}).items():
-            if type(value := getattr(mark, name, None)) in (int, float, str):
+            if type(value := getattr(constraint, name, None)) in (int, float, str):
                 schema[keyword] = value
     return schema
 

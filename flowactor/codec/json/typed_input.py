@@ -13,7 +13,7 @@ from attrs import frozen
 from flowactor.codec.json.api import decode_api_json
 from flowactor.codec.json.schema import Schema, Schemas
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.payloads.types import TypeMismatch, is_typed_dict, type_name
 from flowactor.codec.record_layouts import record
 from flowactor.codec.truncation import shortened

@@ -482,9 +482,10 @@ class Reader:
         user_overrides = cattrs_overrides(cls)
         lazy: Any = {}
         for field_name, field_hint in self.lazy_hints(hint).items():
-            mark = user_overrides.get(field_name, override())
-            hook = mark.struct_hook or self.lazily(field_hint)  # the user's own hook comes first
-            lazy[field_name] = attrs.evolve(mark, struct_hook=hook)
+            field_override = user_overrides.get(field_name, override())
+            # The user's own hook comes first.
+            hook = field_override.struct_hook or self.lazily(field_hint)
+            lazy[field_name] = attrs.evolve(field_override, struct_hook=hook)
         read = make_dict_structure_fn(
             hint,
             self.converter,

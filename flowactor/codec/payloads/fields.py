@@ -142,11 +142,11 @@ def cattrs_overrides(cls: Any) -> dict[str, Any]:
     except NameError:
         return {}
     return {
-        name: mark
+        name: field_override
         for name, hint in hints.items()
         # Reversed, so that the first of several overrides wins.
-        for mark in reversed(getattr(hint, "__metadata__", ()))
-        if type(mark).__module__.startswith("cattrs")
+        for field_override in reversed(getattr(hint, "__metadata__", ()))
+        if type(field_override).__module__.startswith("cattrs")
     }
 
 

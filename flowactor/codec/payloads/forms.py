@@ -214,38 +214,38 @@ def sort_key(item: Any) -> tuple[bytes, bytes]:
 
 
 def in_order(plain: dict[Any, Any]) -> list[int] | None:
-    """The place of each key in the canonical order, or None if the keys are in that order."""
+    """The rank of each key in the canonical order, or None if the keys are in that order."""
     if len(plain) < 2:
         return None
     keys = tuple(plain)
     if set(map(type, keys)) != {str}:
-        places = _places(keys, _key_order)
+        ranks = _ranks(keys, _key_order)
     elif sum(map(len, keys)) <= _RECURRING_LETTERS_MAX:
-        places = _recurring_places(keys, _text_order)
+        ranks = _recurring_ranks(keys, _text_order)
     else:
-        places = _places(keys, _text_order)
-    return list(places) or None
+        ranks = _ranks(keys, _text_order)
+    return list(ranks) or None
 
 
-def _places(keys: tuple[Any, ...], order: Callable[[Any], Any]) -> tuple[int, ...]:
+def _ranks(keys: tuple[Any, ...], order: Callable[[Any], Any]) -> tuple[int, ...]:
     ordered = tuple(sorted(keys, key=order))
     if keys == ordered:
         return ()
-    places = {key: place for place, key in enumerate(ordered)}
-    return tuple(map(places.__getitem__, keys))
+    ranks = {key: rank for rank, key in enumerate(ordered)}
+    return tuple(map(ranks.__getitem__, keys))
 
 
 _RECURRING_LETTERS_MAX: Final = 256
-_recurring_places: Final = lru_cache(512)(_places)
+_recurring_ranks: Final = lru_cache(512)(_ranks)
 """Small dicts are mostly used as objects, with the same keys each time."""
 
 
-def reordered(plain: Mapping[Any, Any], places: Sequence[int]) -> dict[Any, Any]:
+def reordered(plain: Mapping[Any, Any], ranks: Sequence[int]) -> dict[Any, Any]:
     """Undo the sorting of the keys: the inverse of ``in_order``. ``plain`` must still have the
     canonical order in which it was stored.
     """
     items = list(plain.items())
-    return dict([items[place] for place in places])
+    return dict([items[rank] for rank in ranks])
 
 
 def _key_order(key: Any) -> tuple[int, bytes]:

@@ -15,8 +15,8 @@ Suppose that a view passes ``Color.RED`` from a module that the node has not imp
    could provide it.
 4. A process that only looks at the task's arguments or result gets ``"red"`` if it lacks the class.
 
-The writer thus chooses a module that the reader imports. Use the mark only where the writer can do
-that anyway, as it can with the import path of a task.
+The writer thus chooses a module that the reader imports. Use the marker only where the writer can
+do that anyway, as it can with the import path of a task.
 """
 
 import enum
@@ -47,8 +47,8 @@ class MissingCode(InvalidInput):
 
 
 def is_json_like(hint: Any) -> bool:
-    """True if the hint itself has the mark. A mark on a nested hint does not count."""
-    return any(mark is JSON_LIKE for mark in getattr(hint, "__metadata__", ()))
+    """True if the hint itself has the marker. A marker on a nested hint does not count."""
+    return any(marker is JSON_LIKE for marker in getattr(hint, "__metadata__", ()))
 
 
 def without_missing_classes(wire: Any, *, may_import: bool, is_argument: bool) -> Any:

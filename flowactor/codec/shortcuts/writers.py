@@ -163,8 +163,8 @@ class _Frames(dict[tuple[Any, ...], _Frame]):
         # The exact form sorts the keys. If that changes their order, an annotation records where
         # each key went: {"b": 1, "a": 2} is written as a, b with the order [1, 0].
         if not self._compact and (ordered := sorted(pairs, key=_key_order)) != pairs:
-            places = {key: place for place, (_, key) in enumerate(ordered)}
-            order = dumps({"order": [places[key] for key in keys]})
+            ranks = {key: rank for rank, (_, key) in enumerate(ordered)}
+            order = dumps({"order": [ranks[key] for key in keys]})
             frame = _ANNOTATED + _string("dict") + map_head, ordered, order
         if sum(len(data) for data, _ in pairs) <= _CACHED_KEYS_BYTES_MAX:
             if len(self) >= _CACHE_MAX:

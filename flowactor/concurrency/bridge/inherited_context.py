@@ -6,7 +6,7 @@ from contextvars import Context, ContextVar, copy_context
 from threading import current_thread, main_thread
 from typing import Final
 
-_MARK: Final[ContextVar[None]] = ContextVar("flowactor creator")
+_CREATOR: Final[ContextVar[None]] = ContextVar("flowactor creator")
 
 
 class InheritedContext:
@@ -23,7 +23,7 @@ class InheritedContext:
         is_program = current_thread() is main_thread() and not _is_in_request()
         self._created: Final = copy_context() if is_program else Context()
         # A token can be reset only in its own context, so ``for_block`` can recognize the creator.
-        self._token = _MARK.set(None)
+        self._token = _CREATOR.set(None)
 
     def for_start(self) -> Context:
         """The variables for a node that outlives the call that starts it."""
@@ -34,8 +34,8 @@ class InheritedContext:
         variables that the creator has set in the meantime.
         """
         with suppress(ValueError):  # the token belongs to another thread's or task's context
-            _MARK.reset(self._token)
-            self._token = _MARK.set(None)
+            _CREATOR.reset(self._token)
+            self._token = _CREATOR.set(None)
             return copy_context()
         return self.for_start()
 

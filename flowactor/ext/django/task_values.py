@@ -1,7 +1,7 @@
 """Prepares the arguments and the result of a task for another process.
 
 Django accepts subclasses of ``str``, ``int`` and ``float``, such as ``TextChoices``. flowactor
-stores such a value with its class, and the mark ``JSON_LIKE`` lets the reader import that class.
+stores such a value with its class, and the marker ``JSON_LIKE`` lets the reader import that class.
 A value whose class cannot be stored at all becomes plain here, as it does in JSON.
 """
 

@@ -5,9 +5,10 @@ A later attempt compares that record with the current state, and passes only the
 arrived. This works with any checkpointer.
 
 A *thread* is LangGraph's name for one conversation. Each checkpoint that a call writes carries the
-call's *mark*, so an attempt finds one of three cases:
+call's *invoke id*, so an attempt finds one of three cases:
 
-1. The latest checkpoint has the mark. The input has arrived, and the graph continues without it.
+1. The latest checkpoint has the invoke id. The input has arrived, and the graph continues without
+   it.
 2. Only an older checkpoint has it. Somebody else has used the thread since, and the step fails.
 3. None has it. The input is passed, except for the parts of a ``Command`` that have taken effect.
 """
@@ -23,7 +24,7 @@ from langgraph.pregel import Pregel
 from langgraph.types import Command, StateSnapshot
 
 import flowactor as fa
-from flowactor.ext.langgraph.retries import MARK, RetryWatcher
+from flowactor.ext.langgraph.retries import INVOKE_ID_KEY, RetryWatcher
 from flowactor.extending import finishing_calls
 
 _NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
@@ -38,12 +39,12 @@ class _Progress:
     """The progress of a thread. A ``Command`` takes effect without writing a checkpoint.
 
     Attributes:
-        mark: names the call of ``invoke``.
+        invoke_id: names the call of ``invoke``.
         commanded: the number of writes that commands have added to the checkpoint.
         interrupts: for each waiting interrupt, a value that changes when it receives its answer.
     """
 
-    mark: str
+    invoke_id: str
     checkpoint_id: str | None
     commanded: int
     interrupts: dict[str, list[int]]
@@ -145,18 +146,18 @@ async def _continue(
     }
     latest: RunnableConfig = {"configurable": options}
     state = await graph.aget_state(latest)
-    if (state.metadata or {}).get(MARK) == first.mark:
+    if (state.metadata or {}).get(INVOKE_ID_KEY) == first.invoke_id:
         if await _is_at_breakpoint(graph, state):
             return _output_of(graph, state)
         given = None
         config = config | latest
     else:
         if state.config["configurable"].get("checkpoint_id") != first.checkpoint_id:
-            await _check_not_begun(graph, latest, first.mark)
+            await _check_not_begun(graph, latest, first.invoke_id)
         if isinstance(given, Command):
             given = _rest_of(given, first, await progress())
-    config = config | {"metadata": {**config.get("metadata", {}), MARK: first.mark}}
-    config["callbacks"] = RetryWatcher(first.mark).added_to(config.get("callbacks"))
+    config = config | {"metadata": {**config.get("metadata", {}), INVOKE_ID_KEY: first.invoke_id}}
+    config["callbacks"] = RetryWatcher(first.invoke_id).added_to(config.get("callbacks"))
     async with finishing_calls() as calls:  # LangGraph cancels the nodes beside one that fails
         try:
             return await graph.ainvoke(given, config, context=context, durability="sync")
@@ -167,9 +168,14 @@ async def _continue(
             raise
 
 
-async def _check_not_begun(graph: _Graph, latest: RunnableConfig, mark: str) -> None:
-    """Fail the step if any checkpoint of the thread has this call's mark."""
-    if [state async for state in graph.aget_state_history(latest, filter={MARK: mark}, limit=1)]:
+async def _check_not_begun(graph: _Graph, latest: RunnableConfig, invoke_id: str) -> None:
+    """Fail the step if any checkpoint of the thread has this call's invoke id."""
+    if [
+        state
+        async for state in graph.aget_state_history(
+            latest, filter={INVOKE_ID_KEY: invoke_id}, limit=1
+        )
+    ]:
         raise fa.NonRetryableError(
             f"thread {latest['configurable']['thread_id']!r} has received this step's input, but"
             " another caller has used the thread since, so the step cannot continue. Let only one"

@@ -14,7 +14,7 @@ from langchain_core.callbacks import BaseCallbackHandler, BaseCallbackManager, C
 from langchain_core.runnables import ensure_config
 from langgraph.runtime import get_runtime
 
-MARK: Final = "flowactor_call"
+INVOKE_ID_KEY: Final = "flowactor_call"
 """The key in the metadata of tasks and checkpoints that names their call of ``invoke``."""
 
 _LOGGER: Final = logging.getLogger("flowactor")
@@ -29,13 +29,13 @@ class _Caller(NamedTuple):
 
 
 class RetryWatcher(BaseCallbackHandler):
-    """Watches the tasks of the call of ``invoke`` that has this mark."""
+    """Watches the tasks of the call of ``invoke`` that has this invoke id."""
 
     run_inline = True
     ignore_llm = ignore_chat_model = True
 
-    def __init__(self, mark: str) -> None:
-        self._mark: Final = mark
+    def __init__(self, invoke_id: str) -> None:
+        self._invoke_id: Final = invoke_id
         # By namespace: each task's direct and indirect callers, and the attempt of each caller in
         # which its inner tasks first called ``fa.compute``.
         self._callers: Final[dict[str, tuple[_Caller, ...]]] = {}
@@ -75,5 +75,5 @@ class RetryWatcher(BaseCallbackHandler):
 
     def _namespace(self, metadata: dict[str, Any]) -> str:
         """Empty outside this call's tasks. A nested ``invoke`` resumes, and so keeps its keys."""
-        is_own = metadata.get(MARK) == self._mark
+        is_own = metadata.get(INVOKE_ID_KEY) == self._invoke_id
         return str(metadata.get("langgraph_checkpoint_ns", "")) if is_own else ""

@@ -54,7 +54,7 @@ class Saver(BaseCheckpointSaver[str]):
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         """The checkpoint that ``config`` names, or the latest one of its thread."""
-        thread, namespace = _place_of(config)
+        thread, namespace = _address_of(config)
         writer = _writer()
         _, attempt = writer
         if attempt > 1:  # an earlier attempt must not change what this one reads
@@ -73,7 +73,7 @@ class Saver(BaseCheckpointSaver[str]):
     ) -> AsyncIterator[CheckpointTuple]:
         """The checkpoints of one thread, newest first."""
         config = config or {}
-        thread, _ = _place_of(config)
+        thread, _ = _address_of(config)
         wanted_namespace = config["configurable"].get("checkpoint_ns")
         wanted_id = get_checkpoint_id(config)
         before_id = get_checkpoint_id(before) if before else None
@@ -103,7 +103,7 @@ class Saver(BaseCheckpointSaver[str]):
         new_versions: ChannelVersions,
     ) -> RunnableConfig:
         """Store a checkpoint. It is committed when this returns."""
-        (thread, namespace) = _place_of(config)
+        (thread, namespace) = _address_of(config)
         dump = self.serde.dumps_typed
         values, versions = checkpoint["channel_values"], checkpoint["channel_versions"]
         stored = Stored(
@@ -134,7 +134,7 @@ class Saver(BaseCheckpointSaver[str]):
         task_path: str = "",
     ) -> None:
         """Store what a task has written since the checkpoint."""
-        thread, namespace = _place_of(config)
+        thread, namespace = _address_of(config)
         new = [
             (
                 Write(task_path, task_id, WRITES_IDX_MAP.get(channel, index), channel),
@@ -143,8 +143,8 @@ class Saver(BaseCheckpointSaver[str]):
             for index, (channel, value) in enumerate(writes)
         ]
         short = [(each, self._short(thread, namespace, each.channel, blob)) for each, blob in new]
-        place = (namespace, get_checkpoint_id(config))
-        await self._write(thread, GraphThread.put_writes, place, short, new)
+        address = (namespace, get_checkpoint_id(config))
+        await self._write(thread, GraphThread.put_writes, address, short, new)
 
     async def adelete_thread(self, thread_id: str) -> None:
         """Delete all checkpoints and writes of a thread."""
@@ -172,12 +172,12 @@ class Saver(BaseCheckpointSaver[str]):
         """Keep a stored value of a channel. Return True if it replaces an earlier one."""
         namespace, channel, version, _, _ = key
         _, new_data = blob
-        place = (thread, namespace, channel)
+        address = (thread, namespace, channel)
         if len(new_data) < BYTES_MIN:
             return False
         latest = self._latest.copy()  # steps in several threads may share a saver
-        earlier = latest.pop(place, None)
-        latest[place] = (version, new_data)
+        earlier = latest.pop(address, None)
+        latest[address] = (version, new_data)
         size = sum(len(data) for _, data in latest.values())
         while size > _LATEST_BYTES_MAX:
             _, oldest_data = latest.pop(next(iter(latest)))
@@ -191,14 +191,14 @@ class Saver(BaseCheckpointSaver[str]):
         return as_delta(blob, base, channel, version) if self._sends_deltas else blob
 
     async def _write(
-        self, thread: str, update: Callable[..., None], place: tuple[object, ...], *forms: object
+        self, thread: str, update: Callable[..., None], address: tuple[object, ...], *forms: object
     ) -> None:
-        """Call ``update(writer, *place, values)`` on the thread's actor.
+        """Call ``update(writer, *address, values)`` on the thread's actor.
 
         ``forms`` has the values twice: first with deltas, and then in full. The second form is sent
         only if the actor lacks a base.
         """
-        short, whole = ((_writer(), *place, form) for form in forms)
+        short, whole = ((_writer(), *address, form) for form in forms)
         send: Callable[..., Awaitable[None]] = self._actor(thread).update
         try:
             try:
@@ -236,7 +236,7 @@ class Saver(BaseCheckpointSaver[str]):
         )
 
 
-def _place_of(config: RunnableConfig) -> tuple[str, str]:
+def _address_of(config: RunnableConfig) -> tuple[str, str]:
     """The thread and the namespace."""
     given = config.get("configurable", {})
     if given.get("thread_id") in (None, ""):
@@ -247,8 +247,8 @@ def _place_of(config: RunnableConfig) -> tuple[str, str]:
 
 
 def _config_of(thread: str, namespace: str, checkpoint_id: str) -> RunnableConfig:
-    place = {"thread_id": thread, "checkpoint_ns": namespace, "checkpoint_id": checkpoint_id}
-    return {"configurable": place}
+    address = {"thread_id": thread, "checkpoint_ns": namespace, "checkpoint_id": checkpoint_id}
+    return {"configurable": address}
 
 
 def _writer() -> Writer:

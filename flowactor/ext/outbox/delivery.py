@@ -1,9 +1,9 @@
 """Delivers the rows of the outbox exactly once, in the order that ``ordering`` has chosen.
 
-A batch goes through ``arrange``, ``mark``, ``send`` and ``settle``, in that order. Each row has a
-``RowTurn`` in the batch, and belongs to one or two *chains* whose rows must stay in order: its
-workflow id, and its *line*, which is the starts with the same queue, key and priority. Two columns
-hold the state of a row's delivery:
+A batch goes through ``arrange``, ``mark_attempted``, ``send`` and ``settle``, in that order. Each
+row has a ``RowTurn`` in the batch, and belongs to one or two *chains* whose rows must stay in
+order: its workflow id, and its *line*, which is the starts with the same queue, key and priority.
+Two columns hold the state of a row's delivery:
 
 - ``attempted`` is the time of the first delivery whose outcome is unknown, or 0.
 - ``due`` is 0 for a new row, negative once a relay has marked it, the time of the next attempt
@@ -161,7 +161,7 @@ def is_repeatable_for(batch: DeliveryBatch, seconds: float) -> bool:
     return True
 
 
-def mark(tables: Tables, batch: DeliveryBatch, now: float) -> bool:
+def mark_attempted(tables: Tables, batch: DeliveryBatch, now: float) -> bool:
     """Note that the delivery of these rows begins. A negative ``due`` names the latest relay that
     has begun it, since two relays of one cluster may overlap.
 
@@ -389,7 +389,7 @@ def _update_remaining(
     tables: Tables, table: Table, left: dict[str, TurnOutcome], began: float, now: float
 ) -> None:
     """Store the errors and retry times of the undelivered rows, which ``left`` has by key.
-    ``began`` is the time with which ``mark`` has marked this batch.
+    ``began`` is the time with which ``mark_attempted`` has marked this batch.
     """
     # These rows certainly did not arrive. Clear their mark, unless another batch has also attempted
     # them.

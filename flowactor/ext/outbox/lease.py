@@ -71,7 +71,7 @@ class Watch:
 
 
 def claimed(
-    lease: Lease, own: Lease, watch: Watch, *, is_told: bool, is_scheduled: bool, is_gone: bool
+    lease: Lease, own: Lease, watch: Watch, *, is_forced: bool, is_scheduled: bool, is_gone: bool
 ) -> Lease | None:
     """Return the lease to write, or None if this cluster has to wait.
 
@@ -79,7 +79,7 @@ def claimed(
         lease: the row in the database.
         own: a new lease of this cluster, with the current time.
         watch: what this cluster has seen, including ``lease``.
-        is_told: an operator has asked for the takeover.
+        is_forced: an operator has asked for the takeover.
         is_scheduled: the relay will look again in a few seconds.
         is_gone: the holder is known to have stopped.
     """
@@ -89,7 +89,7 @@ def claimed(
         return evolve(lease, renewed=now)
     own = evolve(own, pruned=lease.pruned if is_related else 0)
     # A holder that lost the lease to an unrelated cluster while it was down gets it back at once.
-    if is_told or lease.usurped == own.holder:
+    if is_forced or lease.usurped == own.holder:
         return own
     is_watched = not is_scheduled or now - watch.since >= WATCH_SECONDS
     has_expired = is_watched and now - lease.renewed >= LEASE_SECONDS

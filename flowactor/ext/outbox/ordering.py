@@ -48,7 +48,7 @@ Chain = tuple[str, str]
 
 @frozen
 class RowTurn:
-    """The place of a row in a batch.
+    """The position of a row in a batch.
 
     Attributes:
         chains: its workflow id, followed by its line if the order of that line matters.
@@ -114,16 +114,16 @@ def plan(
         unordered: the lines whose order does not matter.
     """
     # The sort key of each row. Adding or subtracting 0.5 moves a row right next to another one.
-    places = {each: float(index) for index, each in enumerate(rows)}
+    positions = {each: float(index) for index, each in enumerate(rows)}
     sendable = set[Pending]()
     for workflow_id, rows_of_id in by_id(rows).items():
         first_start = None
         if workflow_id in holders:
-            first_start = _reorder(rows_of_id, holders[workflow_id], places)
+            first_start = _reorder(rows_of_id, holders[workflow_id], positions)
         # The rows of an id can be sent up to the first one that needs a new batch, or whose payload
         # or predecessors have not been read.
         earlier: list[Pending] = []
-        for each in sorted(rows_of_id, key=places.__getitem__):
+        for each in sorted(rows_of_id, key=positions.__getitem__):
             unread = each.unread
             if each.line in unordered:
                 unread = unread - {"line"}
@@ -142,19 +142,21 @@ def plan(
             each, (("id", each.id), *line), each.row if each in sendable else None, error
         )
 
-    return DeliveryBatch([turn_of(each) for each in sorted(rows, key=places.__getitem__)])
+    return DeliveryBatch([turn_of(each) for each in sorted(rows, key=positions.__getitem__)])
 
 
-def _reorder(rows: list[Pending], holder: Holder, places: dict[Pending, float]) -> Pending | None:
+def _reorder(
+    rows: list[Pending], holder: Holder, positions: dict[Pending, float]
+) -> Pending | None:
     """Move a cancellation ahead of a refused start, or messages behind the id's first start.
 
-    ``rows`` belong to one workflow id, and are moved by changing their ``places``. Returns the
+    ``rows`` belong to one workflow id, and are moved by changing their ``positions``. Returns the
     first start if the messages have to wait for it.
     """
     first = rows[0]
     if first.has_conflict:
         if freeing := freeing_cancellation(first, holder, rows[1:]):
-            places[freeing] = places[first] - 0.5
+            positions[freeing] = positions[first] - 0.5
         return None
     if holder is not None:
         return None
@@ -162,7 +164,7 @@ def _reorder(rows: list[Pending], holder: Holder, places: dict[Pending, float]) 
     first_start = next(each for each in rows if each.table == "starts")
     for message in rows[: rows.index(first_start)]:
         if not _is_cancellation(message):  # it must not cancel a run that was started after it
-            places[message] = places[first_start] + 0.5
+            positions[message] = positions[first_start] + 0.5
     return first_start
 
 

@@ -119,7 +119,7 @@ def relay_of(
         try:
             async with listen() if is_scheduled else waking.hearing(None) as wait:
                 report = await Round(name, client, use_tables, keep_seconds, impatient).run(
-                    is_told=take_over, is_scheduled=is_scheduled, wait=wait
+                    is_forced=take_over, is_scheduled=is_scheduled, wait=wait
                 )
         except Exception as error:
             trouble = f"its relay fails with {type(error).__name__}: {error}"[:_TEXT_MAX]
@@ -211,11 +211,11 @@ class Round:
         self._counter = 0  # the latest value that this round has seen, or 0
 
     async def run(
-        self, *, is_told: bool, is_scheduled: bool, wait: waking.Wait = anyio.sleep_forever
+        self, *, is_forced: bool, is_scheduled: bool, wait: waking.Wait = anyio.sleep_forever
     ) -> OutboxReport | None:
         """Work for one round, and return what to report. None if the database has no outbox.
 
-        ``is_told`` means that an operator has ordered a takeover. ``wait`` returns when the
+        ``is_forced`` means that an operator has ordered a takeover. ``wait`` returns when the
         application commits a new row.
         """
         until = anyio.current_time() + ROUND_SECONDS
@@ -228,7 +228,9 @@ class Round:
             while has_lease:
                 claim = Lease(origin, cluster, system.now())
                 began = anyio.current_time()
-                other_lease = await self._acquire(claim, is_told=is_told, is_scheduled=is_scheduled)
+                other_lease = await self._acquire(
+                    claim, is_forced=is_forced, is_scheduled=is_scheduled
+                )
                 if not other_lease:
                     break
                 if is_scheduled or began > lease_expires_at or await self._is_alive(other_lease):
@@ -299,7 +301,7 @@ class Round:
 
     # -- the lease --------------------------------------------------------------------------------
 
-    async def _acquire(self, own: Lease, *, is_told: bool, is_scheduled: bool) -> Lease | None:
+    async def _acquire(self, own: Lease, *, is_forced: bool, is_scheduled: bool) -> Lease | None:
         """Take or renew the lease. Return None on success, and otherwise the lease in the way.
 
         ``own`` is the lease as this cluster would write it now. ``lease`` is the row in the
@@ -317,7 +319,7 @@ class Round:
         )
         is_gone = lease.holder in _HOLDERS and _HOLDERS[lease.holder] is None
         new_lease = claimed(
-            lease, own, watch, is_told=is_told, is_scheduled=is_scheduled, is_gone=is_gone
+            lease, own, watch, is_forced=is_forced, is_scheduled=is_scheduled, is_gone=is_gone
         )
         # Record a takeover before making it, so that a crash in between cannot skip the recovery.
         if new_lease is not None and not is_own:
@@ -329,7 +331,7 @@ class Round:
         # An automatic takeover succeeds only if the holder has not renewed since we looked.
         where = (
             _held_by(lease)
-            if is_own or is_told
+            if is_own or is_forced
             else [*_held_by(lease), ("renewed", "exact", lease.renewed)]
         )
 
@@ -508,10 +510,10 @@ class Round:
             busy = batch.busy(overtaken or reading.Busy(), max(1, delivery.BATCH_ROWS // 20))
             self._overtaken = None if busy == overtaken else busy
 
-        def mark(tables: Tables) -> tuple[int, bool]:
+        def mark_attempted(tables: Tables) -> tuple[int, bool]:
             """Return the batch's ``first`` for the journal, and whether it may still be sent."""
             self._check_lease(tables)
-            is_current = delivery.mark(tables, batch, began)
+            is_current = delivery.mark_attempted(tables, batch, began)
             # An earlier counter only makes a restored cluster more careful.
             return counter or (journal.newest(tables, lease.origin) if lease else 0), is_current
 
@@ -522,10 +524,11 @@ class Round:
                 journal.record(tables, delivered, span)
             delivery.settle(tables, outcomes, began, system.now())
 
-        # ``mark`` and ``settle`` read the variables below. ``first`` and ``last`` are the counters
-        # before and after sending. If ``last`` is unavailable, it is 0 until ``_confirm`` sets it.
+        # ``mark_attempted`` and ``settle`` read the variables below. ``first`` and ``last`` are the
+        # counters before and after sending. If ``last`` is unavailable, it is 0 until ``_confirm``
+        # sets it.
         counter = await self._counter_before(batch) if lease else 0
-        first, is_current = await self._use(mark)
+        first, is_current = await self._use(mark_attempted)
         if is_current:
             outcomes = await delivery.send(self._impatient, batch)
         else:

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.errors import Unavailable
 from flowactor.identity import RunId

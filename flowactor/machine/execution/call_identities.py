@@ -11,7 +11,7 @@ restored cluster gives these numbers to other calls. An *identity* is made witho
     of a run      its run id; for a child, the identity of its start, its workflow id and its input
     of an actor   the origin of the cluster and its workflow id
     of a message  its id, with a count if the id is reused; or the identity of the call that sent it
-    of a call     the identity of its run, the message that it serves, and its place in that task
+    of a call     the identity of its run, the message that it serves, and its position in that task
 
 Most calls are made by the main task of a run that a client has started. Their run id and key
 identify them already, so their commands record no identity.

@@ -251,8 +251,8 @@ def keep_result(live: LiveState, operation: KeepResult) -> None:
     """
     run = live.open.get(operation.run_id)
     result = operation.result
-    may_keep = live.level >= CHECKED_RETRIES or live.hold_of(operation.run_id)
-    if run is not None and run.epoch == operation.epoch and may_keep:
+    is_adoptable = live.level >= CHECKED_RETRIES or live.hold_of(operation.run_id)
+    if run is not None and run.epoch == operation.epoch and is_adoptable:
         step = run.steps.get(result.step)
         if step is not None and (step.state, step.attempt) == (StepState.RUNNING, result.attempt):
             live.steps.drop(run, result.step)

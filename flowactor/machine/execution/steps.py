@@ -158,7 +158,7 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
     if (place := step.command.place) is not None:
         if reported.retry_after_ns is not None:
             # The step has asked for a delay, which also applies to other work with its queue key.
-            live.queued_steps.hold_key(run, key, place.key, due_ns - live.clock_ns)
+            live.queued_steps.suspend_key(run, key, place.key, due_ns - live.clock_ns)
         live.queued_steps.leave(run, key)
     if step.is_cancelled:
         _give_up(live, run, step, CLEANED_UP)

@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import NodeId
 from flowactor.machine.forks.plan import ForkedFrom

@@ -22,7 +22,7 @@ from zlib import crc32
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
 from flowactor.levels import IMPORTS, QUEUE_APART

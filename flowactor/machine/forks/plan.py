@@ -24,7 +24,7 @@ from typing import Any, Final, TypeVar, cast
 
 from attrs import evolve, frozen
 
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since, without_later_fields
 from flowactor.identity import RunId, StepKey, TimerKey
 from flowactor.levels import (

@@ -8,16 +8,16 @@ the differences. Written out in full, the same history would be too large for a 
 can be sealed as a *delta*: its difference from a similar earlier value, which is its *base*. The
 stored form of a delta is its *own* bytes followed by the stored form of its base, so it can be
 opened without looking anything up. The *parts* of a plan are its events, commands and checkpoints,
-and the *place* of a part is its index among them.
+and the *ordinal* of a part is its index among them.
 
 A part has at most one field that can be listed, such as a step's arguments or result.
 ``with_repeated_value(part, f)`` replaces that field's value with ``f(value)``, and returns a part
 without such a field unchanged.
 
-**Example.** The commands at places 1 and 3 have the arguments A and B, where B is A with one more
+**Example.** The commands at ordinals 1 and 3 have the arguments A and B, where B is A with one more
 message. ``packed`` empties both arguments, and *lists* them in ``ForkPlan.values``:
 
-    index   place   own                       base
+    index   ordinal   own                       base
     0       1       A, sealed                 -1 (none)
     1       3       B's difference from A     0
 
@@ -55,7 +55,7 @@ class PlanValues:
     """Puts the listed values back into a plan. Read ``kept``, ``inbox`` and ``checkpoints`` once
     each, in that order.
 
-    The order matters because a part does not know its place: ``whole`` counts the parts as they
+    The order matters because a part does not know its ordinal: ``whole`` counts the parts as they
     pass. To write a history, alternate between reading parts and calling ``row`` for the records
     that hold them. In the module's example:
 
@@ -73,7 +73,7 @@ class PlanValues:
         self._plan: Final = plan
         self._convert: Final = convert
         self._indexes: Final = {value.place: index for index, value in enumerate(plan.values)}
-        self._places: Final = count()
+        self._ordinals: Final = count()
         # The indexes of the values that have been put back, but are not in a history row yet.
         self._unwritten: Final[list[int]] = []
         # For the others, the number of the row that has their own bytes, and the offset in it.
@@ -92,8 +92,8 @@ class PlanValues:
 
     def whole(self, part: T) -> T:
         """Return the plan's next event, command or checkpoint with its value."""
-        place = next(self._places)
-        index = self._indexes.get(place)
+        ordinal = next(self._ordinals)
+        index = self._indexes.get(ordinal)
         if index is None:
             return part
         self._unwritten.append(index)
@@ -156,7 +156,7 @@ def _stored(values: Sequence[PlanValue], index: int) -> bytes:
 
 
 def _with_parts(plan: ForkPlan, new: Callable[[Any], Any]) -> ForkPlan:
-    """Replace each event, command and checkpoint, in the order in which places are counted."""
+    """Replace each event, command and checkpoint, in the order in which ordinals are counted."""
 
     def each(parts: tuple[object, ...]) -> tuple[Any, ...]:
         return tuple(map(new, parts))
@@ -190,9 +190,9 @@ def listed_values(plan: ForkPlan) -> Iterator[bytes]:
             raise InvalidInput(f"value {index} of the fork is damaged") from None
         sizes[value.place] = len(plain)
         yield plain
-    places = count()
+    ordinals = count()
     for one in plan.kept:
-        listed = [sizes.get(next(places), 0) for _ in chain(one.events, one.commands)]
+        listed = [sizes.get(next(ordinals), 0) for _ in chain(one.events, one.commands)]
         command_sizes = listed[len(one.events) :]  # events may have had log entries of their own
         if sum(command_sizes) > OPERATION_BYTES_MAX:
             raise InvalidInput(f"an activation of the fork exceeds {OPERATION_BYTES_MAX} bytes")
@@ -201,13 +201,13 @@ def listed_values(plan: ForkPlan) -> Iterator[bytes]:
 def packed(plan: ForkPlan, sealer: Sealer) -> ForkPlan:
     """Return a client's plan with its large values listed and sealed. The others stay plain."""
     reader = plain_values(plan)
-    places = count()
+    ordinals = count()
     values: list[PlanValue] = []
     # The possible bases. Here, the ``row`` of a candidate is its index in ``values``.
     candidates: list[CandidateValue] = []
     last_assignments = {each.name: each for each in plan.commands if isinstance(each, SetVariable)}
 
-    def list_value(place: int, value: bytes) -> bytes:
+    def list_value(ordinal: int, value: bytes) -> bytes:
         """List a value if it is large, and return what remains of it in its part."""
         if len(value) < DELTA_BYTES_MIN:
             return value
@@ -228,15 +228,15 @@ def packed(plan: ForkPlan, sealer: Sealer) -> ForkPlan:
             is_delta=bool(delta),
         )
         candidates[:] = worth_keeping([*candidates, new])
-        values.append(PlanValue(place, stored[: len(stored) - base_length], base))
+        values.append(PlanValue(ordinal, stored[: len(stored) - base_length], base))
         return b""
 
     def pack(part: T) -> T:
-        place = next(places)
+        ordinal = next(ordinals)
         whole = reader.whole(part)
         if isinstance(part, SetVariable) and last_assignments[part.name] is part:
             return whole  # a variable's last value outlives the history
-        return with_repeated_value(whole, lambda value: list_value(place, value))
+        return with_repeated_value(whole, lambda value: list_value(ordinal, value))
 
     short = _with_parts(plan, pack)
     return evolve(short, values=tuple(values))

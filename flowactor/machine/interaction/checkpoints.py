@@ -20,7 +20,7 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.codec.sealing import is_sealed
 from flowactor.identity import RunId, StepKey

@@ -16,7 +16,7 @@ from typing import Final
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.levels import DELTAS, KEY_LIMITS, STEP_CHECKPOINTS, STEP_HOLDERS

@@ -26,7 +26,7 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import ACTOR_VERSION, UNIQUE_ID_PREFIX, RunId, Slot, slot_of
 from flowactor.levels import FINGERPRINTS, STABLE_KEYS

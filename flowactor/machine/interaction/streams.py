@@ -9,7 +9,7 @@ from typing import Final
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.limits import STREAM_BYTES_MAX, STREAM_VALUES_MAX

@@ -15,7 +15,7 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
 from flowactor.levels import FINGERPRINTS

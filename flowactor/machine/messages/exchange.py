@@ -94,7 +94,7 @@ class MessageExchange:
             if answer is None:
                 outbox.put(lane, number, send, self._live.clock_ns)
             else:
-                self._tell_sender(lane, send, answer)
+                self._answer_sender(lane, send, answer)
 
     def _receive(self, lane: Lane, posted: Posted) -> Done | Rejected | None:
         """Apply a message to its target. Return the answer, or None if the message must wait."""
@@ -202,11 +202,11 @@ class MessageExchange:
                 if row is not None and row.send is not None:
                     # A row without its message counts as answered, so a repetition is ignored.
                     self._outbox.put(lane, answer.number, None, row.since_ns)
-                    self._tell_sender(lane, row.send, answer.answer)
+                    self._answer_sender(lane, row.send, answer.answer)
             self._outbox.delete_below(lane, settlement.floor)
         return Done()
 
-    def _tell_sender(self, lane: Lane, send: Send, answer: Done | Rejected) -> None:
+    def _answer_sender(self, lane: Lane, send: Send, answer: Done | Rejected) -> None:
         """Act on the answer to a message, and put it into the sender's inbox if its code wants
         it.
         """

@@ -17,7 +17,7 @@ from hashlib import blake2b
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import InputDigest, NotPayload, Payload, StartInput
+from flowactor.codec.payloads.bytes_kinds import InputDigest, NotPayload, Payload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId, StepKey

@@ -140,9 +140,9 @@ class Relations:
         self._put(run, related._replace(children=related.children - 1))
         self._rows.put(CHILDREN.name, (*run, child), None)
         if existed:
-            # The child's number chooses a place in a ring, where it overwrites an older child.
-            place = values[0] % CHILDREN_SHOWN_MAX
-            self._rows.put(PAST_CHILDREN.name, (*run, place), (child, *values))
+            # The child's number chooses an index in a ring, where it overwrites an older child.
+            ring_index = values[0] % CHILDREN_SHOWN_MAX
+            self._rows.put(PAST_CHILDREN.name, (*run, ring_index), (child, *values))
 
     def is_abandoned(self, run: RunKey, child: RunId) -> bool:
         """True if the end of the run leaves this child alone: its policy is ``ABANDON``, or it is

@@ -88,7 +88,7 @@ from flowactor.machine.migration.operations import (
     ReleaseMove,
     page_check,
 )
-from flowactor.machine.migration.rows import Place, copies, deletions
+from flowactor.machine.migration.rows import RowCursor, copies, deletions
 from flowactor.machine.migration.slots import SlotPlacement, SlotPlacements, SlotState
 from flowactor.machine.notices import MoveWentOn, SlotsLeft
 from flowactor.machine.owners.ownership import Ownership
@@ -104,8 +104,8 @@ NOTHING_YET: Final = CopyProgress()
 _AT_REST: Final = (SlotState.SERVED, SlotState.AWAY)
 
 _SESSIONS: Final = 2
-"""The ``kind`` of sessions in a ``Place``. They are copied after all slots. Their slot number is
-``SLOTS``, so this cannot be confused with the kinds of a real slot.
+"""The ``kind`` of sessions in a ``RowCursor``. They are copied after all slots. Their slot number
+is ``SLOTS``, so this cannot be confused with the kinds of a real slot.
 """
 _DECLARATIONS: Final = 3
 """The ``kind`` of declarations, which have the same slot number and follow the sessions."""
@@ -292,10 +292,10 @@ class SlotMigrations:
             return None
         self._prepare()
         rows: list[bytes] = []
-        place = after.place
+        cursor = after.place
         complete = True
         bytes_left = MOVE_PAGE_BYTES_MAX
-        for row_place, row in self._contents(move, after.place):
+        for row_cursor, row in self._contents(move, after.place):
             encoded = records.encode_plain((row.table, row.key, row.values))
             bytes_left -= len(encoded)
             # A page takes at least one row, however large, so that the copy always advances.
@@ -303,33 +303,35 @@ class SlotMigrations:
                 complete = False
                 break
             rows.append(encoded)
-            place = records.encode_plain(row_place)
-        check = page_check(after, tuple(rows), place, complete)
-        progress = CopyProgress(after.pages + 1, place, check, complete)
+            cursor = records.encode_plain(row_cursor)
+        check = page_check(after, tuple(rows), cursor, complete)
+        progress = CopyProgress(after.pages + 1, cursor, check, complete)
         return ImportRows(number, after, tuple(rows), progress)
 
-    def _contents(self, move: SlotMigration, after: bytes) -> Iterator[tuple[Place, RowWrite]]:
+    def _contents(self, move: SlotMigration, after: bytes) -> Iterator[tuple[RowCursor, RowWrite]]:
         """All rows that move. Sessions and declarations come last: they keep changing in the
         source, and the copy must not be older than the freeze.
 
-        Each row comes with its ``Place``, a cursor from which the copy can continue. It is the
+        Each row comes with its ``RowCursor``, from which the copy can continue. It is the
         tuple ``(slot, kind, name, part, number)``. For a session, the name is the session's id, and
-        the number is a sequence number. ``after`` is the encoded place of the last row that was
+        the number is a sequence number. ``after`` is the encoded cursor of the last row that was
         copied.
         """
-        start: Place = records.decode_plain(after) if after else ()
+        start: RowCursor = records.decode_plain(after) if after else ()
         if start < (SLOTS, _DECLARATIONS):
             yield from copies(self._rows, move.slots, start)
             yield from self._session_rows(move, start)
         if self._live.level >= MOVED_DECLARATIONS:
             yield from self._declaration_rows(start)
 
-    def _declaration_rows(self, start: Place) -> Iterator[tuple[Place, RowWrite]]:
+    def _declaration_rows(self, start: RowCursor) -> Iterator[tuple[RowCursor, RowWrite]]:
         for actor, declaration in sorted(self._declarations.known.items()):
-            if (place := (SLOTS, _DECLARATIONS, actor)) > start:
-                yield place, RowWrite(DECLARATIONS.name, (actor,), (records.encode(declaration),))
+            if (cursor := (SLOTS, _DECLARATIONS, actor)) > start:
+                yield cursor, RowWrite(DECLARATIONS.name, (actor,), (records.encode(declaration),))
 
-    def _session_rows(self, move: SlotMigration, start: Place) -> Iterator[tuple[Place, RowWrite]]:
+    def _session_rows(
+        self, move: SlotMigration, start: RowCursor
+    ) -> Iterator[tuple[RowCursor, RowWrite]]:
         # Sessions use the slot number SLOTS, which sorts after all real slots. If the last page
         # ended among them, continue from its session and sequence number.
         exported: tuple[Any, ...] = ()
@@ -337,8 +339,8 @@ class SlotMigrations:
             _, _, last_session, _, last_sequence = start
             exported = (last_session, last_sequence)
         for session, sequence, values in self._sessions.export(move.clock_ns, exported):
-            place = (SLOTS, _SESSIONS, session, 0, sequence)
-            yield place, RowWrite(SESSIONS.name, (session, sequence), values)
+            cursor = (SLOTS, _SESSIONS, session, 0, sequence)
+            yield cursor, RowWrite(SESSIONS.name, (session, sequence), values)
 
     # -- the target -------------------------------------------------------------------------------
 
@@ -460,15 +462,15 @@ class SlotMigrations:
         if move.phase is MigrationPhase.LEAVING:
             move = self._leave(move, move.target)
         self._prepare()
-        place = move.progress.place
-        start: Place = records.decode_plain(place) if place else ()
+        cursor = move.progress.place
+        start: RowCursor = records.decode_plain(cursor) if cursor else ()
         batch = list(islice(deletions(self._rows, move.slots, start), MOVE_PAGE_ROWS_MAX))
         self._rows.add(row for _, row in batch)
         if len(batch) < MOVE_PAGE_ROWS_MAX:
             self._end(move)
         else:
-            last_place, _ = batch[-1]
-            reached = records.encode_plain(last_place)
+            last_cursor, _ = batch[-1]
+            reached = records.encode_plain(last_cursor)
             self._put(evolve(move, progress=CopyProgress(move.progress.pages + 1, reached)))
         return ""
 

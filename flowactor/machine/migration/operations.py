@@ -10,7 +10,7 @@ from hashlib import blake2b
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, Slot
 from flowactor.levels import PLANNED_HANDOVERS
@@ -100,7 +100,9 @@ class ForgetSlots:
 MoveOperation = FreezeSlots | ExpectSlots | ImportRows | ActivateSlots | ReleaseMove | ForgetSlots
 
 
-def page_check(after: CopyProgress, rows: tuple[bytes, ...], place: bytes, complete: bool) -> bytes:
+def page_check(
+    after: CopyProgress, rows: tuple[bytes, ...], cursor: bytes, complete: bool
+) -> bytes:
     """The digest of a page and, through ``after``, of all pages before it."""
-    page = (after.pages, after.check, rows, place, complete)
+    page = (after.pages, after.check, rows, cursor, complete)
     return blake2b(records.encode_plain(page), digest_size=16).digest()

@@ -1,7 +1,7 @@
 """Iterates over the rows that are migrated or deleted with a hash slot, in a fixed order.
 
-A slot may have millions of rows in many tables, so it is processed in pages. A *place* is a cursor:
-a tuple that identifies a row, and that sorts in the order of the iteration. Given the last place of
+A slot may have millions of rows in many tables, so it is processed in pages. A ``RowCursor`` is a
+tuple that identifies a row, and that sorts in the order of the iteration. Given the last cursor of
 one page, any node can produce the next page.
 
 For example, ``(17, _RUN, "order-1", _HISTORY, 40)`` is history row 40 of the run ``order-1`` in
@@ -13,7 +13,7 @@ slot 17. Its elements are:
 4. the *part* of the run, such as its inbox or its history;
 5. the ``tail``, which is the number or key of the row within that part.
 
-For the tables of ``_BY_SLOT``, the rest of the row's key follows the kind. Places are stored and
+For the tables of ``_BY_SLOT``, the rest of the row's key follows the kind. Cursors are stored and
 are exchanged between versions, so existing kinds and parts must keep their numbers.
 
 The *head* of a run is the rows that identify it. It is copied first, because the receiver must know
@@ -57,14 +57,14 @@ from flowactor.machine.runs.timers import TIMERS
 from flowactor.machine.runs.variables import RUN_VARIABLES
 from flowactor.ports import RowReader, RowWrite
 
-Place = tuple[Any, ...]
+RowCursor = tuple[Any, ...]
 """(slot, kind, name, part, number or key within the part); empty before the first row."""
 
 _Key = tuple[Any, ...]
 _Values = tuple[Any, ...] | None
 """None if they have not been read."""
 
-# The kinds, which are the second element of a place.
+# The kinds, which are the second element of a cursor.
 _RUN: Final = 0
 _VARIABLE: Final = 1
 _PAST_RUN: Final = 2
@@ -76,7 +76,7 @@ _BY_SLOT: Final = tuple(
 )
 """The other tables whose keys begin with the slot, each with its kind. Add new tables at the end.
 """
-# The parts of a run, which are the fourth element of a place.
+# The parts of a run, which are the fourth element of a cursor.
 _HEAD_FIRST: Final = 0
 _INBOX, _STEPS, _TIMERS, _VARIABLES, _HISTORY = range(1, 6)
 _RECORD: Final = 5.5
@@ -114,32 +114,32 @@ def _other_run_tables(*, is_open: bool) -> dict[str, object]:
 
 
 def copies(
-    rows: RowReader, slots: Sequence[Slot], after: Place
-) -> Iterator[tuple[Place, RowWrite]]:
-    """The rows of ``slots`` (sorted) after the place ``after``."""
-    for place, table, key, already_read in _walk(rows, slots, after, _HEAD_FIRST):
+    rows: RowReader, slots: Sequence[Slot], after: RowCursor
+) -> Iterator[tuple[RowCursor, RowWrite]]:
+    """The rows of ``slots`` (sorted) after the cursor ``after``."""
+    for cursor, table, key, already_read in _walk(rows, slots, after, _HEAD_FIRST):
         values = rows.get(table, key) if already_read is None else already_read
         # The walk also names rows that may not exist, such as a closed run's row in ``OPEN_RUNS``.
         if values is not None:
-            yield place, RowWrite(table, key, values)
+            yield cursor, RowWrite(table, key, values)
 
 
 def deletions(
-    rows: RowReader, slots: Sequence[Slot], after: Place
-) -> Iterator[tuple[Place, RowWrite]]:
-    """The writes that delete the rows of ``slots`` (sorted) after the place ``after``."""
-    for place, table, key, _ in _walk(rows, slots, after, _HEAD_LAST):
-        yield place, RowWrite(table, key, None)
+    rows: RowReader, slots: Sequence[Slot], after: RowCursor
+) -> Iterator[tuple[RowCursor, RowWrite]]:
+    """The writes that delete the rows of ``slots`` (sorted) after the cursor ``after``."""
+    for cursor, table, key, _ in _walk(rows, slots, after, _HEAD_LAST):
+        yield cursor, RowWrite(table, key, None)
 
 
 def _walk(
-    rows: RowReader, slots: Sequence[Slot], after: Place, head: int
-) -> Iterator[tuple[Place, str, _Key, _Values]]:
-    """Yield the place, table, key and values of each row after the place ``after``. ``head`` is
+    rows: RowReader, slots: Sequence[Slot], after: RowCursor, head: int
+) -> Iterator[tuple[RowCursor, str, _Key, _Values]]:
+    """Yield the cursor, table, key and values of each row after the cursor ``after``. ``head`` is
     ``_HEAD_FIRST`` or ``_HEAD_LAST``.
 
     Comparisons with a prefix of ``after`` skip whole slots, runs or tables that earlier pages have
-    covered. They also work for the first page, because ``()`` sorts before every place.
+    covered. They also work for the first page, because ``()`` sorts before every cursor.
     """
     for slot in slots:
         if (slot,) < after[:1]:
@@ -147,18 +147,18 @@ def _walk(
         for _, workflow_id, run_id in rows.scan(WORKFLOWS.name, (slot,)):
             yield from _run_after(rows, (slot, _RUN, workflow_id), run_id, after, head)
         for _, variable, *values in rows.scan(VARIABLES.name, (slot,)):
-            place = (slot, _VARIABLE, variable, 0, 0)
-            if place > after:
-                yield place, VARIABLES.name, (slot, variable), tuple(values)
+            cursor = (slot, _VARIABLE, variable, 0, 0)
+            if cursor > after:
+                yield cursor, VARIABLES.name, (slot, variable), tuple(values)
         for _, run_id, *_ in rows.scan(PAST_RUNS.name, (slot,)):
             yield from _run_after(rows, (slot, _PAST_RUN, run_id), run_id, after, head)
         yield from _others(rows, slot, after)
 
 
 def _run_after(
-    rows: RowReader, name: Place, run_id: RunId, after: Place, head: int
-) -> Iterator[tuple[Place, str, _Key, _Values]]:
-    """Like ``_walk``, for the run whose places begin with the three elements ``name``."""
+    rows: RowReader, name: RowCursor, run_id: RunId, after: RowCursor, head: int
+) -> Iterator[tuple[RowCursor, str, _Key, _Values]]:
+    """Like ``_walk``, for the run whose cursors begin with the three elements ``name``."""
     last_name = after[:3]
     if name < last_name:
         return  # an earlier page has finished this run
@@ -170,8 +170,8 @@ def _run_after(
 
 
 def _others(
-    rows: RowReader, slot: Slot, after: Place
-) -> Iterator[tuple[Place, str, _Key, _Values]]:
+    rows: RowReader, slot: Slot, after: RowCursor
+) -> Iterator[tuple[RowCursor, str, _Key, _Values]]:
     """Like ``_walk``, for the tables of ``_BY_SLOT``."""
     for kind, table in _BY_SLOT:
         if (slot, kind) >= after[:2]:
@@ -182,9 +182,9 @@ def _others(
                 _, column_type = table.key[1]
                 start = LOWEST[column_type]
             for row in _rows_from(rows, table.name, slot, start):
-                place = (slot, kind, *row[1:width])
-                if place > after:
-                    yield place, table.name, row[:width], row[width:]
+                cursor = (slot, kind, *row[1:width])
+                if cursor > after:
+                    yield cursor, table.name, row[:width], row[width:]
 
 
 def _rows_from(rows: RowReader, table: str, slot: Slot, start: Any) -> Iterator[_Key]:
@@ -206,7 +206,7 @@ def _rows_from(rows: RowReader, table: str, slot: Slot, start: Any) -> Iterator[
 
 
 def _run(
-    rows: RowReader, name: Place, run_id: RunId, begun: _Key, head: int
+    rows: RowReader, name: RowCursor, run_id: RunId, begun: _Key, head: int
 ) -> Iterator[tuple[float, Any, str, _Key, _Values]]:
     """Yield the rows of one run as (part, tail, table, key, values).
 

@@ -571,5 +571,7 @@ def _crash_advice(run: RunState, step_name: str, level: int) -> str:
         return f" in {run.workflow_type}. {fix}"
     # A site has the form "module:function:line".
     module, _, rest = run.site_of(step_name).partition(":")
-    place = f", called at line {rest.rpartition(':')[2]} of the module {module}" if module else ""
-    return f"{place}. {fix}. With process=True, a crash kills only the step's own process"
+    location = (
+        f", called at line {rest.rpartition(':')[2]} of the module {module}" if module else ""
+    )
+    return f"{location}. {fix}. With process=True, a crash kills only the step's own process"

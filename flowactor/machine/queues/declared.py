@@ -7,7 +7,7 @@ nodes disagree during a deploy.
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.levels import APP_ROLLBACKS, REVISED_SCHEDULES
 

@@ -100,7 +100,7 @@ class QueuedSteps:
             self._put(run, evolve(queued, reports=False))
             self._tell(run, queued, TellQueue("began"))
 
-    def hold_key(self, run: RunState, step: StepKey, key: str, delay_ns: int) -> None:
+    def suspend_key(self, run: RunState, step: StepKey, key: str, delay_ns: int) -> None:
         """Ask the queue to admit nothing with this key for a while."""
         if delay_ns and (queued := self.of(run, step)):
             # This event carries the delay in its field ``ticket``.

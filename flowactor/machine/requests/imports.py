@@ -7,7 +7,7 @@ so repeating a piece is harmless. The run becomes visible only with the last pie
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import NotPayload, Payload
+from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId

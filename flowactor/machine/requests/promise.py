@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.levels import UPDATES
 from flowactor.machine.events import PromiseSettled

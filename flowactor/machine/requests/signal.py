@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import NotPayload, Payload
+from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.levels import (

@@ -22,7 +22,7 @@ from attrs import evolve
 
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.old_wording import worded
-from flowactor.codec.payloads.marks import InputDigest, NotPayload, StartInput
+from flowactor.codec.payloads.bytes_kinds import InputDigest, NotPayload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import (
     ACTOR_VERSION,

@@ -10,7 +10,7 @@ A *fingerprint* is a hash of what the caller sent, and reveals an id that is reu
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import NotPayload, Payload
+from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.levels import FINGERPRINTS, TRACES, UPDATES
 from flowactor.limits import INBOX_ITEMS_MAX, UPDATES_PENDING_MAX

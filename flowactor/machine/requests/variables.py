@@ -3,7 +3,7 @@
 from attrs import frozen
 
 from flowactor._support.fast_frozen import fast_frozen
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.machine.replies import Done, Rejected, Reply, Written
 from flowactor.machine.requests.state import MachineState

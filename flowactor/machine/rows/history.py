@@ -22,7 +22,7 @@ from typing import Any, Final
 from attrs import evolve, frozen
 
 from flowactor.codec import records
-from flowactor.codec.payloads.marks import StartInput
+from flowactor.codec.payloads.bytes_kinds import StartInput
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.machine.events import RunStarted

@@ -35,7 +35,7 @@ being deleted.
 """
 
 
-def string_at(column: str, place: int) -> str:
+def string_at(column: str, start: int) -> str:
     """An SQL expression for the CBOR string that begins at a byte of a column, counting from 1.
 
     The string's first byte is its length, or says how many bytes the length has.
@@ -43,13 +43,13 @@ def string_at(column: str, place: int) -> str:
 
     def byte(offset: int) -> str:
         # SQLite cannot convert a byte to a number, so find its position among all 256 bytes.
-        return f"(instr(x'{bytes(range(256)).hex()}', substr({column}, {place + offset}, 1)) - 1)"
+        return f"(instr(x'{bytes(range(256)).hex()}', substr({column}, {start + offset}, 1)) - 1)"
 
-    return f"""CAST(CASE substr({column}, {place}, 1)
-    WHEN x'78' THEN substr({column}, {place + 2}, {byte(1)})
-    WHEN x'79' THEN substr({column}, {place + 3}, 256 * {byte(1)} + {byte(2)})
-    WHEN x'7a' THEN substr({column}, {place + 5}, 65535)
-    ELSE substr({column}, {place + 1}, {byte(0)} - 0x60)
+    return f"""CAST(CASE substr({column}, {start}, 1)
+    WHEN x'78' THEN substr({column}, {start + 2}, {byte(1)})
+    WHEN x'79' THEN substr({column}, {start + 3}, 256 * {byte(1)} + {byte(2)})
+    WHEN x'7a' THEN substr({column}, {start + 5}, 65535)
+    ELSE substr({column}, {start + 1}, {byte(0)} - 0x60)
 END AS TEXT)"""
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.machine.replies import Rejected
 from flowactor.machine.rows.run_records import StoredTable

@@ -4,14 +4,14 @@ To encrypt an activation, for example, a node must find the arguments and result
 leave ids and names alone. It calls ``converted`` with a ``Conversion`` whose functions encrypt. A
 *walk* is the function that does this for one type. It is None if the type holds no values.
 
-The function for each record class is derived from the marks on its fields
-(``codec.payloads.marks``) when it is first needed. A *mark* is the metadata of an ``Annotated``
-type, such as ``Payload``. A ``Failure`` counts as one value. Parts of a record in which nothing
-changes are not copied, so the result is the same object if nothing changes at all.
+The function for each record class is derived from the annotations on its fields
+(``codec.payloads.bytes_kinds``) when it is first needed. An *annotation* is the metadata of an
+``Annotated`` type, such as ``Payload``. A ``Failure`` counts as one value. Parts of a record in
+which nothing changes are not copied, so the result is the same object if nothing changes at all.
 
 **What a change must preserve.** A value that no walk reaches is silently stored unencrypted. Walks
-follow only marks, records, tuples and unions of marks and records, so any other container needs a
-case in ``_of_hint``. See ``tests/machine/test_record_values.py``.
+follow only annotations, records, tuples and unions of annotations and records, so any other
+container needs a case in ``_of_hint``. See ``tests/machine/test_record_values.py``.
 """
 
 import typing
@@ -21,7 +21,7 @@ from typing import Annotated, Any, Final, TypeVar
 from attrs import evolve, frozen
 
 from flowactor.codec import records
-from flowactor.codec.payloads.marks import Mark
+from flowactor.codec.payloads.bytes_kinds import BytesKind
 from flowactor.codec.record_layouts import BY_CLASS
 from flowactor.machine.actors.rows import REMINDER
 from flowactor.machine.commands import MarkUndo
@@ -45,7 +45,7 @@ class Conversion:
     leave a value unchanged, return the same object, because the walks compare by identity.
 
     Attributes:
-        payload, start_input, input_digest: convert the fields that have these marks.
+        payload, start_input, input_digest: convert the fields that have these annotations.
         failure: converts an error together with its causes.
         skips_row: given the key of an actor's row, returns True to leave the row as it is.
     """
@@ -66,7 +66,7 @@ def converted(value: T, conversion: Conversion) -> T:
     return value if walk is None else walk(value, conversion)
 
 
-def holds_values(cls: type) -> bool:
+def contains_values(cls: type) -> bool:
     """True if a record of this class may contain users' values."""
     return _WALKS[cls] is not None
 
@@ -103,12 +103,12 @@ def _mark_undo(mark: MarkUndo, conversion: Conversion) -> MarkUndo:
     return evolve(mark, error=(after.error_type, after.message), sealed_error=sealed_error)
 
 
-_BY_MARK: Final[dict[Mark, _Walk | None]] = {
-    Mark.PAYLOAD: lambda data, conversion: conversion.payload(data),
-    Mark.START_INPUT: lambda data, conversion: conversion.start_input(data),
-    Mark.INPUT_DIGEST: lambda data, conversion: conversion.input_digest(data),
-    Mark.STATE_ROWS: converted_rows,
-    Mark.NOT_PAYLOAD: None,
+_BY_KIND: Final[dict[BytesKind, _Walk | None]] = {
+    BytesKind.PAYLOAD: lambda data, conversion: conversion.payload(data),
+    BytesKind.START_INPUT: lambda data, conversion: conversion.start_input(data),
+    BytesKind.INPUT_DIGEST: lambda data, conversion: conversion.input_digest(data),
+    BytesKind.STATE_ROWS: converted_rows,
+    BytesKind.NOT_PAYLOAD: None,
 }
 
 
@@ -131,12 +131,12 @@ def _of_hint(hint: Any) -> _Walk | None:
     """Build the walk for a type annotation, or return None if the type holds no values.
 
     For ``tuple[tuple[str, Payload], ...]``, for example, ``_of_items`` loops over the pairs,
-    ``_of_parts`` picks the second element of each, and the mark of ``Payload`` converts it.
+    ``_of_parts`` picks the second element of each, and the annotation of ``Payload`` converts it.
     """
     origin = typing.get_origin(hint)
     arguments = typing.get_args(hint)
     if origin is Annotated:
-        return _BY_MARK[arguments[1]]
+        return _BY_KIND[arguments[1]]
     if origin is tuple and arguments[-1] is Ellipsis:
         item_walk = _of_hint(arguments[0])
         return None if item_walk is None else _of_items(item_walk)

@@ -31,7 +31,7 @@ from typing import Final
 
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec import records
-from flowactor.codec.payloads.marks import NotPayload
+from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.limits import ACTOR_HISTORY_ROWS

@@ -90,7 +90,9 @@ def check_deliveries(
             continue
         run = group.machine.find(workflow_id, "")
         if run is None:
-            raise CheckFailed("I43", f"{_told(acts[0])} was acknowledged, but there is no such run")
+            raise CheckFailed(
+                "I43", f"{_describe(acts[0])} was acknowledged, but there is no such run"
+            )
         definition = app.find(run.workflow_type, run.version)
         if definition is not None and run.version != ACTOR_VERSION:  # for actors see I72
             rows = kept_rows(group.state, run.run_id)
@@ -142,8 +144,10 @@ def check_run(
         else:
             continue
         state = "open" if run.status.is_open else run.status.value
-        told = f"{_told(names[name])} was acknowledged; run {run.run_id} is {state}, and {problem}"
-        raise CheckFailed("I43", told, [run.run_id])
+        message = (
+            f"{_describe(names[name])} was acknowledged; run {run.run_id} is {state}, and {problem}"
+        )
+        raise CheckFailed("I43", message, [run.run_id])
 
 
 def _read(
@@ -168,10 +172,10 @@ def _check_unread(run: RunSummary, history: Sequence[HistoryRecord], inbox: _Inb
     for (name, _), times in (inbox.arrived - inbox.consumed).items():
         unread[name] += times
     del unread[_CANCEL[0]]
-    told = history[-1].unread if isinstance(history[-1], Closed) else ()
-    if unread != Counter(told):
+    message = history[-1].unread if isinstance(history[-1], Closed) else ()
+    if unread != Counter(message):
         names = ", ".join(sorted(unread.elements())) or "none"
-        listed = ", ".join(told) or "none"
+        listed = ", ".join(message) or "none"
         raise CheckFailed(
             "I43",
             f"run {run.workflow_id!r} ({run.run_id}) was {run.status.value} with these unread"
@@ -227,7 +231,7 @@ def _canonical(signature: Signature, arguments: bytes) -> bytes:
     return signature.encode(*signature.decode(arguments))
 
 
-def _told(act: Accepted) -> str:
+def _describe(act: Accepted) -> str:
     if isinstance(act, Cancel):
         return f"the cancellation of {act.id!r}"
     arguments = ", ".join(map(repr, act.arguments))

@@ -80,7 +80,7 @@ class Model(Protocol[S]):
         """
 
     def simplified(self, history: Sequence[ObservedCall]) -> Sequence[ObservedCall]:
-        """An equivalent history with fewer distinctions: the same calls in the same places,
+        """An equivalent history with fewer distinctions: the same calls at the same indexes,
         linearizable exactly if ``history`` is. May return ``history`` itself.
         """
 
@@ -298,7 +298,7 @@ class _Moment:
     """The arrival of an answer.
 
     Attributes:
-        place: index of the answered call in the history.
+        index: index of the answered call in the history.
         now: the answered call.
         answered: all calls in progress that get an answer, now or later. Calls that change nothing
             are tried first.
@@ -307,7 +307,7 @@ class _Moment:
         changing: bits of the calls in ``answered`` that may change the state.
     """
 
-    place: int
+    index: int
     now: _Candidate
     answered: tuple[_Candidate, ...]
     open: tuple[_Candidate, ...]
@@ -319,10 +319,10 @@ def _moments(model: Model[Any], history: Sequence[ObservedCall]) -> list[_Moment
     reused after a call was answered.
     """
     # An event is (time, 0 for a request or 1 for an answer, index in the history).
-    events = [(one.invoked_ns, 0, place) for place, one in enumerate(history)]
+    events = [(one.invoked_ns, 0, index) for index, one in enumerate(history)]
     events += [
-        (one.returned_ns, 1, place)
-        for place, one in enumerate(history)
+        (one.returned_ns, 1, index)
+        for index, one in enumerate(history)
         if one.returned_ns is not None
     ]
     moments: list[_Moment] = []
@@ -331,21 +331,21 @@ def _moments(model: Model[Any], history: Sequence[ObservedCall]) -> list[_Moment
     twins: dict[Any, int] = {}  # request -> the bit of its latest unanswered call
     alike = Counter(_request(one) for one in history if one.returned_ns is None)
     free: list[int] = []  # the bits that can be reused
-    for _, is_end, place in sorted(events):
-        one = history[place]
+    for _, is_end, index in sorted(events):
+        one = history[index]
         if is_end:
-            now = answered.pop(place)
+            now = answered.pop(index)
             in_progress = sorted([now, *answered.values()], key=lambda one: one.changes)
             rarest_first = sorted(
                 unanswered, key=lambda one: (alike[_request(one.operation)], -one.bit)
             )
             changing = sum(one.bit for one in in_progress if one.changes)
-            moments.append(_Moment(place, now, tuple(in_progress), tuple(rarest_first), changing))
+            moments.append(_Moment(index, now, tuple(in_progress), tuple(rarest_first), changing))
             free.append(now.bit)
         elif one.returned_ns is not None:
             # If no bit is free, the calls in progress use exactly the lowest bits.
             bit = free.pop() if free else 1 << len(answered)
-            answered[place] = _Candidate(bit, one, model.changes(one))
+            answered[index] = _Candidate(bit, one, model.changes(one))
         elif model.changes(one):
             request = _request(one)
             bit = 1 << len(unanswered)
@@ -386,9 +386,9 @@ class _Search(Generic[S]):
         self.states: dict[S, None] = {}
 
     @property
-    def place(self) -> int:
+    def index(self) -> int:
         """Index in the history of the call whose answer cannot be explained."""
-        return self._moments[self.furthest].place
+        return self._moments[self.furthest].index
 
     def succeeds(self) -> bool:
         """True if some order explains all answers.
@@ -471,20 +471,20 @@ def _explained(
     all of them, then halves, quarters and so on, within a limited effort. Simplifications derived
     from omitted reads are not used.
     """
-    last_ns = history[search.place].returned_ns
+    last_ns = history[search.index].returned_ns
     assert last_ns is not None, "only an answered call can fail"
-    prefix = [place for place, one in enumerate(history) if one.invoked_ns <= last_ns]
+    prefix = [index for index, one in enumerate(history) if one.invoked_ns <= last_ns]
     if not _fails(_searched(model, history, prefix, EXPLAINING_MAX)):
         prefix = list(range(len(history)))  # later reads are needed to prove it
     needed = prefix
-    optional = [p for p in prefix if p != search.place and not model.changes(simplified[p])]
+    optional = [p for p in prefix if p != search.index and not model.changes(simplified[p])]
     size = len(optional)
     effort = EXPLAINING_MAX
     while size and effort > 0:
         left = []
         for first in range(0, len(optional), size):
             chunk = optional[first : first + size]
-            fewer = [place for place in needed if place not in chunk]
+            fewer = [index for index in needed if index not in chunk]
             trial = _searched(model, history, fewer, effort)
             if effort > 0 and _fails(trial):
                 needed = fewer
@@ -495,18 +495,18 @@ def _explained(
         size = size // 2
     return LinearizabilityViolation(
         key,
-        history[search.place],
-        tuple(history[place] for place in prefix),
-        tuple(history[place] for place in needed),
+        history[search.index],
+        tuple(history[index] for index in prefix),
+        tuple(history[index] for index in needed),
         tuple(map(str, search.states)),
         len(history),
     )
 
 
 def _searched(
-    model: Model[S], history: Sequence[ObservedCall], places: Sequence[int], effort: int
+    model: Model[S], history: Sequence[ObservedCall], indexes: Sequence[int], effort: int
 ) -> _Search[S]:
-    return _Search(model, model.simplified([history[place] for place in places]), effort)
+    return _Search(model, model.simplified([history[index] for index in indexes]), effort)
 
 
 def _fails(search: _Search[Any]) -> bool:

@@ -88,7 +88,7 @@ compared.
 
 _OF_DORMANCY: Final = (notices.RunUnloaded, notices.RunWoke, notices.MoveWentOn)
 
-Told = Callable[[int, str, tuple[int | str, ...]], None]
+TraceEvent = Callable[[int, str, tuple[int | str, ...]], None]
 
 
 @define(eq=False)
@@ -188,8 +188,8 @@ class RunsChecker:
 
     Args:
         app: the workflows; runs are replayed when they end (I24).
-        marks: counts rare states.
-        told: receives trace lines about runs: (node, kind, details).
+        coverage: counts rare states.
+        trace_event: receives trace lines about runs: (node, kind, details).
         given_away: called with (term, owner) when an owner lost a run without restarting.
         books: shared by all groups, because runs move between them.
     """
@@ -197,16 +197,16 @@ class RunsChecker:
     def __init__(
         self,
         app: App,
-        marks: Coverage,
-        told: Told,
+        coverage: Coverage,
+        trace_event: TraceEvent,
         given_away: Callable[[int, int], None],
         books: RunBooks | None = None,
     ) -> None:
         self.books: Final = books or RunBooks()
         self._app: Final = app
-        self._marks: Final = marks
+        self._coverage: Final = coverage
         self._level = 1  # the version of the group's rules before the entry that is being checked
-        self._told: Final = told
+        self._trace_event: Final = trace_event
         self._given_away: Final = given_away
         self._outcomes: Final[list[Applied | None]] = []  # by index - 1; None for empty entries
         self._digests: Final[dict[int, bytes]] = {}  # index -> the first state digest reported
@@ -247,7 +247,7 @@ class RunsChecker:
         """Run all checks for an entry that no node has applied before."""
         index = entry.index
         for session, sequence, _ in outcome.replies:
-            self._marks["duplicate answered"] += (session, sequence) in self.books.replied
+            self._coverage["duplicate answered"] += (session, sequence) in self.books.replied
             self.books.replied.add((session, sequence))
         self.books.once.applied(node, index, outcome.replies)
         opened: set[RunId] = set()
@@ -273,10 +273,10 @@ class RunsChecker:
         self.books.repairs.check_delays(entry, outcome, machine)
         self._check_timers(entry, machine)
         if machine.outbox.unanswered:
-            self._marks["message waited in an outbox"] += 1
+            self._coverage["message waited in an outbox"] += 1
         if machine.level > self._level:  # the new level applies from the next entry
             self._level = machine.level
-            self._marks["level raised under open runs"] += bool(machine.runs)
+            self._coverage["level raised under open runs"] += bool(machine.runs)
         if entry.kind is EntryKind.CONFIGURATION:
             self._check_voters(entry, machine)
         self._check_owners(outcome, machine)
@@ -311,7 +311,7 @@ class RunsChecker:
         entry that commits this. In all other cases the leader must have given the owner up.
         """
         leaves = entry.kind is EntryKind.CONFIGURATION and owner not in machine.voters
-        self._marks["owner lost its vote"] += leaves
+        self._coverage["owner lost its vote"] += leaves
         known = machine.nodes.get(NodeId(owner))
         if known and not (leaves or known.draining or _hands_over(entry)):
             self._given_away(entry.term, owner)
@@ -344,7 +344,7 @@ class RunsChecker:
                 self._opened(node, index, run_id, machine)
             case notices.OwnerChanged(run_id=run_id, owner=owner, epoch=epoch):
                 self._owner_changed(notice)
-                self._told(node, "owner", (run_id, owner, epoch, index))
+                self._trace_event(node, "owner", (run_id, owner, epoch, index))
             case notices.RunLeft(run_id=run_id, epoch=epoch):
                 self._left(run_id, epoch, machine)
             case notices.RunArrived(run_id=run_id, epoch=epoch):
@@ -357,8 +357,8 @@ class RunsChecker:
             case notices.RunImported():
                 self._imported(notice)
             case notices.OperationRefused(stale=stale, operation=operation, reason=reason):
-                self._marks["stale epoch refused"] += operation == "Advance" and stale
-                self._marks["end refused for a signal"] += reason == ENDS_TOO_EARLY
+                self._coverage["stale epoch refused"] += operation == "Advance" and stale
+                self._coverage["end refused for a signal"] += reason == ENDS_TOO_EARLY
                 # ``stale`` means that the state has changed since the proposal, which is normal.
                 # An announcement is rightly refused if its node has come back with another disk.
                 if not stale and operation != "AnnounceNode":
@@ -421,7 +421,9 @@ class RunsChecker:
         self.books.runs[run_id] = RunBook(info, epoch=1, owner=run.owner, actor=actor)
         self.runs[run_id].keep = (machine.retention.filing_of(run_id) or Filing()).keep
         self.books.schedules.opened(run_id, run.workflow_id)
-        self._told(node, "opened", (run_id, run.workflow_id, run.workflow_type, run.owner, index))
+        self._trace_event(
+            node, "opened", (run_id, run.workflow_id, run.workflow_type, run.owner, index)
+        )
 
     def _owner_changed(self, notice: notices.OwnerChanged) -> None:
         book = self.runs[notice.run_id]
@@ -445,7 +447,7 @@ class RunsChecker:
         book.epoch = notice.epoch
         book.owner = 0
         book.dormant = contents_of(machine, run_id)
-        self._marks["run became dormant"] += 1
+        self._coverage["run became dormant"] += 1
 
         definition = self._app.find(book.info.workflow_type, book.info.version)
         with machine.inspect(run_id) as run:
@@ -487,7 +489,7 @@ class RunsChecker:
         book.is_deleted = True
         if self.books.workflows.get(notice.workflow_id) == notice.run_id:
             del self.books.workflows[notice.workflow_id]
-        self._marks["run deleted"] += 1
+        self._coverage["run deleted"] += 1
 
     def _imported(self, notice: notices.RunImported) -> None:
         """I93: an imported run was deleted before, has its original outcome, and does not take
@@ -502,12 +504,12 @@ class RunsChecker:
                 raise CheckFailed("I93", f"run {run.run_id} takes its id from another run")
             self.books.workflows[run.workflow_id] = run.run_id
         book.is_deleted = False
-        self._marks["run imported"] += 1
+        self._coverage["run imported"] += 1
 
     def _hold_changed(self, notice: notices.HoldChanged, machine: Machine) -> None:
         hold = machine.hold_of(notice.run_id)
-        self._marks["run paused or delayed"] += notice.is_held
-        self._marks["run stepped aside"] += bool(hold and hold.is_aside)
+        self._coverage["run paused or delayed"] += notice.is_held
+        self._coverage["run stepped aside"] += bool(hold and hold.is_aside)
         self.runs[notice.run_id].timers.update(notice.timers)
         self.books.admissions.held(notice.run_id, machine)
 
@@ -515,7 +517,7 @@ class RunsChecker:
         """Begin the record of a fork with what it has kept."""
         book = self.runs[fork.run_id]
         plan = fork.plan
-        self._marks["run forked"] += 1
+        self._coverage["run forked"] += 1
         # ``plan.kept`` has the copied activations. ``_asked_for`` reads only their commands, so the
         # zeros are placeholders.
         for kept in plan.kept:
@@ -570,9 +572,9 @@ class RunsChecker:
                 "I21", f"run {run_id} left at {book.position}, arrives at {run.position}"
             )
         book.away = False
-        self._marks["run moved to another group"] += 1
+        self._coverage["run moved to another group"] += 1
         if any(lane.run_id == run_id for lane, *_ in machine.outbox.undelivered()):
-            self._marks["message moved with its sender"] += 1
+            self._coverage["message moved with its sender"] += 1
 
     def _advanced(self, node: int, index: int, fact: notices.Advanced, machine: Machine) -> None:
         """Check that an activation has the run's current epoch and position, and record it."""
@@ -609,7 +611,9 @@ class RunsChecker:
             book.rounds += 1
             self._replay(book)
             book.info = evolve(book.info, version=last.version or book.info.version)
-        self._told(node, "advanced", (fact.run_id, book.position, len(advance.commands), index))
+        self._trace_event(
+            node, "advanced", (fact.run_id, book.position, len(advance.commands), index)
+        )
 
     def _check_timers(self, entry: Entry, machine: Machine) -> None:
         """I26: no timer is overdue after an entry that contains operations."""
@@ -634,7 +638,7 @@ class RunsChecker:
                 case StepCompleted() | StepEnded():
                     self.books.steps.recorded(fact.run_id, event)
                     if isinstance(event, StepEnded) and event.failure.error_type == UNKNOWN:
-                        self._marks[OUTCOME_UNKNOWN] += 1
+                        self._coverage[OUTCOME_UNKNOWN] += 1
                     book.steps.discard(event.step)
                 case Reminder():
                     book.rounds += 1
@@ -674,7 +678,7 @@ class RunsChecker:
             raise CheckFailed("I25", f"run {run_id} ended twice: {book.status}, then {status}")
         book.status, book.level = status, self._level
         self.books.schedules.closed(run_id)
-        self._told(node, "closed", (run_id, status.value, index))
+        self._trace_event(node, "closed", (run_id, status.value, index))
         self._replay(book)
 
     def _replay(self, book: RunBook) -> None:
@@ -700,13 +704,15 @@ class RunsChecker:
         book = self.runs[run.run_id]
         where = f"run {run.workflow_id!r} ({run.run_id}) waits for"
         for step in sorted(book.steps - run.steps.keys()):
-            told = self.books.steps.describe(run.run_id, step)
-            raise CheckFailed("I36", f"{where} {told}, and never gets its outcome", [run.run_id])
+            description = self.books.steps.describe(run.run_id, step)
+            raise CheckFailed(
+                "I36", f"{where} {description}, and never gets its outcome", [run.run_id]
+            )
         for timer in sorted(book.timers.keys() - run.timers.keys()):
-            told = f"timer {describe_key(timer)}, which is no longer active and never fired"
-            raise CheckFailed("I36", f"{where} {told}", [run.run_id])
+            description = f"timer {describe_key(timer)}, which is no longer active and never fired"
+            raise CheckFailed("I36", f"{where} {description}", [run.run_id])
 
-    def place(self, run_id: RunId) -> str:
+    def wait_location(self, run_id: RunId) -> str:
         """The line at which the run's code waits, as ``file:line``. Empty if it has ended or does
         not match its history.
         """
@@ -718,9 +724,9 @@ class RunsChecker:
             interpreter = replay(definition, book.info, book.past, strict=True)
         except DeterminismViolation:
             return ""
-        places = dict.fromkeys(interpreter.places)
+        locations = dict.fromkeys(interpreter.wait_locations)
         interpreter.close()
-        return ", ".join(places)
+        return ", ".join(locations)
 
     # -- step bodies ------------------------------------------------------------------------------
 

@@ -67,7 +67,7 @@ class StatusChecker:
             self._stalled[group] = 0 if has_moved or is_idle else self._stalled[group] + 1
             if self._stalled[group] * _INTERVAL_NS < _PATIENCE_SECONDS * NANOSECONDS:
                 continue
-            self._checkers.marks["stalled group reported"] += 1
+            self._checkers.coverage["stalled group reported"] += 1
             problems = (each for node in nodes for each in _view(node, nodes).problems)
             if not any((x.kind, x.name) == ("group_stopped", str(group)) for x in problems):
                 said = f"group {group} has been unable to commit for {_PATIENCE_SECONDS:g} s"

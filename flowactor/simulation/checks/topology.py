@@ -33,7 +33,7 @@ class TopologyChecker:
     """Checks the management state machine on all nodes.
 
     Args:
-        marks: counts rare states.
+        coverage: counts rare states.
         members: returns the newest committed configuration of a group; None if it never started.
 
     Attributes:
@@ -41,9 +41,11 @@ class TopologyChecker:
             read at once, because the node that applied it keeps modifying it.
     """
 
-    def __init__(self, marks: Coverage, members: Callable[[GroupId], Configuration | None]) -> None:
+    def __init__(
+        self, coverage: Coverage, members: Callable[[GroupId], Configuration | None]
+    ) -> None:
         self.topology: Topology | None = None
-        self._marks: Final = marks
+        self._coverage: Final = coverage
         self._members: Final = members
         self._tolerance: Final = ToleranceChecker(members)
         # The highest log index that any node has applied.
@@ -102,8 +104,8 @@ class TopologyChecker:
         for move in topology.moves.values():
             before = self._phases.get(move.id)
             self._phases[move.id] = move.phase
-            if before is not move.phase and move.phase in _PHASE_MARKS:
-                self._marks[_PHASE_MARKS[move.phase]] += 1
+            if before is not move.phase and move.phase in _PHASE_COUNTERS:
+                self._coverage[_PHASE_COUNTERS[move.phase]] += 1
 
     def _slots_without_group(self, topology: Topology) -> Iterator[str]:
         table = tuple(topology.slots)
@@ -148,18 +150,18 @@ class TopologyChecker:
                 yield f"node {node.id} was {self._gone[node.id].value}, and is back"
             if node.state.is_gone and node.id not in self._gone:
                 self._gone[node.id] = node.state
-                self._marks[f"node {node.state.value}"] += 1
+                self._coverage[f"node {node.state.value}"] += 1
         for group in sorted(topology.groups):
             if group in self._ended or group > topology.last_group:
                 yield f"group {group} has an id that was retired or never assigned"
         ended = self._known.difference(topology.groups, self._ended)
-        self._marks["group ended"] += len(ended)
-        self._marks["group founded"] += len(topology.groups.keys() - self._known)
+        self._coverage["group ended"] += len(ended)
+        self._coverage["group founded"] += len(topology.groups.keys() - self._known)
         self._ended.update(ended)
         self._known.update(topology.groups)
 
 
-_PHASE_MARKS: Final = {
+_PHASE_COUNTERS: Final = {
     MovePhase.FREEZE: "slots frozen",
     MovePhase.ACTIVATE: "slots moved",
     MovePhase.THAW: "move given up",

@@ -208,7 +208,7 @@ class CoreClient:
         )
         if isinstance(act, scenario.CompareAndSet):
             request.expected = self._versions.get(act.name, 0)
-        self._tell(Kind.ASKED, request, word_of_act(act))
+        self._trace_request(Kind.ASKED, request, word_of_act(act))
         if request.sequence:
             self._unsettled[request.sequence] = None
             self._change(request)
@@ -521,7 +521,7 @@ class CoreClient:
         if request.act is None:
             self._opened(answer)
             return
-        self._tell(Kind.ANSWERED, request, _described(answer))
+        self._trace_request(Kind.ANSWERED, request, _described(answer))
         if isinstance(answer, Done | Started | Written):
             self.acknowledged.append((request.session, request.sequence))
         if isinstance(answer, Started) and isinstance(request.act, scenario.Start):
@@ -626,7 +626,7 @@ class CoreClient:
                 return Held(held, answer.version)
         raise AssertionError(f"{what} was answered with {answer!r}")
 
-    def _tell(self, kind: str, request: _Request, what: str) -> None:
+    def _trace_request(self, kind: str, request: _Request, what: str) -> None:
         """Add a request or its answer to the trace. Only requests name a node."""
         node = self._node if kind == Kind.ASKED else 0
         self._trace.add(self._heap.now_ns, 0, kind, self._number, request.number, what, node)

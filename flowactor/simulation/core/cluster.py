@@ -253,7 +253,7 @@ class CoreCluster(Machines[CoreHost]):
             return
         if machine.disk.damaged:
             machine.lost = True
-            self._checkers.marks["damage found"] += 1
+            self._checkers.coverage["damage found"] += 1
             self._checkers.write(node, Kind.STOPPED, "its log is damaged")
             return
         machine.lives += 1
@@ -293,7 +293,7 @@ class CoreCluster(Machines[CoreHost]):
 
     def _stop_for_disk(self, node: int) -> None:
         """End a process whose sync failed, and restart it a little later."""
-        self._checkers.marks["sync failed"] += 1
+        self._checkers.coverage["sync failed"] += 1
         self.kill(node, "a sync failed")
         self._heap.post(self._heap.now_ns + RESTART_NS, self.start, node)
 

@@ -70,10 +70,10 @@ from flowactor.simulation.core.cluster_context import ClusterContext
 from flowactor.simulation.core.snapshots import CoreCopy, CoreIncoming, CoreStates
 from flowactor.simulation.core.step_client import StepRequests
 from flowactor.simulation.core.step_tasks import (
+    CoreStepHost,
     ProcessDied,
     ProcessStepTasks,
     SlowPathRunner,
-    StepPlace,
 )
 from flowactor.simulation.core.storage import CoreLog
 from flowactor.simulation.late_code import LateCode
@@ -107,7 +107,7 @@ class NodeProcess:
         paused: True while the process is frozen. Messages still collect in its mailboxes.
         woken: set when the current pause ends, or the process dies.
         handled: the number of messages that its actors have handled.
-        place: the process as step bodies see it.
+        step_host: the process as step bodies see it.
         vigil: the failure detector, which notices silent peers.
         liveness: announces this process to the group, and manages the leases of run owners.
         instances: creates and finds the actors of runs.
@@ -139,7 +139,7 @@ class NodeProcess:
         self.touched = True
         self.look_at_runs = True
         self.handled = 0
-        self.place: Final = StepPlace(self, context.world, context.heap, rng)
+        self.step_host: Final = CoreStepHost(self, context.world, context.heap, rng)
         self._incarnation: Final = f"{node}.{life}"
         self._machine_of: Final = partial(
             StateMachine, context.voters, known=known, at_once=context.direct_messages

@@ -208,11 +208,11 @@ class CoreLog:
         if write.snapshot is not None:
             self.generation += 1
 
-    def flip_bit(self, place: float) -> None:  # noqa: ARG002  # the position makes no difference
+    def flip_bit(self, fraction: float) -> None:  # noqa: ARG002  # the position makes no difference
         """See ``FaultyDisk``."""
         self.damaged = True
 
-    def misdirect_next_write(self, place: float) -> None:  # noqa: ARG002
+    def misdirect_next_write(self, fraction: float) -> None:  # noqa: ARG002
         """See ``FaultyDisk``."""
         self.damaged = True
 

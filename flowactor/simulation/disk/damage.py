@@ -26,15 +26,15 @@ FRAME_HEADER_BYTES: Final = 24
 _USED: Final = re.compile(rb"[^\0]")
 
 
-def guarded_place(files: Mapping[str, SectorFile], place: float) -> tuple[str, int, int] | None:
-    """Map ``place`` (0 to 1) to a file name, offset and bit; None if no bit is suitable."""
+def guarded_bit(files: Mapping[str, SectorFile], fraction: float) -> tuple[str, int, int] | None:
+    """Map ``fraction`` (0 to 1) to a file name, offset and bit; None if no bit is suitable."""
     # Treat the eligible bytes of both files as one sequence, with the WAL first.
     spans = [
         (name, size)
         for name, size in ((WAL_FILE, _guarded_wal_bytes(files)), (LOG_FILE, _size(files)))
         if size
     ]
-    bit_index = int(place * 8 * sum(size for _, size in spans))
+    bit_index = int(fraction * 8 * sum(size for _, size in spans))
     for name, size in spans:
         if bit_index < 8 * size:
             offset = bit_index // 8

@@ -12,7 +12,7 @@ from typing import Final
 
 from attrs import define, evolve
 
-from flowactor.simulation.disk.damage import WAL_FILE, guarded_place
+from flowactor.simulation.disk.damage import WAL_FILE, guarded_bit
 from flowactor.simulation.disk.sectors import SECTOR_BYTES, SectorFile
 from flowactor.simulation.disk.speed import DiskSpeed
 
@@ -83,7 +83,7 @@ class Device:
         self.watcher: Callable[[str, bytes], None] | None = None
         self._random = random
         # The argument of a ``misdirect_next_write`` that has not taken effect yet.
-        self._misdirected_place: float | None = None
+        self._misdirected_fraction: float | None = None
         # Only used during ``after_crash``: a countdown (0 is off), and the copy made at its end.
         self._operations_until_strike = 0
         self._struck: Device | None = None
@@ -112,8 +112,8 @@ class Device:
             names = (name for name, each in self.files.items() if each is file)
             self.watcher(next(names, "a deleted file"), bytes(data))
         # A write of this size covers at least one whole sector, however it is aligned.
-        if self._misdirected_place is not None and len(data) >= 2 * SECTOR_BYTES:
-            self._misdirect(file, data, offset, self._misdirected_place)
+        if self._misdirected_fraction is not None and len(data) >= 2 * SECTOR_BYTES:
+            self._misdirect(file, data, offset, self._misdirected_fraction)
         else:
             file.write(data, offset)
         self.statistics.writes += 1
@@ -173,7 +173,7 @@ class Device:
         # drawing from the survivor's generator.
         self.full = False
         self.failing_syncs = 0
-        self._misdirected_place = None
+        self._misdirected_fraction = None
         random = self._random
         self._random = Random(0)
         if power_cut:
@@ -183,13 +183,13 @@ class Device:
                 survivor.statistics.sectors_lost += file.cut_power(random)
         return survivor
 
-    def flip_bit(self, place: float) -> tuple[str, int] | None:
-        """Flip one bit of the synced log. ``place`` (0 to 1) selects it.
+    def flip_bit(self, fraction: float) -> tuple[str, int] | None:
+        """Flip one bit of the synced log. ``fraction`` (0 to 1) selects it.
 
         Returns the file name and the offset of the byte. Returns None and changes nothing if no
         engine could detect the damage there; see ``damage``.
         """
-        found = guarded_place(self.files, place)
+        found = guarded_bit(self.files, fraction)
         if found is not None:
             name, offset, bit = found
             self.files[name].content[offset] ^= 1 << bit
@@ -197,11 +197,11 @@ class Device:
             return name, offset
         return None
 
-    def misdirect_next_write(self, place: float) -> None:
+    def misdirect_next_write(self, fraction: float) -> None:
         """Let one sector of the next page written to the log's WAL land on another sector, which
-        ``place`` selects as in ``flip_bit``. The sector's proper place keeps its old content.
+        ``fraction`` selects as in ``flip_bit``. The sector's proper place keeps its old content.
         """
-        self._misdirected_place = place
+        self._misdirected_fraction = fraction
 
     def seed(self) -> int:
         """64 random bits from the machine's generator."""
@@ -219,7 +219,7 @@ class Device:
         copy.memory.update((name, memory[:]) for name, memory in self.memory.items())
         copy.full, copy.failing_syncs, copy.pace = self.full, self.failing_syncs, self.pace
         copy.statistics = evolve(self.statistics)
-        copy._misdirected_place = self._misdirected_place
+        copy._misdirected_fraction = self._misdirected_fraction
         return copy
 
     def digest(self) -> str:
@@ -240,14 +240,14 @@ class Device:
                 self._struck = self.copy(self._random)
 
     def _misdirect(
-        self, file: SectorFile, data: bytes | memoryview, offset: int, place: float
+        self, file: SectorFile, data: bytes | memoryview, offset: int, fraction: float
     ) -> None:
         """Write ``data``, but put one of its sectors in the wrong place.
 
         If this is not the log's WAL, or the damage would be undetectable, the write is normal and
         the fault stays pending.
         """
-        target = guarded_place(self.files, place)
+        target = guarded_bit(self.files, fraction)
         if target is None or file is not self.files.get(WAL_FILE):
             file.write(data, offset)
             return
@@ -261,5 +261,5 @@ class Device:
         name, chosen_offset, _ = target
         wrong_offset = (max(chosen_offset + 1, SECTOR_BYTES) // SECTOR_BYTES - 1) * SECTOR_BYTES
         self.files[name].write(sector, wrong_offset)
-        self._misdirected_place = None
+        self._misdirected_fraction = None
         self.statistics.damaged += 1

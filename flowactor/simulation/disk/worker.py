@@ -47,7 +47,7 @@ class SimulatedWorker:
         """Run all submitted jobs and their callbacks now."""
         while self._jobs or self._outcomes:
             while self._outcomes:
-                self._tell()
+                self._report_outcomes()
             if self._jobs:
                 self._run()
         self._closed = True
@@ -82,7 +82,7 @@ class SimulatedWorker:
 
     def _acknowledge(self) -> None:
         if self._outcomes and not self._dead:
-            self._tell()
+            self._report_outcomes()
 
     def _later(self, delay_ns: int, action: Callable[[], None]) -> None:
         """Call ``action`` after this time; if the disk is stalled then, when it continues."""
@@ -100,6 +100,6 @@ class SimulatedWorker:
             outcome = error
         self._outcomes.append((done, outcome))
 
-    def _tell(self) -> None:
+    def _report_outcomes(self) -> None:
         done, outcome = self._outcomes.popleft()
         self._context.copy().run(done, outcome)

@@ -494,10 +494,13 @@ class _FaultDrawer:
                     return [SyncError(node, at, until, lasting=True) for node in lasting]
                 return [SyncError(self._node(), at)]
             case "bit-flip":
-                return [BitFlip(node, self._place(), at) for node in self._sacrificed_node()]
+                return [
+                    BitFlip(node, self._disk_fraction(), at) for node in self._sacrificed_node()
+                ]
             case "misdirected-write":
                 return [
-                    MisdirectedWrite(node, self._place(), at) for node in self._sacrificed_node()
+                    MisdirectedWrite(node, self._disk_fraction(), at)
+                    for node in self._sacrificed_node()
                 ]
         return None
 
@@ -508,7 +511,7 @@ class _FaultDrawer:
     def _odds(self) -> float:
         return self.rng.choice((1.0, _round(_skewed(self.rng, 0.01, 1))))
 
-    def _place(self) -> float:
+    def _disk_fraction(self) -> float:
         return min(_round(self.rng.random()), 0.999)
 
 

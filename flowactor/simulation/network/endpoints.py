@@ -22,7 +22,7 @@ import trio
 from flowactor.simulation.network.flows import Farewell, Flow, Item, Sign
 from flowactor.simulation.network.paths import Kernel, Path
 
-Told = Callable[[int, int, int, int], None]
+OnArrival = Callable[[int, int, int, int], None]
 """Called for each arrival: (sender, receiver, bytes, number of the connection)."""
 
 SPLIT_ODDS: Final = 1 / 32
@@ -70,7 +70,7 @@ class Endpoint:
         path: carries what this endpoint sends.
         window_bytes: how much may be sent and unread, in each direction.
         whole: keep message boundaries: each send is read in one piece.
-        told: called when data arrives here.
+        on_arrival: called when data arrives here.
 
     Attributes:
         alive: the kernel knows this endpoint. Data for an unknown one is answered with a reset.
@@ -95,7 +95,7 @@ class Endpoint:
         *,
         window_bytes: int,
         whole: bool,
-        told: Told,
+        on_arrival: OnArrival,
     ) -> None:
         self.number: Final = number
         self.machine: Final = machine
@@ -112,7 +112,7 @@ class Endpoint:
         # Both are set by ``join``.
         self._key = self._silence_ns = 0
         self._whole: Final = whole
-        self._told: Final = told
+        self._on_arrival: Final = on_arrival
         # The tasks that wait for data and for room, and the bytes of room that the writer needs.
         self._reader: trio.lowlevel.Task | None = None
         self._writer: trio.lowlevel.Task | None = None
@@ -158,7 +158,7 @@ class Endpoint:
         After this side has closed, a byte stream resets the connection, as TCP does. A connection
         of whole messages discards the data instead, and gives the sender its room back.
         """
-        self._told(self.peer.machine.number, self.machine.number, len(data), self.number)
+        self._on_arrival(self.peer.machine.number, self.machine.number, len(data), self.number)
         if not self.closed:
             self.chunks.append(data)
             self._unread += len(data)

@@ -23,7 +23,7 @@ from flowactor.simulation.faults import (
     Reset,
     SlowLink,
 )
-from flowactor.simulation.network.endpoints import Endpoint, NetworkHost, Told
+from flowactor.simulation.network.endpoints import Endpoint, NetworkHost, OnArrival
 from flowactor.simulation.network.flows import Sign
 from flowactor.simulation.network.paths import Path
 from flowactor.simulation.network.streams import HostNetwork
@@ -36,7 +36,7 @@ EPHEMERAL_PORTS: Final = 16_384
 
 
 def nobody(sender: int, receiver: int, size: int, connection: int) -> None:
-    """Default for ``told``: does nothing."""
+    """Default for ``on_arrival``: does nothing."""
 
 
 class Network:
@@ -51,7 +51,7 @@ class Network:
         window_bytes: limit of sent and unread data, for each direction of a connection.
         silence_seconds: how long a connection survives without any acknowledgement. The default
             matches the real transport.
-        told: called when data arrives: (sender, receiver, bytes, number of the connection).
+        on_arrival: called when data arrives: (sender, receiver, bytes, number of the connection).
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class Network:
         latency_seconds: tuple[float, float] = (0.0001, 0.001),
         window_bytes: int = 256 * 1024,
         silence_seconds: float = CONNECT_TIMEOUT_SECONDS,
-        told: Told = nobody,
+        on_arrival: OnArrival = nobody,
     ) -> None:
         self._event_queue: Final = event_queue
         self._seed: Final = rng.getrandbits(64)
@@ -71,7 +71,7 @@ class Network:
         self._latency_seconds: Final = latency_seconds
         self._window_bytes: Final = window_bytes
         self._silence_ns: Final = int(silence_seconds * 1e9)
-        self._told: Final = told
+        self._on_arrival: Final = on_arrival
         self._machines: Final[dict[int, NetworkHost]] = {}
         self._paths: Final[dict[tuple[int, int], Path]] = {}
         self._connections = 0
@@ -194,7 +194,11 @@ class Network:
         number = self._connections
         path = self._path(machine.number, target)
         make = partial(
-            Endpoint, number, window_bytes=self._window_bytes, whole=whole, told=self._told
+            Endpoint,
+            number,
+            window_bytes=self._window_bytes,
+            whole=whole,
+            on_arrival=self._on_arrival,
         )
         near = make(machine, EPHEMERAL_PORT + number % EPHEMERAL_PORTS, path)
         far = make(self._machine(target), port, path.back)

@@ -240,7 +240,7 @@ class NodeClients:
         """Virtual time."""
         return self._runtime.time.now_ns
 
-    def told(self, kind: str, client: int, number: int, what: str) -> None:
+    def trace_request(self, kind: str, client: int, number: int, what: str) -> None:
         """Trace a request or its answer under node 0, which means no node.
 
         ``number`` counts this client's requests. An operator's client makes only request 1.
@@ -281,21 +281,21 @@ class _Client:
 
     async def remove(self, node: NodeId, removed: list[NodeId]) -> None:
         """Ask the cluster to remove a node."""
-        self._all.told(Kind.ASKED, self._number, 1, f"remove node {node}")
+        self._all.trace_request(Kind.ASKED, self._number, 1, f"remove node {node}")
         heard = "done"
         try:
             await self._client.manage(RemoveNode(node))
             removed.append(node)
         except FlowactorError as error:
             heard = type(error).__name__
-        self._all.told(Kind.ANSWERED, self._number, 1, heard)
+        self._all.trace_request(Kind.ANSWERED, self._number, 1, heard)
         self._all.waiting -= 1
 
     async def order(
         self, request: Callable[[], ManagementBody | None], what: str, until: float
     ) -> None:
         """Ask the cluster to change its groups, until it does or the time is up."""
-        self._all.told(Kind.ASKED, self._number, 1, what)
+        self._all.trace_request(Kind.ASKED, self._number, 1, what)
         heard = "nothing to do"
         while True:
             body = request()
@@ -311,7 +311,7 @@ class _Client:
             if trio.current_time() >= until:
                 break
             await trio.sleep(RETRY_SECONDS)
-        self._all.told(Kind.ANSWERED, self._number, 1, heard)
+        self._all.trace_request(Kind.ANSWERED, self._number, 1, heard)
         self._all.waiting -= 1
 
     async def _retry(self, ask: Callable[[], Awaitable[object]]) -> None:
@@ -325,7 +325,7 @@ class _Client:
 
     async def _perform(self, act: Act) -> None:
         number = self._asked = self._asked + 1
-        self._all.told(Kind.ASKED, self._number, number, word_of_act(act))
+        self._all.trace_request(Kind.ASKED, self._number, number, word_of_act(act))
         try:
             if isinstance(act, Read | Write | CompareAndSet):
                 heard = await self._use_variable(number, act)
@@ -333,7 +333,7 @@ class _Client:
                 heard = await self._ask_about_run(number, act)
         except FlowactorError as error:
             heard = type(error).__name__
-        self._all.told(Kind.ANSWERED, self._number, number, heard)
+        self._all.trace_request(Kind.ANSWERED, self._number, number, heard)
         self._all.waiting -= 1
 
     # -- runs -------------------------------------------------------------------------------------

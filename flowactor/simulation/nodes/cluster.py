@@ -68,14 +68,14 @@ from flowactor.simulation.nodes.node_process import (
     SimulatedProcess,
 )
 from flowactor.simulation.orders import Order
-from flowactor.simulation.places import ProcessPlace
 from flowactor.simulation.runtime.clock import NodeClock
 from flowactor.simulation.runtime.random_streams import SeededEntropy
 from flowactor.simulation.runtime.running import Runtime
 from flowactor.simulation.runtime.scheduling import unshield
+from flowactor.simulation.step_hosts import ProcessStepHost
 from flowactor.simulation.trace import Kind
 from flowactor.simulation.workers.fleet import Fleet, FleetPlan, FleetSite
-from flowactor.simulation.world import World, at_place
+from flowactor.simulation.world import World, on_host
 from flowactor.transport.websocket import WebSocketTransport
 from flowactor.workflow import App
 from flowactor.workflow.names import ALL_LABELS
@@ -83,9 +83,10 @@ from flowactor.workflow.names import ALL_LABELS
 CHUNK_BYTES: Final = 4000
 """Size of a snapshot chunk. Larger than at core depth, because here a snapshot is an SQLite file.
 """
-MARK_SECONDS: Final = 0.5
+DIRECTORY_VERSION_SECONDS: Final = 0.5
 """Interval between two *marks* of a data directory, the counters by which peers recognize an old
-copy. It is short, because runs are short. ``Checkers.marks`` is unrelated, and counts rare states.
+copy. It is short, because runs are short. ``Checkers.coverage`` is unrelated, and counts rare
+states.
 """
 RESTART_NS: Final = NANOSECONDS
 """Delay before a supervisor restarts a process that ended by itself."""
@@ -340,11 +341,11 @@ class NodeCluster(Machines[NodeHost]):
         reachable = self._known_founders & sound
         # Only a founder that has voted is sure to know the original disks.
         have_voted = [other for other in reachable if self._has_voted(other)]
-        can_be_told = 2 * len(have_voted) > other_founders
+        can_be_notified = 2 * len(have_voted) > other_founders
         if number in self._late:
-            return not can_be_told or self._remembers_wrong_disks(number)
+            return not can_be_notified or self._remembers_wrong_disks(number)
         can_meet_all = len(reachable) == other_founders
-        return not (can_be_told or can_meet_all)
+        return not (can_be_notified or can_meet_all)
 
     def _remembers_wrong_disks(self, number: int) -> bool:
         """True if this founder remembers other disks for the founders than the cluster does."""
@@ -404,7 +405,7 @@ class NodeCluster(Machines[NodeHost]):
         disk = SimulatedDisk(machine.disk, runtime.time, machine.clock, where)
         life = machine.life = SimulatedProcess(node, disk)
         rng = runtime.random(f"bodies {name}")
-        place = ProcessPlace(
+        step_host = ProcessStepHost(
             life,
             self._world,
             runtime.time,
@@ -412,7 +413,7 @@ class NodeCluster(Machines[NodeHost]):
             self._checkers.point,
             partial(self._exited, node),
         )
-        with runtime.processes.of(node), at_place(place):
+        with runtime.processes.of(node), on_host(step_host):
             self._nursery.start_soon(self._live, machine, life, name, name=f"node {node}")
 
     def watch_writes(self, machine: int, device: Device) -> None:
@@ -463,7 +464,7 @@ class NodeCluster(Machines[NodeHost]):
             pace=lambda: self.pace,
             raft=self._raft,
             level=self._level_of(number, machine.lives),
-            mark_seconds=MARK_SECONDS,
+            mark_seconds=DIRECTORY_VERSION_SECONDS,
             warm_seconds=self._warm_seconds,
             idle_seconds=IDLE_SECONDS_PER_ACTIVATION if self._idle_runs is None else 0,
             code=self._open_code(f"code {name}"),
@@ -510,9 +511,9 @@ class NodeCluster(Machines[NodeHost]):
                 self._runtime.fail(CheckFailed("I29", what))
                 return
             machine.lost = True
-            self._checkers.marks["damage found"] += 1
+            self._checkers.coverage["damage found"] += 1
         else:
-            self._checkers.marks["sync failed"] += 1
+            self._checkers.coverage["sync failed"] += 1
         self._ended(machine, life, str(error), restart_ns=None if machine.lost else RESTART_NS)
 
     def _turned_away(self, machine: NodeHost, life: SimulatedProcess, error: WorldError) -> None:
@@ -520,11 +521,11 @@ class NodeCluster(Machines[NodeHost]):
         if not life.alive:
             return
         if self._was_removed(machine.number):
-            self._checkers.marks["removed node stopped"] += 1
-            self._checkers.marks["removed node told"] += _was_told(life.node)
+            self._checkers.coverage["removed node stopped"] += 1
+            self._checkers.coverage["removed node told"] += _knows_of_removal(life.node)
             self._ended(machine, life, str(error), restart_ns=None)
         elif machine.lost:  # its directory is an old copy, or not the one that it founded with
-            self._checkers.marks["old copy refused"] += machine.copied is not None
+            self._checkers.coverage["old copy refused"] += machine.copied is not None
             self._ended(machine, life, str(error), restart_ns=None)
         elif machine.seeds and life.node is None:
             # The node that admitted it may be gone for good, so try all others as well.
@@ -564,8 +565,8 @@ class NodeCluster(Machines[NodeHost]):
         state = self._state_of(node)
         if machine.life is not None:
             joins = machine.seeds and (machine.is_fresh or state is NodeState.JOINING)
-            self._checkers.marks["node killed while it joined"] += bool(joins)
-            self._checkers.marks["node killed while it left"] += state is NodeState.LEAVING
+            self._checkers.coverage["node killed while it joined"] += bool(joins)
+            self._checkers.coverage["node killed while it left"] += state is NodeState.LEAVING
         super().take_down(node, why, power_cut=power_cut)
 
     def kill(self, node: int, why: str, *, power_cut: bool = False) -> None:
@@ -681,7 +682,7 @@ class NodeCluster(Machines[NodeHost]):
                 self._late.add(number)
 
 
-def _was_told(node: Node | None) -> bool:
+def _knows_of_removal(node: Node | None) -> bool:
     """True if another node told this one of its removal, rather than its own log."""
     if node is None or node.gone is None:
         return False

@@ -39,13 +39,13 @@ from flowactor.simulation.faults import Disaster, end_of
 from flowactor.simulation.network.addresses import address_of
 from flowactor.simulation.nodes.cluster import NodeCluster, transport_of
 from flowactor.simulation.nodes.node_process import SimulatedProcess
-from flowactor.simulation.places import ProcessPlace
 from flowactor.simulation.run_context import RunContext
 from flowactor.simulation.runtime.clock import NodeClock
 from flowactor.simulation.runtime.random_streams import SeededEntropy
 from flowactor.simulation.runtime.running import Runtime
+from flowactor.simulation.step_hosts import ProcessStepHost
 from flowactor.simulation.trace import Kind
-from flowactor.simulation.world import World, at_place
+from flowactor.simulation.world import World, on_host
 from flowactor.stores import MemoryStore
 from flowactor.workflow.names import ALL_LABELS
 
@@ -86,7 +86,7 @@ class DisasterDrill:
         while trio.current_time() < min(end_of(fault, last), last):
             with trio.move_on_after(BACKUP_SECONDS):
                 if await self._make_backup([self._rng.choice(addresses)]):
-                    self._context.marks["backup made under faults"] += 1
+                    self._context.coverage["backup made under faults"] += 1
             await trio.sleep(self._rng.uniform(0, fault.pause * 2))
         self._clients -= 1
 
@@ -130,11 +130,11 @@ class DisasterDrill:
             raise CheckFailed("backup", "no backup succeeds, although the cluster has recovered")
         cluster.close()
         amid_moves = [(made, checks) for made, checks in self._made if checks.is_moving]
-        self._context.marks["backup restored during a move"] += bool(amid_moves)
+        self._context.coverage["backup restored during a move"] += bool(amid_moves)
         backup, continuation = self._rng.choice(amid_moves or self._made)
         restored = _RestoredCluster(self._runtime, self._context, cluster, continuation)
         await restored.run(self._store, backup)
-        self._context.marks["backup restored"] += 1
+        self._context.coverage["backup restored"] += 1
 
 
 class _RestoredCluster:
@@ -176,10 +176,10 @@ class _RestoredCluster:
                 life = SimulatedProcess(number, disk)
                 rng = runtime.random(f"bodies {number}")
                 # The lambda ignores the points at which an exhaustive search could inject a fault.
-                place = ProcessPlace(
+                step_host = ProcessStepHost(
                     life, self._world, runtime.time, rng, lambda *_: None, _cannot_exit
                 )
-                with runtime.processes.of(number), at_place(place):
+                with runtime.processes.of(number), on_host(step_host):
                     nursery.start_soon(self._live, life, name=f"node {number}")
             failure = await self._wait_until_idle()
             nursery.cancel_scope.cancel()

@@ -58,7 +58,7 @@ from flowactor.identity import RunId
 from flowactor.limits import NANOSECONDS
 from flowactor.simulation.failure import Endless
 from flowactor.simulation.real_steps.loops import RealLoop
-from flowactor.simulation.world import StepHost, at_place
+from flowactor.simulation.world import StepHost, on_host
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.workflow import Cancelled, StepCall, StepInfo, encode_failure, step_context
@@ -123,7 +123,7 @@ class RealBody:
     Attributes:
         outcome: None until the body has ended.
         is_cancelled: the node no longer waits for the body.
-        _place: the simulated process that executes the step.
+        _host: the simulated process that executes the step.
         _loop: the event loop of an async body; None for a plain (``def``) body.
         _requests: the unanswered requests. Each task or thread of the body may have one.
         _woken: makes ``_serve`` look at the body again. It is replaced before each wait.
@@ -139,20 +139,20 @@ class RealBody:
     def __init__(
         self,
         outside: "Outside",
-        place: StepHost,
+        host: StepHost,
         call: StepCall,
         info: StepInfo,
         loop: RealLoop | None,
         resources: Resources,
     ) -> None:
-        self.world: Final = place.world
-        self.node: Final = place.node
+        self.world: Final = host.world
+        self.node: Final = host.node
         self.simulation: Final = outside.id
         self.info: Final = info
         self.outcome: Outcome | None = None
         self.is_cancelled = False
         self._outside: Final = outside
-        self._place: Final = place
+        self._host: Final = host
         self._call: Final = call
         self._loop: Final = loop
         self._resources: Final = resources
@@ -185,7 +185,7 @@ class RealBody:
             raise
         finally:
             self.kill()
-            self._outside.note_effect(self._place, self.info)
+            self._outside.note_effect(self._host, self.info)
         assert self.outcome is not None, "the body has ended"
         await self._pause(ANSWER_SECONDS if self._outside.has_faults_ahead else 0.0)
         return self.outcome
@@ -195,18 +195,18 @@ class RealBody:
         so that a workflow with many steps still ends within the time for recovery.
         """
         if seconds or self._outside.has_faults_ahead:
-            await self._place.pause(seconds)
+            await self._host.pause(seconds)
             return
-        self._place.point(self.info.run_id)
+        self._host.point(self.info.run_id)
         await trio.sleep(0.001)
-        if not self._place.is_alive:
+        if not self._host.is_alive:
             raise Killed
 
     async def _serve(self) -> None:
         """Answer requests until the body has ended."""
         async with trio.open_nursery() as nursery:
             while self.outcome is None:
-                if not self._place.is_alive or self._outside.has_failed:
+                if not self._host.is_alive or self._outside.has_failed:
                     raise Killed
                 for request in self._requests:
                     if not request.has_task:
@@ -234,7 +234,7 @@ class RealBody:
             # A crash point keeps its end time if ``_wind_down`` serves it a second time.
             if request.due_ns is None:
                 request.due_ns = self.now_ns() + round(request.seconds * NANOSECONDS)
-                self._outside.note_effect(self._place, self.info)
+                self._outside.note_effect(self._host, self.info)
                 self._outside.held_seconds = max(self._outside.held_seconds, request.seconds)
             await self._pause(max(0, request.due_ns - self.now_ns()) / NANOSECONDS)
             settle = partial(request.outcome.set_result, None)
@@ -253,7 +253,7 @@ class RealBody:
         """The attempt was cancelled. As in production, an async body may clean up, and a plain one
         keeps running in its thread, even while the next attempt runs.
         """
-        if self.outcome is not None or not self._place.is_alive:
+        if self.outcome is not None or not self._host.is_alive:
             return
         self.is_cancelled = True
         # The ``_answer`` tasks were cancelled with the attempt, so ``_serve`` must start new ones.
@@ -357,8 +357,8 @@ class RealBody:
 
     def _strike(self) -> None:
         """A crash point that takes no virtual time."""
-        self._place.point(self.info.run_id)
-        if not self._place.is_alive:
+        self._host.point(self.info.run_id)
+        if not self._host.is_alive:
             raise Killed
 
     # -- in the body's thread ---------------------------------------------------------------------
@@ -385,7 +385,7 @@ class RealBody:
         client = info.client and partial(self.call_now, info.client)
         info = evolve(info, reporter=reporter, client=client)
         self._resources.share()
-        with at_place(self), step_context(info):
+        with on_host(self), step_context(info):
             yield
 
     def _run_plain(self) -> Outcome:
@@ -525,19 +525,19 @@ class RealBody:
     @property
     def is_alive(self) -> bool:
         """See ``StepHost``."""
-        return self._place.is_alive
+        return self._host.is_alive
 
     def now_ns(self) -> int:
         """See ``StepHost``."""
-        return self._place.now_ns()
+        return self._host.now_ns()
 
     def point(self, run_id: RunId) -> None:
         """See ``StepHost``."""
-        self.call_now(partial(self._place.point, run_id))
+        self.call_now(partial(self._host.point, run_id))
 
     def end_process(self, run_id: RunId) -> NoReturn:
         """See ``StepHost``."""
-        self.call_now(partial(self._place.end_process, run_id))
+        self.call_now(partial(self._host.end_process, run_id))
         raise WorkflowMisuse("the process has ended")
 
 

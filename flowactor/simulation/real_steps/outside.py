@@ -36,7 +36,7 @@ from flowactor.simulation.real_steps.loops import real_loop
 from flowactor.simulation.runtime.running import RUNTIME
 from flowactor.simulation.runtime.sandbox import lifted
 from flowactor.simulation.scenario import Setup, name_of
-from flowactor.simulation.world import StepHost, current_place
+from flowactor.simulation.world import StepHost, current_host
 from flowactor.steps.inline import REAL_STEPS
 from flowactor.steps.outcomes import Outcome, Stops, failure_of
 from flowactor.workflow import App, Lifespan, Resources, StepCall, StepInfo, step_context
@@ -101,7 +101,7 @@ class Outside:
         with lifted():
             loop = None if call.is_plain else real_loop(call.loop or app.loop)
         resources = self._resources.get(app) or Resources()
-        body = RealBody(self, current_place(), call, info, loop, resources)
+        body = RealBody(self, current_host(), call, info, loop, resources)
         self._begin(body)
         try:
             # ``around`` opens the attempt's tracing span. The body does that in its own thread.
@@ -166,10 +166,10 @@ class Outside:
         """End the simulated run."""
         RUNTIME.get().fail(error)
 
-    def note_effect(self, place: StepHost, info: StepInfo) -> None:
+    def note_effect(self, host: StepHost, info: StepInfo) -> None:
         """Record that a body may just have changed something, for timelines and for shrinking."""
-        if place.is_alive:
-            place.world.outside.note(place, info)
+        if host.is_alive:
+            host.world.outside.note(host, info)
 
     def has_paused_body(self, other_than: RealBody) -> bool:
         """True if another body waits for the simulation, perhaps with a lock."""

@@ -192,7 +192,7 @@ def _fields_of(value: Any, depth: int) -> Mapping[Any, Any] | None:
     # The ``repr`` of ``object``, the last base, shows only an address. So use the attributes.
     has_no_repr = not any("__repr__" in vars(base) for base in kind.__mro__[:-1])
     # These attributes mark the models of Pydantic, SQLAlchemy and Django.
-    is_model = any(hasattr(kind, mark) for mark in ("model_fields", "__table__", "_meta"))
+    is_model = any(hasattr(kind, attribute) for attribute in ("model_fields", "__table__", "_meta"))
     if is_model or (has_no_repr and hasattr(value, "__dict__")):
         return {name: item for name, item in vars(value).items() if not name.startswith("_")}
     return None

@@ -178,7 +178,7 @@ class _Watch(trio.abc.Instrument):
         # The number of open ``body`` blocks in each task.
         self._bodies: Final[Counter[trio.lowlevel.Task]] = Counter()
         # Python cannot remove an audit hook, so there is a shared one. It passes forbidden events
-        # to ``EARS.told``, and is off while that is None.
+        # to ``EARS.on_violation``, and is off while that is None.
         EARS.open()
 
     def __dir__(self) -> tuple[str, ...]:
@@ -219,17 +219,17 @@ class _Watch(trio.abc.Instrument):
 
     def watch(self) -> None:
         """User code runs from now on: turn on both hooks."""
-        EARS.told = self._refuse
+        EARS.on_violation = self._refuse
         replace_profiler(self._usual, self.look)
 
     def listen(self) -> None:
         """Like ``watch``, with the audit hook alone."""
-        EARS.told = self._refuse
+        EARS.on_violation = self._refuse
 
     def rest(self) -> None:
         """User code has stopped running: turn off both hooks."""
         restore_profiler(self._usual)
-        EARS.told = None
+        EARS.on_violation = None
 
     def look(self, frame: FrameType, event: str, called: Any) -> None:
         """Profile function, called for every call and return.

@@ -15,7 +15,7 @@ from typing import Final
 
 from flowactor.limits import LOOP_TURNS_MAX
 from flowactor.simulation.failure import Endless
-from flowactor.simulation.runtime.stack_frames import place_of, user_frames
+from flowactor.simulation.runtime.stack_frames import location_of, user_frames
 from flowactor.workflow.engine.context import ACTIVE
 
 LOOKS: Final = 5
@@ -128,6 +128,6 @@ class LoopGuard:
 
     def _explain(self, frame: FrameType | None, outermost: FrameType) -> str:
         return (
-            f"{place_of(frame)} in {outermost.f_code.co_qualname} has run for"
+            f"{location_of(frame)} in {outermost.f_code.co_qualname} has run for"
             f" {self._seconds:g} s of CPU time without an await: it seems to be endless"
         )

@@ -15,7 +15,7 @@ from typing import Final, NoReturn
 
 from flowactor.simulation.failure import SimulationEscape
 from flowactor.simulation.runtime.sandbox import REAL_STEPS_ADVICE
-from flowactor.simulation.runtime.stack_frames import place_of
+from flowactor.simulation.runtime.stack_frames import location_of
 from flowactor.workflow import Lifespan
 from flowactor.workflow.steps.lifespans import Unopened
 
@@ -89,7 +89,7 @@ def _is_failure(error: BaseException) -> bool:
 
 def _refuse(reason: str, on_escape: OnEscape) -> NoReturn:
     error = SimulationEscape(
-        f"{place_of(currentframe())} calls fa.resources, but the lifespan of the app cannot be"
+        f"{location_of(currentframe())} calls fa.resources, but the lifespan of the app cannot be"
         f" opened in a simulation: {reason}. Either replace the step or the lifespan with a fake"
         f" (--fake or fakes=), or {REAL_STEPS_ADVICE}"
     )

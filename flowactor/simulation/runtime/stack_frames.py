@@ -90,7 +90,7 @@ def _present_task() -> trio.lowlevel.Task | None:
         return None  # between two tasks, or in workflow code, which cannot see the loop
 
 
-def place_of(frame: FrameType | None) -> str:
+def location_of(frame: FrameType | None) -> str:
     """``file:line`` of the innermost user frame, or of the frame itself if there is none."""
     frames = user_frames(frame)
     if frames:

@@ -6,16 +6,16 @@
 class Axis {
   constructor({ spans, length }) {
     this.length = length;
-    let place = 0, before = 0;
+    let distance = 0, before = 0;
     this.breaks = spans.map(([begin, end]) => {
-      place += begin - before + length;
+      distance += begin - before + length;
       before = end;
-      return { begin, end, from: place - length, to: place };
+      return { begin, end, from: distance - length, to: distance };
     });
   }
 
   /* Where a moment lies. */
-  place(at) {
+  distance(at) {
     const gap = this.breaks.findLast(({ begin }) => at > begin);
     if (!gap) return at;
     return at >= gap.end ? gap.to + at - gap.end
@@ -23,20 +23,20 @@ class Axis {
   }
 
   /* Which moment lies there. */
-  moment(place) {
-    const gap = this.breaks.findLast(({ from }) => place > from);
-    if (!gap) return place;
-    return place >= gap.to ? gap.end + place - gap.to
-      : gap.begin + Math.floor((place - gap.from) * (gap.end - gap.begin) / this.length);
+  moment(distance) {
+    const gap = this.breaks.findLast(({ from }) => distance > from);
+    if (!gap) return distance;
+    return distance >= gap.to ? gap.end + distance - gap.to
+      : gap.begin + Math.floor((distance - gap.from) * (gap.end - gap.begin) / this.length);
   }
 
-  /* The ticks between two places: where each lies, and its moment. */
+  /* The ticks between two distances: where each lies, and its moment. */
   *ticks(from, to, step) {
     let piece = { to: -Infinity, end: -Infinity };
     for (const next of [...this.breaks, { from: Infinity, begin: Infinity }]) {
       const first = Math.max(piece.end, this.moment(Math.max(from, 0)), 0);
       const last = Math.min(next.begin, this.moment(to));
-      for (let t = Math.ceil(first / step) * step; t <= last; t += step) yield [this.place(t), t];
+      for (let t = Math.ceil(first / step) * step; t <= last; t += step) yield [this.distance(t), t];
       piece = next;
     }
   }

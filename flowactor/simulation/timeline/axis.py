@@ -62,16 +62,16 @@ class Axis:
         drawn_ns = to_ns - from_ns - sum(gap.length_ns for gap in broken)
         return cls(broken, max(drawn_ns // BREAK_SHARE, 1))
 
-    def place(self, at_ns: int) -> int:
+    def distance(self, at_ns: int) -> int:
         """Position of a time. Works before and after the run, and within breaks."""
-        place = at_ns
+        distance = at_ns
         for gap in self.breaks:
             if at_ns >= gap.end_ns:
-                place += self.break_ns - gap.length_ns
+                distance += self.break_ns - gap.length_ns
             elif at_ns > gap.begin_ns:
                 share = (at_ns - gap.begin_ns) * self.break_ns // gap.length_ns
-                return place + gap.begin_ns - at_ns + share
-        return place
+                return distance + gap.begin_ns - at_ns + share
+        return distance
 
     def pieces(self, from_ns: int, to_ns: int) -> Iterator[tuple[int, int]]:
         """The parts between two times that are drawn to scale. Both times must be outside of

@@ -17,7 +17,7 @@ function reach(begins, lengths) {
   return begins.map((begin, i) => (latest = Math.max(latest, begin + lengths[i])));
 }
 
-/* From here on every time is a place on the axis; what is said of it is turned back. */
+/* From here on every time is a distance on the axis; what is said of it is turned back. */
 function decode(data) {
   data.axis = new Axis(data.breaks);
   for (const group of [...data.spans, ...data.points]) group.at = running(group.at);
@@ -30,16 +30,16 @@ function decode(data) {
   onAxis(data.axis, arrows.sent, arrows.delay);
   arrows.reach = reach(arrows.sent, arrows.delay);
   for (const item of [...data.bands, ...data.phases])
-    [item.begin, item.end] = [data.axis.place(item.begin), data.axis.place(item.end)];
-  if (data.failure) data.failure.at = data.axis.place(data.failure.at);
-  data.end = data.axis.place(data.end);
+    [item.begin, item.end] = [data.axis.distance(item.begin), data.axis.distance(item.end)];
+  if (data.failure) data.failure.at = data.axis.distance(data.failure.at);
+  data.end = data.axis.distance(data.end);
   return data;
 }
 
 function onAxis(axis, begins, lengths = []) {
   begins.forEach((begin, i) => {
-    const end = axis.place(begin + (lengths[i] ?? 0));
-    begins[i] = axis.place(begin);
+    const end = axis.distance(begin + (lengths[i] ?? 0));
+    begins[i] = axis.distance(begin);
     if (i < lengths.length) lengths[i] = end - begins[i];
   });
 }
@@ -61,13 +61,13 @@ const inView = (begins, reaches, view) =>
 /* ---- words --------------------------------------------------------------------------------- */
 
 const fill = (template, form, details) =>
-  template.replace(/\{(form|\d+)\}/g, (_, place) =>
-    place === "form" ? form : details[Number(place)] ?? "");
+  template.replace(/\{(form|\d+)\}/g, (_, placeholder) =>
+    placeholder === "form" ? form : details[Number(placeholder)] ?? "");
 
 /* What may be written on a bar, from the longest to the shortest; none with a hole in it. */
 const labels = ({ labels: templates }, form, details) => templates
   .filter((template) => [...template.matchAll(/\{(\d+)\}/g)]
-    .every(([, place]) => (details[Number(place)] ?? "") !== ""))
+    .every(([, placeholder]) => (details[Number(placeholder)] ?? "") !== ""))
   .map((template) => fill(template, form, details));
 
 const BOLD = 1.1;
@@ -204,7 +204,7 @@ class Drawing {
     }
   }
 
-  /* Where something can be written between two places. */
+  /* Where something can be written between two x coordinates. */
   *rooms(begin, end) {
     for (const { x0, x1 } of this.gaps) {
       if (x1 <= begin || x0 >= end) continue;
@@ -220,8 +220,8 @@ class Drawing {
     const { from, to } = this.view;
     const step = rulerStep(to - from, this.right - this.left);
     let path = "";
-    for (const [place] of this.data.axis.ticks(from, to, step))
-      path += `M${round(this.x(place))} 0V${this.plan.height}`;
+    for (const [distance] of this.data.axis.ticks(from, to, step))
+      path += `M${round(this.x(distance))} 0V${this.plan.height}`;
     this.add(`<path class="grid" d="${path}"/>`);
   }
 
@@ -524,7 +524,7 @@ class Drawing {
     if (group.kind === "effect" && !this.shown.steps) return;
     const [first, end] = inView(group.at, group.reach, this.view);
     if (comb) this.comb(group, lane, first, end);
-    else this.marks(group, lane, first, end);
+    else this.symbols(group, lane, first, end);
   }
 
   /* Ticks that grow where several fall on one pixel. */
@@ -546,13 +546,13 @@ class Drawing {
       `d="${path}"/></g>`);
   }
 
-  marks(group, lane, first, end) {
+  symbols(group, lane, first, end) {
     const apart = group.kind === "advanced" ? 4 : 6;
     for (let i = first; i < end;) {
       const x = this.x(group.at[i]);
       let next = i + 1;
       while (next < end && this.x(group.at[next]) - x < apart) next += 1;
-      this.mark(group, i, x, lane);
+      this.symbol(group, i, x, lane);
       const y = MARK_BELOW.has(group.kind) ? lane.stripY + lane.stripHeight / 2
         : lane.barY + lane.barHeight / 2;
       const reach = group.kind === "advanced" ? 3 : 6;
@@ -563,7 +563,7 @@ class Drawing {
     }
   }
 
-  mark(group, i, x, lane) {
+  symbol(group, i, x, lane) {
     const colour = `c${group.node[i]}`, at = round(x);
     const y = lane.barY, h = lane.barHeight, middle = y + h / 2;
     switch (group.kind) {

@@ -67,7 +67,7 @@ def geometry() -> dict[str, Any]:
 
 
 @frozen
-class LanePlace:
+class LaneBox:
     """Position of a lane.
 
     Attributes:
@@ -98,7 +98,7 @@ class LanePlace:
         return self.rows_y + row * self.size.row + 1
 
 
-def arrange(lanes: Iterable[TimelineLane], struck: Collection[int], top: int) -> list[LanePlace]:
+def arrange(lanes: Iterable[TimelineLane], struck: Collection[int], top: int) -> list[LaneBox]:
     """Position the lanes below each other.
 
     Args:
@@ -106,7 +106,7 @@ def arrange(lanes: Iterable[TimelineLane], struck: Collection[int], top: int) ->
         struck: nodes affected by faults.
         top: top of the first lane.
     """
-    places: list[LanePlace] = []
+    boxes: list[LaneBox] = []
     y = top
     before = ""
     for lane in lanes:
@@ -118,9 +118,7 @@ def arrange(lanes: Iterable[TimelineLane], struck: Collection[int], top: int) ->
         strip_y = bar_y + size.bar
         rows_y = strip_y + size.strip
         height = rows_y + lane.rows * size.row + size.pad - y
-        places.append(
-            LanePlace(lane, kind != before, y, height, gutter, bar_y, strip_y, rows_y, size)
-        )
+        boxes.append(LaneBox(lane, kind != before, y, height, gutter, bar_y, strip_y, rows_y, size))
         y += height
         before = kind
-    return places
+    return boxes

@@ -5,7 +5,7 @@ from typing import Final
 from flowactor.simulation.timeline.scale import text_width
 
 SPACE: Final = 16
-MARK_ROOM: Final = 6
+SYMBOL_ROOM: Final = 6
 
 BOX: Final = 'y="-7" width="22" height="14" rx="3"'
 
@@ -54,10 +54,10 @@ def legend_svg(x: int, y: int) -> str:
     """The legend on one line, starting at ``x`` and centred at ``y``."""
     parts = [f'<g class="legend" transform="translate({x} {y})">']
     at = 0
-    for text, width, *mark in KEYS:
-        label = f'<text x="{width + MARK_ROOM}" y="0.5">{text}</text>'
-        parts.append(f'<g transform="translate({at} 0)">{"".join(mark)}{label}</g>')
-        at += round(width + MARK_ROOM + text_width(text) + SPACE)
+    for text, width, *symbol in KEYS:
+        label = f'<text x="{width + SYMBOL_ROOM}" y="0.5">{text}</text>'
+        parts.append(f'<g transform="translate({at} 0)">{"".join(symbol)}{label}</g>')
+        at += round(width + SYMBOL_ROOM + text_width(text) + SPACE)
     return "\n".join((*parts, "</g>"))
 
 
@@ -65,6 +65,6 @@ def legend_html() -> str:
     """The legend as separate pieces, so that a page can wrap it."""
     return "".join(
         f'<span class="key"><svg width="{width}" height="18" viewBox="0 -9 {width} 18"'
-        f' aria-hidden="true">{"".join(mark)}</svg>{text}</span>'
-        for text, width, *mark in KEYS
+        f' aria-hidden="true">{"".join(symbol)}</svg>{text}</span>'
+        for text, width, *symbol in KEYS
     )

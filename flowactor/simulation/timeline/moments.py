@@ -38,7 +38,7 @@ class Moment:
         at_ns: virtual time.
         text: a description. Empty if only the state of a node changes.
         shape: consecutive events with equal shapes may be merged; empty means never.
-        mark: how to highlight it: fault, failure, break, or empty.
+        highlight: how to highlight it: fault, failure, break, or empty.
         node, state: node whose state changes, and its new state: a role, or ``DOWN``, ``PAUSED`` or
             ``UP``.
     """
@@ -46,7 +46,7 @@ class Moment:
     at_ns: int
     text: str
     shape: str = ""
-    mark: str = ""
+    highlight: str = ""
     node: int = 0
     state: str = ""
 
@@ -70,7 +70,7 @@ def moments_of(timeline: Timeline) -> list[Moment]:
 def _breaks(timeline: Timeline) -> Iterator[Moment]:
     for gap in timeline.axis.breaks:
         said = f"nothing happened for {length_text(gap.length_ns)}"
-        yield Moment(gap.end_ns, said, mark="break")
+        yield Moment(gap.end_ns, said, highlight="break")
 
 
 def _phases(timeline: Timeline) -> Iterator[Moment]:
@@ -80,15 +80,15 @@ def _phases(timeline: Timeline) -> Iterator[Moment]:
 
 def _bands(timeline: Timeline) -> Iterator[Moment]:
     for band in timeline.bands:
-        yield Moment(band.begin_ns, f"FAULT {band.source}", mark="fault")
+        yield Moment(band.begin_ns, f"FAULT {band.source}", highlight="fault")
         if band.begin_ns < band.end_ns < timeline.end_ns:
-            yield Moment(band.end_ns, f"fault ends: {band.source}", mark="fault")
+            yield Moment(band.end_ns, f"fault ends: {band.source}", highlight="fault")
 
 
 def _failure(timeline: Timeline) -> Iterator[Moment]:
     if timeline.failure is not None:
         said = f"FAILED {timeline.failure.checker}: {timeline.failure.message}"
-        yield Moment(timeline.failed_ns, said, mark="failure")
+        yield Moment(timeline.failed_ns, said, highlight="failure")
 
 
 def _span(span: Span, lane: TimelineLane, timeline: Timeline) -> Iterator[Moment]:

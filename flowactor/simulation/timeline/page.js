@@ -20,7 +20,7 @@ shown.nodes = new Set(data.lanes.filter((l) => l.kind === "node").map((l) => l.n
 const view = { ...whole, width: 1000, top: 0, bottom: 800 };
 let drawing = null, hovered = null, chosen = null, due = false;
 
-const moment = (place) => data.axis.moment(place);
+const moment = (distance) => data.axis.moment(distance);
 
 /* ---- drawing ------------------------------------------------------------------------------- */
 
@@ -93,13 +93,13 @@ function drawRuler() {
     out.push(`<rect class="break" x="${round(x0)}" y="24" width="${round(x1 - x0)}" height="26"/>`);
     write(text, (Math.max(x0, LEFT - 8) + Math.min(x1, right)) / 2, "break-name");
   }
-  for (const [place, t] of data.axis.ticks(view.from, view.to, step)) {
-    out.push(`<path class="tick" d="M${round(drawing.x(place))} 43v7"/>`);
-    write(clock(t, step), drawing.x(place), "time");
+  for (const [distance, t] of data.axis.ticks(view.from, view.to, step)) {
+    out.push(`<path class="tick" d="M${round(drawing.x(distance))} 43v7"/>`);
+    write(clock(t, step), drawing.x(distance), "time");
   }
   let path = "";
-  for (const [place] of data.axis.ticks(view.from, view.to, step / 5))
-    path += `M${round(drawing.x(place))} 47v3`;
+  for (const [distance] of data.axis.ticks(view.from, view.to, step / 5))
+    path += `M${round(drawing.x(distance))} 47v3`;
   out.push(`<path class="tick" d="${path}"/>`);
   const flagged = flag();
   out.push(flagged.picture, "</g>", phaseNames(flagged), `<text class="heading" x="18" y="36">VIRTUAL TIME</text>`);
@@ -169,9 +169,9 @@ let activityFor = { width: 0, path: "" };
 function activity() {
   if (activityFor.width === view.width) return activityFor.path;
   const bins = new Array(Math.ceil(view.width / 2) + 1).fill(0);
-  const tell = (ns) => { bins[Math.round(overviewX(ns) / 2)] += 1; };
-  data.arrows.sent.forEach(tell);
-  data.points.forEach((group) => group.at.forEach(tell));
+  const tally = (ns) => { bins[Math.round(overviewX(ns) / 2)] += 1; };
+  data.arrows.sent.forEach(tally);
+  data.points.forEach((group) => group.at.forEach(tally));
   const most = Math.max(...bins, 1);
   let path = "";
   bins.forEach((number, i) => {
@@ -261,7 +261,7 @@ function drags(surface, begin, move, click) {
 
 const NEAR = 5;
 
-function distance(hit, x, y) {
+function distanceTo(hit, x, y) {
   if (hit.ref.type !== "arrow") {
     const dx = Math.max(hit.x0 - x, 0, x - hit.x1), dy = Math.max(hit.y0 - y, 0, y - hit.y1);
     return Math.hypot(dx, dy * 1.5);
@@ -278,7 +278,7 @@ function under({ x, y }) {
   if (x < LEFT - 8) return null;
   let best = null, least = NEAR + 2;
   for (const hit of drawing.hits) {
-    const far = distance(hit, x, y);
+    const far = distanceTo(hit, x, y);
     if (far > NEAR || far + RANK[hit.ref.type] >= least) continue;
     least = far + RANK[hit.ref.type];
     best = hit.ref;
@@ -334,9 +334,9 @@ const describeBreak = ({ begin, end }) =>
   ({ title: "nothing happens", at: begin, length: end - begin, fields: [["not", "drawn to scale"]] });
 
 /* What is said of a time and a length on the axis. */
-function when(place, length) {
-  const at = moment(place);
-  return { at, length: length === undefined ? undefined : moment(place + length) - at };
+function when(distance, length) {
+  const at = moment(distance);
+  return { at, length: length === undefined ? undefined : moment(distance + length) - at };
 }
 
 function written({ title, at, length, fields }) {
@@ -389,10 +389,10 @@ function walk(by) {
 
 /* ---- controls ------------------------------------------------------------------------------- */
 
-function chip(parent, mark, name, checked, onChange) {
+function chip(parent, symbol, name, checked, onChange) {
   const label = document.createElement("label");
   label.className = "chip";
-  label.innerHTML = `<input type="checkbox"${checked ? " checked" : ""}>${mark}` +
+  label.innerHTML = `<input type="checkbox"${checked ? " checked" : ""}>${symbol}` +
     `<span class="name">${escapeText(name)}</span>`;
   const input = label.firstChild;
   input.name = name;
@@ -404,8 +404,8 @@ function chip(parent, mark, name, checked, onChange) {
 }
 
 function buildControls() {
-  for (const [name, mark] of KINDS)
-    chip(element("kinds"), `<svg aria-hidden="true">${mark}</svg>`, name, true,
+  for (const [name, symbol] of KINDS)
+    chip(element("kinds"), `<svg aria-hidden="true">${symbol}</svg>`, name, true,
       (on) => { shown[name] = on; });
   for (const { number: node, title } of data.lanes.filter((lane) => lane.kind === "node"))
     chip(element("nodes"), `<span class="dot c${node}"></span>`, title, true, (on) => {

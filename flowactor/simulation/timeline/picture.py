@@ -12,7 +12,7 @@ of the time axis.
 x, y and text, and ``path`` takes SVG path data. The first argument of each is a CSS class.
 ``Scale`` maps nanoseconds to x. Positions and sizes are in pixels.
 
-A lane's key is (kind, number). Its ``LanePlace`` has its vertical position, and ``heads`` is true
+A lane's key is (kind, number). Its ``LaneBox`` has its vertical position, and ``heads`` is true
 for the first lane of a kind. ``Scale.within`` is like ``Scale.x``, but stays near the window.
 ``cut(text, width, font_size)`` shortens a label. Later elements are drawn over earlier ones.
 """
@@ -30,7 +30,7 @@ from flowactor.simulation.timeline.layout import (
     MARGIN,
     NAMES_WIDTH,
     RARE_ARROWS_MAX,
-    LanePlace,
+    LaneBox,
     arrange,
 )
 from flowactor.simulation.timeline.legend import legend_svg
@@ -59,10 +59,10 @@ FAILURE_LINES_MAX: Final = 6
 def render_svg(timeline: Timeline) -> str:
     """Render the run as SVG, with light and dark styles. Equal timelines give equal text."""
     begin_ns, end_ns = _window(timeline)
-    # ``quiet`` has the idle periods that may become breaks. ``axis.place`` converts a time to its
-    # distance along the axis, on which the breaks are shortened.
+    # ``quiet`` has the idle periods that may become breaks. ``axis.distance`` converts a time to
+    # its distance along the axis, on which the breaks are shortened.
     axis = Axis.of(timeline.quiet, begin_ns, end_ns)
-    drawn_ns = axis.place(end_ns) - axis.place(begin_ns)
+    drawn_ns = axis.distance(end_ns) - axis.distance(begin_ns)
     scale = Scale(
         begin_ns - drawn_ns // LEFT_SHARE,
         end_ns + drawn_ns // RIGHT_SHARE,
@@ -75,23 +75,23 @@ def render_svg(timeline: Timeline) -> str:
     struck = {node for band in timeline.bands for node in band.nodes}
     ink = Ink()
     top = _caption(ink, timeline)
-    places = arrange(lanes, struck, top + RULER_HEIGHT)
-    bottom = max((place.bottom for place in places), default=top + RULER_HEIGHT) + 20
+    boxes = arrange(lanes, struck, top + RULER_HEIGHT)
+    bottom = max((box.bottom for box in boxes), default=top + RULER_HEIGHT) + 20
     notes = _notes(begin_ns, end_ns, runs_left_out)
     _ruler(ink, timeline, scale, top, bottom)
-    notes += _content(ink, timeline, scale, places, bottom)
-    _names(ink, places, top + RULER_HEIGHT, bottom)
+    notes += _content(ink, timeline, scale, boxes, bottom)
+    _names(ink, boxes, top + RULER_HEIGHT, bottom)
     ink.raw(legend_svg(EDGE, bottom + 22))
     for line, note in enumerate(notes):
         ink.write("note", EDGE, bottom + 52 + line * LINE_HEIGHT, note)
-    return _file(ink, bottom + 52 + len(notes) * LINE_HEIGHT, places, top, bottom)
+    return _file(ink, bottom + 52 + len(notes) * LINE_HEIGHT, boxes, top, bottom)
 
 
-def _file(ink: Ink, height: int, places: Sequence[LanePlace], top: int, bottom: int) -> str:
+def _file(ink: Ink, height: int, boxes: Sequence[LaneBox], top: int, bottom: int) -> str:
     size = f'width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"'
     plot_width = WIDTH - NAMES_WIDTH + 8
     clip = f'<rect x="{NAMES_WIDTH - 8}" y="{top}" width="{plot_width}" height="{bottom - top}"/>'
-    label = f"Timeline of a simulated run, {len(places)} lanes"
+    label = f"Timeline of a simulated run, {len(boxes)} lanes"
     return "\n".join(
         (
             f'<svg {NAMESPACE} class="picture" role="img" {size} aria-label="{label}">',
@@ -243,24 +243,24 @@ def _flag(ink: Ink, timeline: Timeline, scale: Scale, top: int) -> float:
     return left
 
 
-def _names(ink: Ink, places: Sequence[LanePlace], top: int, bottom: int) -> None:
+def _names(ink: Ink, boxes: Sequence[LaneBox], top: int, bottom: int) -> None:
     """Draw the left column, with the title of each lane."""
     ink.path("names-edge", f"M{NAMES_WIDTH - 8} {top}V{bottom}")
-    for place in places:
-        kind, node = place.lane.key
-        if place.heads and kind in HEADINGS:
-            ink.write("heading", EDGE, place.y - 11, HEADINGS[kind])
-        middle = place.y + min(place.height / 2, 13)
+    for box in boxes:
+        kind, node = box.lane.key
+        if box.heads and kind in HEADINGS:
+            ink.write("heading", EDGE, box.y - 11, HEADINGS[kind])
+        middle = box.y + min(box.height / 2, 13)
         x = EDGE
         if kind == NODE:
-            middle = place.bar_y + place.size.bar / 2
+            middle = box.bar_y + box.size.bar / 2
             x = EDGE + 17
             ink.bar(f"swatch c{node}", EDGE, middle - 5, width=10, height=10, radius=3)
         room = NAMES_WIDTH - 16 - x
-        title = "Faults" if kind == FAULTS else cut(place.lane.title, room * 0.66, 12.5)
+        title = "Faults" if kind == FAULTS else cut(box.lane.title, room * 0.66, 12.5)
         ink.write("title", x, middle, title)
         used = text_width(title, 13.4) + 6
-        if subtitle := cut(place.lane.subtitle, room - used, 10.5):
+        if subtitle := cut(box.lane.subtitle, room - used, 10.5):
             ink.write("subtitle", x + used, middle, subtitle)
 
 
@@ -268,11 +268,11 @@ def _names(ink: Ink, places: Sequence[LanePlace], top: int, bottom: int) -> None
 
 
 def _content(
-    ink: Ink, timeline: Timeline, scale: Scale, places: Sequence[LanePlace], bottom: int
+    ink: Ink, timeline: Timeline, scale: Scale, boxes: Sequence[LaneBox], bottom: int
 ) -> list[str]:
     """Draw the lanes. Returns notes about simplifications."""
-    strokes = Strokes(ink, scale, places)
-    shown = {place.lane.key for place in places}
+    strokes = Strokes(ink, scale, boxes)
+    shown = {box.lane.key for box in boxes}
     bands = [band for band in timeline.bands if scale.sees(band.begin_ns, band.end_ns)]
     arrows = [a for a in timeline.arrows if scale.sees(a.sent_ns, a.received_ns)]
     arrows = [a for a in arrows if {(NODE, a.sender), (NODE, a.receiver)} <= shown]
@@ -282,15 +282,15 @@ def _content(
     strokes.density(dense)
     strokes.arrows(single_arrows)
     x0, x1 = scale.within(0), scale.within(timeline.end_ns)
-    for place in places:
-        lane_kind, _ = place.lane.key
+    for box in boxes:
+        lane_kind, _ = box.lane.key
         if lane_kind == FAULTS:
-            strokes.fault_bars(bands, place)
+            strokes.fault_bars(bands, box)
         elif lane_kind != RUN:
-            ink.bar("body", x0, place.y, x1 - x0, place.height, 5)
+            ink.bar("body", x0, box.y, x1 - x0, box.height, 5)
     strokes.band_lanes(bands)
     if timeline.failure is not None:
-        top = places[0].y - places[0].size.first if places else 0
+        top = boxes[0].y - boxes[0].size.first if boxes else 0
         ink.path("failure-line", f"M{number(scale.x(timeline.failed_ns))} {top}V{bottom}")
     strokes.spans(
         span
@@ -302,7 +302,7 @@ def _content(
         for point in timeline.points
         if point.lane in shown and scale.sees(point.at_ns, point.at_ns)
     )
-    strokes.breaks(places[0].y if places else bottom, bottom)
+    strokes.breaks(boxes[0].y if boxes else bottom, bottom)
     ink.raw("</g>")
     if not dense:
         return []

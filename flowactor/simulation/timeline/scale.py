@@ -17,10 +17,10 @@ BOLD: Final = 1.1
 """Width of bold text relative to normal text."""
 # The smallest distance between two ticks of the ruler, in pixels.
 TICK_DISTANCE: Final = 92
-MARK_INSET: Final = 0.22
+SYMBOL_INSET: Final = 0.22
 """Part of a break that is left free on each side."""
 # The pixels between a break's strip and a label that follows it.
-AFTER_MARK: Final = 6
+AFTER_SYMBOL: Final = 6
 TO_SCALE: Final = Axis()
 """An axis without breaks."""
 SECOND: Final = 1_000_000_000
@@ -103,10 +103,10 @@ class Scale:
 
     def x(self, at_ns: int) -> float:
         """Position of a time, also outside of the window."""
-        # ``axis.place`` converts a time to its distance along the axis, on which breaks are
+        # ``axis.distance`` converts a time to its distance along the axis, on which breaks are
         # shortened.
-        begin = self.axis.place(self.from_ns)
-        share = (self.axis.place(at_ns) - begin) / (self.axis.place(self.to_ns) - begin)
+        begin = self.axis.distance(self.from_ns)
+        share = (self.axis.distance(at_ns) - begin) / (self.axis.distance(self.to_ns) - begin)
         return self.left + share * (self.right - self.left)
 
     def within(self, at_ns: int) -> float:
@@ -121,7 +121,7 @@ class Scale:
         """The breaks. Some space is left on both sides for labels next to them."""
         for gap in self.axis.breaks:
             x0, x1 = self.x(gap.begin_ns), self.x(gap.end_ns)
-            room = (x1 - x0) * MARK_INSET
+            room = (x1 - x0) * SYMBOL_INSET
             yield BreakStrip(x0 + room, x1 - room, length_text(gap.length_ns))
 
     def rooms(self, begin: float, end: float) -> Iterator[tuple[float, float]]:
@@ -129,7 +129,7 @@ class Scale:
         for strip in self.break_strips():
             if strip.right > begin and strip.left < end:
                 yield begin, strip.left
-                begin = strip.right + AFTER_MARK
+                begin = strip.right + AFTER_SYMBOL
         yield begin, min(end, self.right)
 
     def room_after(self, x: float) -> float:
@@ -149,7 +149,7 @@ class Scale:
 
     def _step(self) -> int:
         """Return the shortest time between ticks that leaves room for their labels."""
-        drawn_ns = self.axis.place(self.to_ns) - self.axis.place(self.from_ns)
+        drawn_ns = self.axis.distance(self.to_ns) - self.axis.distance(self.from_ns)
         least = drawn_ns * TICK_DISTANCE / max(self.right - self.left, 1)
         return next((step for step in STEPS if step >= least), STEPS[-1])
 

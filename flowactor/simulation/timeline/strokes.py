@@ -9,7 +9,7 @@ of the time axis.
 x, y and text, and ``path`` takes SVG path data. The first argument of each is a CSS class.
 ``Scale`` maps nanoseconds to x. Positions and sizes are in pixels.
 
-From top to bottom, a ``LanePlace`` has a *gutter* for the names of faults, the main *bar*, a
+From top to bottom, a ``LaneBox`` has a *gutter* for the names of faults, the main *bar*, a
 *strip* for points, and *rows* for overlapping spans. ``Scale.within`` is like ``Scale.x``, but
 stays near the window. ``Scale.rooms`` and ``room_after`` give the space for text between breaks. A
 span's *form* is the variant of its kind, such as "cut short", whose first word is its CSS class.
@@ -26,7 +26,7 @@ from math import hypot, log2
 from typing import Final
 
 from flowactor.simulation.timeline.elements import NODE, Arrow, Band, LaneKey, Point, Span, covers
-from flowactor.simulation.timeline.layout import LOST_LENGTH, LanePlace
+from flowactor.simulation.timeline.layout import LOST_LENGTH, LaneBox
 from flowactor.simulation.timeline.scale import BOLD, Scale, text_width
 from flowactor.simulation.timeline.svg_writer import Ink, number
 from flowactor.simulation.timeline.wording import labels_of
@@ -55,24 +55,24 @@ class Strokes:
     Args:
         ink: collects the SVG elements.
         scale: maps times to positions.
-        places: positions of the lanes.
+        boxes: positions of the lanes.
     """
 
-    def __init__(self, ink: Ink, scale: Scale, places: Sequence[LanePlace]) -> None:
+    def __init__(self, ink: Ink, scale: Scale, boxes: Sequence[LaneBox]) -> None:
         self._ink: Final = ink
         self._scale: Final = scale
         # For each (lane, row, kind), the x at which its last label ends.
         self._written: Final[dict[tuple[LaneKey, int, str], float]] = {}
         # The periods in which a node is down or paused. The labels of its roles avoid them.
         self._absences: Final[defaultdict[LaneKey, list[Span]]] = defaultdict(list)
-        self._places: Final[dict[LaneKey, LanePlace]] = {place.lane.key: place for place in places}
+        self._boxes: Final[dict[LaneKey, LaneBox]] = {box.lane.key: box for box in boxes}
 
     # -- faults -------------------------------------------------------------------------------
 
     def band_between(self, bands: Iterable[Band]) -> None:
         """Shade the space between neighbouring lanes that a fault affects together."""
         # The key of a lane is its kind and its number.
-        nodes = [place for place in self._places.values() if place.lane.key[0] == NODE]
+        nodes = [box for box in self._boxes.values() if box.lane.key[0] == NODE]
         for band in bands:
             x0, x1 = self._extent(band.begin_ns, band.end_ns)
             for upper, lower in pairwise(nodes):
@@ -87,27 +87,27 @@ class Strokes:
         for band in bands:
             x0, x1 = self._extent(band.begin_ns, band.end_ns)
             for node in band.nodes:
-                place = self._places.get((NODE, node))
-                if place is None:
+                box = self._boxes.get((NODE, node))
+                if box is None:
                     continue
                 self._ink.raw(f'<g class="{band.family}">')
-                self._ink.bar("band", x0, place.y, x1 - x0, place.height)
-                edge = f"{place.y}v{place.height}"
+                self._ink.bar("band", x0, box.y, x1 - x0, box.height)
+                edge = f"{box.y}v{box.height}"
                 self._ink.path("band-edge", f"M{number(x0)} {edge}M{number(x1)} {edge}")
                 begin = max(x0, label_ends.get(node, self._scale.left)) + 5
                 if text_width(band.kind, 10 * BOLD) <= self._room(begin, x1) - 3:
-                    self._ink.write("band-name", begin, place.y + 4 + place.gutter / 2, band.kind)
+                    self._ink.write("band-name", begin, box.y + 4 + box.gutter / 2, band.kind)
                     label_ends[node] = begin + text_width(band.kind, 10 * BOLD) + 4
                 self._ink.raw("</g>")
 
-    def fault_bars(self, bands: Sequence[Band], place: LanePlace) -> None:
+    def fault_bars(self, bands: Sequence[Band], box: LaneBox) -> None:
         """Draw the lane of faults. The name of a very short fault is written beside it."""
         for position, band in enumerate(bands):
             x0, x1 = self._extent(band.begin_ns, band.end_ns)
             later = (other.begin_ns for other in bands[position + 1 :] if other.row == band.row)
             next_x = next(map(self._scale.x, later), self._scale.right)
-            y = place.row_y(band.row)
-            height = place.size.row - 3
+            y = box.row_y(band.row)
+            height = box.size.row - 3
             self._ink.raw(f'<g class="{band.family}">')
             self._ink.bar("fault", x0, y, x1 - x0, height, 3)
             inside = max(x0, self._scale.left) + 6
@@ -158,7 +158,7 @@ class Strokes:
 
     def _ends(self, arrow: Arrow) -> tuple[float, float, float, float]:
         """Return ``(x0, y0, x1, y1)`` for an arrow between the facing edges of two lanes."""
-        sender, receiver = self._places[NODE, arrow.sender], self._places[NODE, arrow.receiver]
+        sender, receiver = self._boxes[NODE, arrow.sender], self._boxes[NODE, arrow.receiver]
         x0, x1 = self._scale.x(arrow.sent_ns), self._scale.x(arrow.received_ns)
         if sender.y < receiver.y:
             return x0, sender.bottom, x1, receiver.y
@@ -180,7 +180,7 @@ class Strokes:
             for (node, column), count in sorted(counts.items()):
                 if count:
                     height = number(3 + 19 * (count / most) ** 0.5)
-                    y = self._places[NODE, node].bottom + 1
+                    y = self._boxes[NODE, node].bottom + 1
                     bars.append(f"M{column * width} {y}h2.4v{height}h-2.4z")
             self._ink.path(look, "".join(bars))
 
@@ -207,21 +207,21 @@ class Strokes:
             row = (span.lane, span.row, span.kind)
             if x1 - bar_ends.get(row, OFF_LEFT) >= 1:
                 bar_ends[row] = x1
-                self._span(span, self._places[span.lane], x0, x1)
+                self._span(span, self._boxes[span.lane], x0, x1)
                 if span.kind in IN_ROWS:
                     self._beside(span, x0, x1, next_ns)
 
-    def _span(self, span: Span, place: LanePlace, x0: float, x1: float) -> None:
+    def _span(self, span: Span, box: LaneBox, x0: float, x1: float) -> None:
         """Draw the bar of a span, with the longest label that fits inside it."""
         in_row = span.kind in IN_ROWS
-        y = place.row_y(span.row) if in_row else place.bar_y
-        height = place.size.row - 3 if in_row else place.size.bar
+        y = box.row_y(span.row) if in_row else box.bar_y
+        height = box.size.row - 3 if in_row else box.size.bar
         style = span.form.split(" ")[0]
         self._ink.raw(f'<g class="c{span.node}">')
         look = f"{span.kind} {style}".rstrip()
         self._ink.bar(look, x0, y, x1 - x0, height, min(3, (x1 - x0) / 3))
         if span.kind == "step":
-            self._step_marks(style, x0, x1, y, height)
+            self._step_symbols(style, x0, x1, y, height)
         # Find the room for the label. An owner's bar begins with a symbol, and the bar of a step
         # that has not completed may end with one.
         begin = max(x0, self._scale.left) + (11 if span.kind == "owner" else 6)
@@ -231,14 +231,14 @@ class Strokes:
         end -= 11 if span.kind == "step" and style != "completed" else 3
         size = 11 * BOLD if style in BOLD_FORMS else 11
         labels = labels_of(span.kind, span.form, span.details)
-        begin, label = self._place_of(labels, begin, end, size)
+        begin, label = self._fit_label(labels, begin, end, size)
         row = (span.lane, span.row, span.kind)
         if label and begin > self._written.get(row, OFF_LEFT):
             self._written[row] = begin + text_width(label, size)
             self._ink.write(_ink_on(span.kind, style), begin, y + height / 2 + 0.5, label)
         self._ink.raw("</g>")
 
-    def _place_of(
+    def _fit_label(
         self, labels: Iterable[str], begin: float, end: float, size: float
     ) -> tuple[float, str]:
         """The longest label that fits, with the first position where it does."""
@@ -252,7 +252,7 @@ class Strokes:
     def _beside(self, span: Span, x0: float, x1: float, next_ns: int | None) -> None:
         """Write the name of a short span behind it, if there is space before the next one."""
         row = (span.lane, span.row, span.kind)
-        place = self._places[span.lane]
+        box = self._boxes[span.lane]
         labels = list(labels_of(span.kind, span.form, span.details))
         limit = self._scale.right if next_ns is None else self._scale.x(next_ns) - 4
         limit = min(limit, x1 + self._scale.room_after(x1))
@@ -263,7 +263,7 @@ class Strokes:
         end = x1 + 4 + text_width(shortest)
         if end <= limit:
             self._written[row] = end
-            y = place.row_y(span.row) + (place.size.row - 3) / 2 + 0.5
+            y = box.row_y(span.row) + (box.size.row - 3) / 2 + 0.5
             self._ink.write("beside", x1 + 4, y, shortest)
 
     def _clear_of_absences(self, lane: LaneKey, begin: float, end: float) -> tuple[float, float]:
@@ -277,7 +277,7 @@ class Strokes:
             begin = x1 + 6
         return begin, end
 
-    def _step_marks(self, style: str, x0: float, x1: float, y: float, height: float) -> None:
+    def _step_symbols(self, style: str, x0: float, x1: float, y: float, height: float) -> None:
         """Draw a step's left edge, and a cross if it has failed or a zigzag if it was cut off."""
         self._ink.bar("step-edge", x0, y, min(2.5, (x1 - x0) / 3), height)
         x = x1 - 8
@@ -299,11 +299,11 @@ class Strokes:
             groups[point.lane, point.kind].append(point)
         for (lane, kind), group in groups.items():
             if kind in COMBS:
-                self._comb(group, kind, self._places[lane])
+                self._comb(group, kind, self._boxes[lane])
             else:
-                self._marks(group, self._places[lane], 4 if kind == "advanced" else 6)
+                self._symbols(group, self._boxes[lane], 4 if kind == "advanced" else 6)
 
-    def _comb(self, points: Sequence[Point], kind: str, place: LanePlace) -> None:
+    def _comb(self, points: Sequence[Point], kind: str, box: LaneBox) -> None:
         """Draw frequent events as a row of ticks. Close ones merge into a taller tick."""
         look, shortest, longest = COMBS[kind]
         ticks: list[tuple[float, int]] = []  # (x, number of merged points)
@@ -315,40 +315,40 @@ class Strokes:
             else:
                 ticks.append((x, 1))
         lines = (
-            f"M{number(x)} {place.strip_y + 1}v{number(min(longest, shortest + log2(count) * 1.5))}"
+            f"M{number(x)} {box.strip_y + 1}v{number(min(longest, shortest + log2(count) * 1.5))}"
             for x, count in ticks
         )
-        self._ink.raw(f'<g class="c{place.lane.key[1]}">')
+        self._ink.raw(f'<g class="c{box.lane.key[1]}">')
         self._ink.path(look, "".join(lines))
         self._ink.raw("</g>")
 
-    def _marks(self, points: Sequence[Point], place: LanePlace, apart: float) -> None:
+    def _symbols(self, points: Sequence[Point], box: LaneBox, apart: float) -> None:
         """Draw a symbol for each point, skipping any within ``apart`` pixels of the last."""
         last = float("-inf")
         for point in points:
             x = self._scale.x(point.at_ns)
             if x - last >= apart:
                 last = x
-                self._mark(point, x, place)
+                self._symbol(point, x, box)
 
-    def _mark(self, point: Point, x: float, place: LanePlace) -> None:
+    def _symbol(self, point: Point, x: float, box: LaneBox) -> None:
         """Draw a diamond for an effect or a move, a triangle for a node's start, or a dot."""
         ink = self._ink
         colour = f"c{point.node}"
         at = number(x)
-        bar = place.size.bar
-        middle = place.bar_y + bar / 2
+        bar = box.size.bar
+        middle = box.bar_y + bar / 2
         match point.kind:
             case "effect":
-                strip = number(place.strip_y + place.size.strip / 2)
+                strip = number(box.strip_y + box.size.strip / 2)
                 ink.path("effect", f"M{number(x)} {strip}m0 -6l6 6l-6 6l-6 -6z")
             case "started":
-                ink.path(f"started {colour}", f"M{at} {place.strip_y + 2}l8 4.5l-8 4.5z")
+                ink.path(f"started {colour}", f"M{at} {box.strip_y + 2}l8 4.5l-8 4.5z")
             case "advanced":
-                ink.dot(f"advanced {colour}", x, place.strip_y + 4, 2)
+                ink.dot(f"advanced {colour}", x, box.strip_y + 4, 2)
             case "moved":
                 half = number(bar / 2 + 3)
-                top = place.bar_y - 3
+                top = box.bar_y - 3
                 ink.path(f"moved {colour}", f"M{at} {top}l6 {half}l-6 {half}l-6 -{half}z")
             case "opened":
                 ink.dot(f"opened {colour}", x, middle, 4.5)

@@ -46,7 +46,7 @@ LEGEND: Final = " ".join(
         f"{SIGNS[PAUSED]} paused",
     )
 )
-MARKS: Final = {"": " ", "break": "~", "fault": "!", "failure": ">"}
+HIGHLIGHTS: Final = {"": " ", "break": "~", "fault": "!", "failure": ">"}
 
 
 @frozen
@@ -56,7 +56,7 @@ class TimelineRow:
     time: str
     signs: str
     text: str
-    mark: str
+    highlight: str
 
 
 def render_text(timeline: Timeline, width: int = 100, *, rows: int | None = None) -> str:
@@ -91,15 +91,15 @@ def _numbers(nodes: int) -> str:
 
 def _laid_out(row: TimelineRow, width: int, column: int) -> Iterator[str]:
     """Yield the wrapped lines of a row. ``column`` is the width of the time column."""
-    start = f"{MARKS[row.mark]} {row.time:>{column}}  {row.signs}  "
+    start = f"{HIGHLIGHTS[row.highlight]} {row.time:>{column}}  {row.signs}  "
     text = textwrap.wrap(printable(row.text), max(width - len(start), 20)) or [""]
     rule = "\N{BOX DRAWINGS HEAVY HORIZONTAL}" * width
-    if row.mark == "failure":
+    if row.highlight == "failure":
         yield rule
     yield start + text[0]
     for line in text[1:]:
-        yield f"{MARKS[row.mark]}{' ' * (len(start) - 1)}{line}"
-    if row.mark == "failure":
+        yield f"{HIGHLIGHTS[row.highlight]}{' ' * (len(start) - 1)}{line}"
+    if row.highlight == "failure":
         yield rule
 
 
@@ -170,13 +170,13 @@ class _TableBuilder:
         since_ns = 0  # the routine events before this time have been summarized
         for group in _together(self._moments):
             at_ns = group[0].at_ns
-            is_notable = any(moment.mark or moment.state for moment in group)
+            is_notable = any(moment.highlight or moment.state for moment in group)
             if is_notable or self._busy(since_ns, at_ns):
                 yield from self._as_usual(since_ns, at_ns)
                 since_ns = at_ns
             self._take_until(group[-1].at_ns)
             if text := _said(group):
-                yield TimelineRow(seconds_text(at_ns, 6), self._signs(), text, group[0].mark)
+                yield TimelineRow(seconds_text(at_ns, 6), self._signs(), text, group[0].highlight)
         yield from self._as_usual(since_ns, self._end_ns + 1)
 
     def _busy(self, since_ns: int, until_ns: int) -> bool:

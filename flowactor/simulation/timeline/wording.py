@@ -15,7 +15,7 @@ from attrs import frozen
 
 from flowactor.simulation.timeline.elements import Value
 
-PLACE: Final = re.compile(r"\{(form|[0-9]+)\}")
+PLACEHOLDER: Final = re.compile(r"\{(form|[0-9]+)\}")
 DAY_NS: Final = 86_400 * 10**9
 MANY: Final = 100
 """Numbers from this size on are shown without decimals."""
@@ -79,7 +79,7 @@ def labels_of(kind: str, form: str, details: tuple[Value, ...]) -> Iterator[str]
     return (
         fill(template, form, details)
         for template in WORDING[kind].labels
-        if available.issuperset(PLACE.findall(template))
+        if available.issuperset(PLACEHOLDER.findall(template))
     )
 
 
@@ -95,13 +95,13 @@ def fields_of(kind: str, details: tuple[Value, ...]) -> Iterator[tuple[str, Valu
 def fill(template: str, form: str, details: tuple[Value, ...]) -> str:
     """Fill in the template. Missing details are left empty."""
 
-    def value(place: re.Match[str]) -> str:
-        if place[1] == "form":
+    def value(placeholder: re.Match[str]) -> str:
+        if placeholder[1] == "form":
             return form
-        number = int(place[1])
+        number = int(placeholder[1])
         return str(details[number]) if number < len(details) else ""
 
-    return PLACE.sub(value, template)
+    return PLACEHOLDER.sub(value, template)
 
 
 def seconds_text(at_ns: int, digits: int = 3) -> str:

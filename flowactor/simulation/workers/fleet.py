@@ -39,12 +39,12 @@ from flowactor.simulation.faults import (
 from flowactor.simulation.network.addresses import address_of
 from flowactor.simulation.network.network import Network
 from flowactor.simulation.network.streams import HostNetwork
-from flowactor.simulation.places import ProcessDied, ProcessPlace
 from flowactor.simulation.runtime.clock import NodeClock
 from flowactor.simulation.runtime.random_streams import SeededEntropy
 from flowactor.simulation.runtime.running import Runtime
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.simulation.scenario import Scenario
+from flowactor.simulation.step_hosts import ProcessDied, ProcessStepHost
 from flowactor.simulation.trace import Kind
 from flowactor.simulation.workers.labels import (
     WORKER_LEASE_SECONDS,
@@ -52,7 +52,7 @@ from flowactor.simulation.workers.labels import (
     steps_for_workers,
     worker_names,
 )
-from flowactor.simulation.world import World, at_place
+from flowactor.simulation.world import World, on_host
 from flowactor.steps import TakenSlots
 from flowactor.worker import Worker
 from flowactor.worker.bodies import BodyProbe, WorkerBody
@@ -263,9 +263,9 @@ class Fleet:
         worker._probe = _Probe(life, self._checkers, runtime.fail)  # noqa: SLF001  # not for users
         rng = runtime.random(f"bodies of {name}")
         exited = partial(self._exited, machine)
-        place = ProcessPlace(life, self._world, runtime.time, rng, self._point, exited)
+        step_host = ProcessStepHost(life, self._world, runtime.time, rng, self._point, exited)
         self._checkers.write(machine.number, Kind.WORKER, machine.name)
-        with runtime.processes.of(machine.number), at_place(place):
+        with runtime.processes.of(machine.number), on_host(step_host):
             self._nursery.start_soon(self._live, life, worker, name=f"worker {machine.name}")
 
     async def _live(self, life: _Process, worker: Worker) -> None:
@@ -287,7 +287,7 @@ class Fleet:
         self._site.network.kill(machine.number)
         # Marks count the rare situations that simulations reach. The final shutdown is not one.
         was_in_step = self._is_open and bool(life.watched.running())
-        self._checkers.marks["worker killed in a step"] += 1 if was_in_step else 0
+        self._checkers.coverage["worker killed in a step"] += 1 if was_in_step else 0
         self._checkers.write(machine.number, Kind.STOPPED, why)
         life.scope.cancel()
         unshield(life.scope)  # a killed process cannot clean up
@@ -350,7 +350,7 @@ class _Probe(BodyProbe):
         self, life: _Process, checkers: Checkers, on_failure: Callable[[Exception], None]
     ) -> None:
         self._life: Final = life
-        self._marks: Final = checkers.marks
+        self._coverage: Final = checkers.coverage
         self._checker: Final = checkers.runs.books.steps.workers
         self._on_failure: Final = on_failure
 
@@ -361,7 +361,7 @@ class _Probe(BodyProbe):
         self._guarded(self._checker.assigned, self._life.watched, begin)
 
     def adopted(self, body: WorkerBody, begin: Begin) -> None:
-        self._guarded(self._checker.adopted, self._life.watched, body, begin, self._marks)
+        self._guarded(self._checker.adopted, self._life.watched, body, begin, self._coverage)
 
     def finished(self, body: WorkerBody, begin: Begin) -> None:
         self._guarded(self._checker.finished, body, begin)

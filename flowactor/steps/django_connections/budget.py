@@ -187,8 +187,8 @@ class _Budget:
 
     def _wait(self, claim: _Claim, job: Job) -> None:
         """Queue the claim, and block until it is admitted or cancelled."""
-        holds_connection = job in [each.job() for each in _all_holders()]
-        line = _FURTHER if holds_connection else claim.step
+        has_connection = job in [each.job() for each in _all_holders()]
+        line = _FURTHER if has_connection else claim.step
         # If others are waiting, even the lock may take a while, so stop the clock now.
         if self.waiters:
             job.set_waiting(True)

@@ -275,7 +275,7 @@ class TransportConformance(_Suite):
             nursery.cancel_scope.cancel()
 
     @pytest.mark.parametrize(
-        ("error", "told"),
+        ("error", "message"),
         [
             (Refused("not you"), "not you"),
             (ValueError("secret detail"), "internal error"),
@@ -283,12 +283,12 @@ class TransportConformance(_Suite):
         ],
     )
     async def test_a_handlers_error_is_its_own(
-        self, world: TransportWorld, error: Exception, told: str
+        self, world: TransportWorld, error: Exception, message: str
     ) -> None:
         """The connection ends with a reason, without details of unexpected errors, and the server
         continues.
         """
-        await _stumble(world, error, told)
+        await _stumble(world, error, message)
 
     async def test_a_server_that_stops_ends_its_connections(self, world: TransportWorld) -> None:
         """Cancelling ``serve`` frees the address and ends all connections."""
@@ -305,9 +305,9 @@ class TransportConformance(_Suite):
             await world.transport().dial(address)
 
 
-async def _stumble(world: TransportWorld, error: Exception, told: str) -> None:
-    """The handler of the first connection raises ``error``, and its client gets ``told``. The next
-    connection is served.
+async def _stumble(world: TransportWorld, error: Exception, message: str) -> None:
+    """The handler of the first connection raises ``error``, and its client gets ``message``. The
+    next connection is served.
     """
     first = True
 
@@ -321,7 +321,7 @@ async def _stumble(world: TransportWorld, error: Exception, told: str) -> None:
     async with trio.open_nursery() as nursery:
         address = await world.serve(nursery, handle)
         connection = await world.transport().dial(address)
-        with pytest.raises(Unavailable, match=told):
+        with pytest.raises(Unavailable, match=message):
             await connection.receive()
         await connection.aclose()
         connection = await world.transport().dial(address)
@@ -451,7 +451,7 @@ class GuardedTransportConformance(_Suite):
             nursery.cancel_scope.cancel()
 
     @pytest.mark.parametrize(
-        ("error", "told", "observed"),
+        ("error", "message", "observed"),
         [
             (Refused("not you"), "not you", "not you"),
             (ValueError("secret detail"), "internal error", "secret detail"),
@@ -459,10 +459,10 @@ class GuardedTransportConformance(_Suite):
         ],
     )
     async def test_a_handlers_error_is_observed(
-        self, world: TransportWorld, error: Exception, told: str, observed: str
+        self, world: TransportWorld, error: Exception, message: str, observed: str
     ) -> None:
         """The observer gets the whole error, once. The other side gets only what concerns it."""
-        await _stumble(world, error, told)
+        await _stumble(world, error, message)
         assert [observed in getattr(event, "reason", "") for event in world.observed] == [True]
 
     async def test_connections_beyond_the_limit_are_turned_away(

@@ -170,7 +170,7 @@ class _DirectCall:
         self.has_ended = True
         self._contexts.close()
         # Attempt 0 stands for the whole call. ``steady`` masks generated ids and times.
-        self._trial.outcomes[attempt.place._replace(attempt=0)] = steady(outcome)
+        self._trial.outcomes[attempt.attempt_key._replace(attempt=0)] = steady(outcome)
 
 
 def _is_repeatable(function: Any) -> bool:

@@ -129,7 +129,7 @@ class ObservedAttempt:
 
     Attributes:
         step: the name of the step.
-        place: identifies the attempt in every trial of a test.
+        attempt_key: identifies the attempt in every trial of a test.
         line: the user's line of the latest write.
         may_repeat: a fault is going to strike it, or an attempt that it overlaps. This is
             unrelated to the marker's ``may_repeat`` option.
@@ -146,10 +146,10 @@ class ObservedAttempt:
             share connections and sessions with the test.
     """
 
-    def __init__(self, recorder: Recorder, step: str, place: Any) -> None:
+    def __init__(self, recorder: Recorder, step: str, attempt_key: Any) -> None:
         self.recorder: Final = recorder
         self.step: Final = step
-        self.place: Final = place
+        self.attempt_key: Final = attempt_key
         self.line = ""
         self.parent: ObservedAttempt | None = None
         self.is_dead = self.has_ended = self.may_repeat = self.is_direct = self.is_awaited = False

@@ -27,13 +27,18 @@ def paths_of(trial: Trial) -> dict[AttemptKey, Hashable]:
     """
     effects = defaultdict[AttemptKey, Counter[Hashable]](Counter)
     # A trial is one execution of a test. Each of its points is an effect at which an attempt can be
-    # crashed, and ``place`` identifies that attempt.
+    # crashed, and ``attempt_key`` identifies that attempt.
     for point, site in trial.points.items():
-        effects[point.place][point.kind, without_name(site.what), site.line] += 1
+        effects[point.attempt_key][point.kind, without_name(site.what), site.line] += 1
     paths: dict[AttemptKey, Hashable] = {}
-    for place, counts in effects.items():
+    for attempt_key, counts in effects.items():
         sequence = tuple((effect, count > 1) for effect, count in counts.items())
-        paths[place] = (place.key, place.attempt, place in trial.in_fixtures, sequence)
+        paths[attempt_key] = (
+            attempt_key.key,
+            attempt_key.attempt,
+            attempt_key in trial.in_fixtures,
+            sequence,
+        )
     return paths
 
 

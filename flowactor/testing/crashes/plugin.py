@@ -10,7 +10,7 @@ A *trial* is one execution of a test, with new function-scoped fixtures. For eac
 4. pytest gets only the reports of the first trial, which are turned into a failure if a crash has
    done damage that the project has not recorded as known.
 
-A point's ``place`` identifies its attempt, and its ``kind`` is one of these:
+A point's ``attempt_key`` identifies its attempt, and its ``kind`` is one of these:
 
 - "effect": a crash after an *effect*, such as a commit or a request.
 - "end": a crash at the end of an attempt that has had no effect.
@@ -249,7 +249,7 @@ class CrashTest:
         """Read the stores before the fixtures clean up."""
         if self._trial is not None:
             # The test's body has not begun, so all points so far belong to its fixtures.
-            self._trial.in_fixtures.update(point.place for point in self._trial.points)
+            self._trial.in_fixtures.update(point.attempt_key for point in self._trial.points)
         yield
         if self._trial is not None:
             self._trial.read_stores()
@@ -356,11 +356,11 @@ class CrashTest:
             result.count("tested" if trial.struck else "not reached again")
             result.notes += trial.notes
             if self._needs_every_test(first, trial, symptoms):
-                self._paths.suspect(paths[point.place])
+                self._paths.suspect(paths[point.attempt_key])
             if not trial.struck or HOSTS.remote:
                 result.listing.append(_listed(item, first, point, names[point], "not reached"))
                 continue
-            result.steps.append(point.place.step)
+            result.steps.append(point.attempt_key.step)
             is_new = verdicts.is_new(trial, symptoms, reported)
             if is_new and all(each.is_doubtful for each in symptoms):  # only values differ
                 symptoms = self._confirmed(item, first, trial, judge, seconds)
@@ -390,7 +390,7 @@ class CrashTest:
             return points
         # A path is covered once enough other tests have crashed it, unless one of them has marked
         # it with ``suspect``.
-        covered = {each for each in points if self._paths.is_covered(paths[each.place])}
+        covered = {each for each in points if self._paths.is_covered(paths[each.attempt_key])}
         result.count("covered by other tests", len(covered))
         result.is_complete &= not covered
         return [each for each in points if each not in covered]
@@ -458,7 +458,9 @@ class CrashTest:
         points = self._eligible(first)
         by_line: dict[object, list[FaultPoint]] = {}
         for each in points:
-            by_line.setdefault((each.place.step, each.kind, first.points[each]), []).append(each)
+            by_line.setdefault((each.attempt_key.step, each.kind, first.points[each]), []).append(
+                each
+            )
         skipped = {x for same in by_line.values() for x in same[POINTS_PER_LINE - 1 : -1]}
         return [each for each in points if each not in skipped or each.kind == "end"]
 
@@ -476,7 +478,7 @@ class CrashTest:
 def _count_as_tested(points: list[FaultPoint], trial: Trial, result: Result) -> None:
     """Record in ``result`` that one trial has crashed at all these points."""
     result.count("tested", len(points))
-    result.steps += (each.place.step for each in points)
+    result.steps += (each.attempt_key.step for each in points)
     result.notes += trial.notes
 
 
@@ -502,7 +504,7 @@ def _names_of(points: Sequence[FaultPoint] | dict[FaultPoint, Any]) -> dict[Faul
     names = {}
     for point in sorted(points):
         kind = "overlap" if point.kind == "overlap" else ""
-        prefix = f"{point.place.step}:{kind}"
+        prefix = f"{point.attempt_key.step}:{kind}"
         counts[prefix] += 1
         names[point] = f"{prefix}{counts[prefix]}"
     return names

@@ -18,7 +18,7 @@ Each trial records the messages that were sent and the final contents of databas
 
 An *effect* is a write to a store, or a message such as an email, a request or a call of a
 *stand-in* (a mock or a fake). In a *direct call*, the test calls a step or task without a node. A
-``place`` is an ``AttemptKey``. Effects, lines and outcomes arrive here as strings, and
+``attempt_key`` is an ``AttemptKey``. Effects, lines and outcomes arrive here as strings, and
 ``EffectSite``, ``innermost_line`` and ``CallOutcome`` interpret them for ``verdicts``.
 
 A change must preserve these rules (see ``tests/ext/crashes/test_crash_test.py``):
@@ -106,7 +106,7 @@ class FaultPoint(NamedTuple):
     attempt.
     """
 
-    place: AttemptKey
+    attempt_key: AttemptKey
     kind: Literal["effect", "end", "overlap"]
     index: int  # type: ignore[assignment]  # hides a method of tuples
 
@@ -249,10 +249,11 @@ class Trial:
         self._callers: Final[dict[Hashable, list[int]]] = {}
         # The number of failed attempts of each call.
         self._failures: Final = Counter[Hashable]()
-        # Counts two things: direct calls by step name, and points by (place, kind).
+        # Counts two things: direct calls by step name, and points by (attempt key, kind).
         self._counts: Final = Counter[Hashable]()
         self._at_most_once: Final[set[Hashable]] = set()
-        # By place, a function that makes the engine stop waiting for the thread of a plain step.
+        # By attempt key, a function that makes the engine stop waiting for the thread of a plain
+        # step.
         self._abandon: Final[dict[Hashable, Callable[[], object]]] = {}
         # In an overlap: the attempt that waits before its write, and the event that releases it.
         self._held: ObservedAttempt | None = None
@@ -280,12 +281,12 @@ class Trial:
         """Run an attempt for the engine under observation. Return ``CRASHED`` if a fault struck
         it.
         """
-        place = self._place_of(call, info)
-        attempt = self._attempt_at(place, _function_of(step))
+        attempt_key = self._attempt_key_of(call, info)
+        attempt = self._attempt_at(attempt_key, _function_of(step))
         outcome = None
         self.is_on_node = True
         if step.is_at_most_once:
-            self._at_most_once.add(place)
+            self._at_most_once.add(attempt_key)
         if info.client is not None:
             self.clients[info.client()] = None
         if where := step.elsewhere:  # such as "on a worker", and empty for this process
@@ -298,17 +299,19 @@ class Trial:
             # cancellation.
             if call.is_plain and not step.is_at_most_once:
                 token = trio.lowlevel.current_trio_token()
-                self._abandon[place] = partial(token.run_sync_soon, scope.cancel)
+                self._abandon[attempt_key] = partial(token.run_sync_soon, scope.cancel)
             outcome = await run(call, info, seconds, ended)
         # Bytes are the encoded result of a successful attempt.
         if isinstance(outcome, bytes) and attempt is not self._held:
             self.reach_end(attempt, _function_of(step))
         if attempt.is_dead or attempt is self._held:
             return CRASHED
-        await self._let_held_attempt_finish(place)
-        return self._limit_retries(place, outcome) if isinstance(outcome, Failure) else outcome
+        await self._let_held_attempt_finish(attempt_key)
+        return (
+            self._limit_retries(attempt_key, outcome) if isinstance(outcome, Failure) else outcome
+        )
 
-    def _place_of(self, call: StepCall, info: StepInfo) -> AttemptKey:
+    def _attempt_key_of(self, call: StepCall, info: StepInfo) -> AttemptKey:
         """Identify an attempt in a way that is the same in each trial, although run ids are not."""
         key = info.workflow_type, info.name
         with self._lock:
@@ -323,11 +326,11 @@ class Trial:
             self.steps[call.name] = STEP
             return AttemptKey(call.name, key, runs[info.run_id], info.attempt)
 
-    def _limit_retries(self, place: AttemptKey, failure: Failure) -> Failure:
+    def _limit_retries(self, attempt_key: AttemptKey, failure: Failure) -> Failure:
         """Adjust the failure of an attempt. If the clean trial did not have it, it is retried
         without backoff, and ``EXTRA_FAILURES_MAX`` such failures end the step.
         """
-        call = _call_at(place)
+        call = _call_at(attempt_key)
         self._failures[call] += 1
         if self._clean is None or not self.struck:
             return failure
@@ -338,14 +341,19 @@ class Trial:
         if is_last:
             kind = failure.error_type.removeprefix("builtins.")
             self.stuck = (
-                self.stuck or f"step `{place.step}` then fails with {kind}: {failure.message}"
+                self.stuck or f"step `{attempt_key.step}` then fails with {kind}: {failure.message}"
             )
         return evolve(failure, retryable=not is_last, retry_after_ns=0, retry_at_ns=0)
 
-    async def _let_held_attempt_finish(self, place: AttemptKey) -> None:
-        """If the attempt at ``place`` has overtaken a held attempt, let the held one finish."""
+    async def _let_held_attempt_finish(self, attempt_key: AttemptKey) -> None:
+        """If the attempt at ``attempt_key`` has overtaken a held attempt, let the held one
+        finish.
+        """
         held: Any = self._held
-        if held is not None and held.place._replace(attempt=place.attempt) == place:
+        if (
+            held is not None
+            and held.attempt_key._replace(attempt=attempt_key.attempt) == attempt_key
+        ):
             self._overtaken.set()
             with trio.move_on_after(_CATCH_UP_SECONDS):
                 while not held.has_ended:  # noqa: ASYNC110  # it is in another thread
@@ -374,21 +382,22 @@ class Trial:
                 if has_expired and advice.is_periodic:
                     self.note(f"after a crash, task `{name}` is locked out until its lock expires")
 
-    def _attempt_at(self, place: AttemptKey, function: Any) -> ObservedAttempt:
+    def _attempt_at(self, attempt_key: AttemptKey, function: Any) -> ObservedAttempt:
         """Create the object that observes an attempt, and note whether a fault is aimed at it."""
-        attempt = ObservedAttempt(self, place.step, place)
-        attempt.line = _definition(function) or place.step
+        attempt = ObservedAttempt(self, attempt_key.step, attempt_key)
+        attempt.line = _definition(function) or attempt_key.step
         self._attempts.append(attempt)
         # The step's package counts as the user's code, even if it is installed like a library.
         add_to_app(attempt.line.rpartition(":")[0])
         # This makes observers prepare for a retry. It is unrelated to the marker's ``may_repeat``
         # option, which is called ``harmless`` here.
         attempt.may_repeat = any(
-            x.place == place or (x.kind == "overlap" and _call_at(x.place) == _call_at(place))
+            x.attempt_key == attempt_key
+            or (x.kind == "overlap" and _call_at(x.attempt_key) == _call_at(attempt_key))
             for x in self._targets
         )
         if attempt.may_repeat:
-            self._targeted_attempts.setdefault(_call_at(place), []).append(attempt)
+            self._targeted_attempts.setdefault(_call_at(attempt_key), []).append(attempt)
         return attempt
 
     @contextmanager
@@ -396,7 +405,7 @@ class Trial:
         """Surround the body of an attempt, and its hooks."""
         attempt.thread = threading.get_ident()
         self.alive[attempt] = None
-        is_threaded = attempt.may_repeat and attempt.place in self._threaded
+        is_threaded = attempt.may_repeat and attempt.attempt_key in self._threaded
         # An eager task runs inside an effect of another task, but must be observed by itself.
         covered_token = IS_COVERED.set(False)
         enclosing_token = ENCLOSING.set(())
@@ -426,7 +435,7 @@ class Trial:
 
     def reach_end(self, attempt: ObservedAttempt, function: Any) -> None:
         """The attempt has succeeded. If it has had no effects, this is its crash point."""
-        if not self._counts[attempt.place, "effect"]:
+        if not self._counts[attempt.attempt_key, "effect"]:
             line = _definition(function) or attempt.step
             attempt.is_dead |= self._reach_point(attempt, "end", "its last line", line)
 
@@ -437,7 +446,7 @@ class Trial:
         if attempt.has_ended:  # a thread has outlived it, and may outlive the test
             return False
         if threading.get_ident() != attempt.thread:
-            self._threaded.add(attempt.place)
+            self._threaded.add(attempt.attempt_key)
         if effect.unchecked:
             self.note(f"{line}: step `{attempt.step}` {effect.unchecked}")
         if effect.is_message:
@@ -460,7 +469,7 @@ class Trial:
         """Hold the attempt here if this write is the target of an overlap. Only a step with a
         thread of its own can be held.
         """
-        abandon = self._abandon.get(attempt.place)
+        abandon = self._abandon.get(attempt.attempt_key)
         has_thread = abandon is not None and not trio.lowlevel.in_trio_run()
         if abandon and has_thread and self._reach_point(attempt, "overlap", what, line):
             self._held = attempt
@@ -475,7 +484,7 @@ class Trial:
         """The earlier attempts whose work this attempt repeats. If a retry enqueues a task again,
         that task repeats the one that the crashed attempt enqueued.
         """
-        targeted = self._targeted_attempts.get(_call_at(attempt.place), ())
+        targeted = self._targeted_attempts.get(_call_at(attempt.attempt_key), ())
         replaced = [other for other in targeted if other is not attempt]
         if attempt.parent is not None and (parents := self._replaced_by(attempt.parent)):
             replaced += [
@@ -498,11 +507,11 @@ class Trial:
         """
         if self.steps[attempt.step] is AT_MOST_ONCE and attempt.is_direct:
             return False  # only a workflow could handle its unknown outcome
-        place = attempt.place
+        attempt_key = attempt.attempt_key
         with self._lock:
-            point = FaultPoint(place, kind, self._counts[place, kind])
-            self._counts[place, kind] += 1
-        self.points[point] = site = EffectSite(what, line, place in self._at_most_once)
+            point = FaultPoint(attempt_key, kind, self._counts[attempt_key, kind])
+            self._counts[attempt_key, kind] += 1
+        self.points[point] = site = EffectSite(what, line, attempt_key in self._at_most_once)
         if point in self._targets:
             self.struck[point] = site
         return point in self._targets
@@ -535,9 +544,9 @@ class Trial:
             with suppress(ConfigurationError):  # it is nested too deeply
                 self.contents |= read_state(what, list(filter(None, rows)), now_seconds)
 
-    def outcome_at(self, place: AttemptKey) -> CallOutcome | None:
+    def outcome_at(self, attempt_key: AttemptKey) -> CallOutcome | None:
         """Return how this attempt's call has ended, or None unless it is a finished direct call."""
-        text = self.outcomes.get(_call_at(place))
+        text = self.outcomes.get(_call_at(attempt_key))
         return CallOutcome(text) if text else None
 
     def has_written(self, table: str) -> bool:
@@ -572,24 +581,24 @@ class Trial:
 
     def abandon(self, attempt: ObservedAttempt) -> None:
         """Let the node continue without the thread of this attempt."""
-        self._abandon.get(attempt.place, lambda: None)()
+        self._abandon.get(attempt.attempt_key, lambda: None)()
 
     def prevented(self) -> list[EffectSite]:
         """The effects that the dead attempt would still have had."""
-        places = {point.place for point in self.struck}
-        usual = self._clean._effects(places.__contains__) if self._clean else []  # noqa: SLF001
-        return _without(usual, self._effects(places.__contains__))
+        attempt_keys = {point.attempt_key for point in self.struck}
+        usual = self._clean._effects(attempt_keys.__contains__) if self._clean else []  # noqa: SLF001
+        return _without(usual, self._effects(attempt_keys.__contains__))
 
     def skipped(self) -> list[EffectSite]:
         """The prevented effects that the retry did not have either."""
-        places = {point.place for point in self.struck}
-        calls = set(map(_call_at, places))
-        later = self._effects(lambda x: x not in places and _call_at(x) in calls)
+        attempt_keys = {point.attempt_key for point in self.struck}
+        calls = set(map(_call_at, attempt_keys))
+        later = self._effects(lambda x: x not in attempt_keys and _call_at(x) in calls)
         return _without(self.prevented(), later)
 
     def _effects(self, is_wanted: Callable[[AttemptKey], bool]) -> list[EffectSite]:
         points = self.points.items()
-        return [site for x, site in points if x.kind == "effect" and is_wanted(x.place)]
+        return [site for x, site in points if x.kind == "effect" and is_wanted(x.attempt_key)]
 
     def has_only_reread(self) -> bool:
         """True if a retry has repeated reads of live stand-ins, and got the same answers."""
@@ -612,9 +621,9 @@ def _without(sites: list[EffectSite], others: list[EffectSite]) -> list[EffectSi
     return left
 
 
-def _call_at(place: AttemptKey) -> AttemptKey:
+def _call_at(attempt_key: AttemptKey) -> AttemptKey:
     """Return the key that all attempts of a call share, which has the attempt number 0."""
-    return place._replace(attempt=0)
+    return attempt_key._replace(attempt=0)
 
 
 def _definition(function: Any) -> str:

@@ -299,12 +299,12 @@ class Judge:
     def _changed_outcome(self, trial: Trial) -> _ChangedOutcome | None:
         """Return how the retry of a direct call has ended, or None if there is nothing unusual."""
         for point in trial.struck:
-            usual = self._first.outcome_at(point.place)
-            actual = trial.outcome_at(point.place)
+            usual = self._first.outcome_at(point.attempt_key)
+            actual = trial.outcome_at(point.attempt_key)
             if actual is None:  # a node ran the step, or the call never ended
                 continue
             if usual is None or not actual.is_like(usual):
-                return _ChangedOutcome(f"{_advice(trial).noun} `{point.place.step}`", actual)
+                return _ChangedOutcome(f"{_advice(trial).noun} `{point.attempt_key.step}`", actual)
         return None
 
     def differences(self, trial: Trial) -> list[Symptom]:
@@ -320,7 +320,7 @@ class Judge:
         first fixes in the list, so indirect damage gives up its fixes in favor of direct damage.
         The exception is a loss, if no direct symptom is a loss.
         """
-        steps = {point.place.step for point in trial.struck}
+        steps = {point.attempt_key.step for point in trial.struck}
         touched = trial.touched | self._first.touched
         subjects = {self._files.name_of(subject) for step, subject in touched if step in steps}
         direct = [each for each in symptoms if each.subject in subjects]
@@ -581,7 +581,7 @@ def _has_loss(symptoms: list[Symptom]) -> bool:
 
 def _advice(trial: Trial) -> Advice:
     """The wording and fixes for the kind of code that crashed: ``STEP``, or a kind of task."""
-    return next((trial.steps[point.place.step] for point in trial.struck), STEP)
+    return next((trial.steps[point.attempt_key.step] for point in trial.struck), STEP)
 
 
 def _cause(trial: Trial) -> str:
@@ -623,11 +623,11 @@ def _times(count: int) -> str:
 # trial in which exactly one fault has struck.
 
 
-def _marks(trial: Trial, symptoms: list[Symptom]) -> set[object]:
+def _report_keys(trial: Trial, symptoms: list[Symptom]) -> set[object]:
     """The keys by which ``is_new`` recognizes the same fault at another crash point."""
     [point] = trial.struck
-    marks = {(point.place.step, x.is_loss, x.subject) for x in symptoms if x.subject}
-    return {*marks, *(site.line for site in trial.skipped() if _has_loss(symptoms))}
+    keys = {(point.attempt_key.step, x.is_loss, x.subject) for x in symptoms if x.subject}
+    return {*keys, *(site.line for site in trial.skipped() if _has_loss(symptoms))}
 
 
 def is_new(trial: Trial, symptoms: list[Symptom], reported: set[object]) -> bool:
@@ -635,9 +635,9 @@ def is_new(trial: Trial, symptoms: list[Symptom], reported: set[object]) -> bool
     another line, whatever else has gone wrong in its table.
     """
     [(point, site)] = trial.struck.items()
-    if (point.place.step, site.line) in reported and not _has_loss(symptoms):
+    if (point.attempt_key.step, site.line) in reported and not _has_loss(symptoms):
         return False  # for example, a later turn of the same loop
-    return not _marks(trial, symptoms).issubset(reported)
+    return not _report_keys(trial, symptoms).issubset(reported)
 
 
 def mark_reported(trial: Trial, symptoms: list[Symptom], reported: set[object]) -> None:
@@ -648,8 +648,12 @@ def mark_reported(trial: Trial, symptoms: list[Symptom], reported: set[object]) 
     - each line that the retry has skipped, if work was lost.
     """
     [(point, site)] = trial.struck.items()
-    step = point.place.step
-    reported |= {*_marks(trial, symptoms), (step, _has_loss(symptoms), _TEST), (step, site.line)}
+    step = point.attempt_key.step
+    reported |= {
+        *_report_keys(trial, symptoms),
+        (step, _has_loss(symptoms), _TEST),
+        (step, site.line),
+    }
 
 
 def kind_of(trial: Trial, symptoms: list[Symptom]) -> str:
@@ -671,7 +675,7 @@ def finding_of(first: Trial, trial: Trial, symptoms: list[Symptom], test: str) -
     [(point, site)] = trial.struck.items()
     advice = _advice(trial)
     kind = kind_of(trial, symptoms)
-    step = f"{advice.noun} `{point.place.step}`"
+    step = f"{advice.noun} `{point.attempt_key.step}`"
     if kind == findings.NOTE:
         at_risk = _listed([site, *trial.prevented()] if point.kind == "effect" else [])
         title = (
@@ -701,7 +705,7 @@ def _listed(sites: list[EffectSite]) -> str:
 
 def _title(trial: Trial) -> str:
     [(point, site)] = trial.struck.items()
-    step = f"{_advice(trial).noun} `{point.place.step}`"
+    step = f"{_advice(trial).noun} `{point.attempt_key.step}`"
     if point.kind == "overlap":
         return f"overlap in {step}: a second attempt ran before {site.what} ({site.line})"
     return f"crash in {step} after {site.what} ({site.line})"

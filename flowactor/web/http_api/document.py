@@ -100,7 +100,7 @@ def _described(operation: Operation, schemas: Schemas) -> dict[str, Any]:
 def _parameter(parameter: Parameter) -> dict[str, Any]:
     described = {
         "name": parameter.name,
-        "in": parameter.place,
+        "in": parameter.location,
         "description": parameter.description,
         "required": parameter.is_required,
     }

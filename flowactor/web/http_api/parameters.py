@@ -35,7 +35,7 @@ class Parameter:
     name: str
     description: str
     schema: Mapping[str, Any] = {"type": "string", "minLength": 1}
-    place: Literal["query", "header", "path"] = "query"
+    location: Literal["query", "header", "path"] = "query"
     is_required: bool = False
     json_schema: Mapping[str, Any] | None = None
     unenforced: Mapping[str, Any] = {}
@@ -46,12 +46,12 @@ class Parameter:
         Raises:
             InvalidInput: it is missing, repeated, or does not match its schema.
         """
-        where = f"the {'header' if self.place == 'header' else 'parameter'} {self.name}"
-        if self.place == "path":
+        where = f"the {'header' if self.location == 'header' else 'parameter'} {self.name}"
+        if self.location == "path":
             # The only path parameter is ``TOKEN``, which is the last segment.
             texts = [request.scope["path"].rpartition("/")[2]]
         else:
-            source = request.headers if self.place == "header" else request.query_params
+            source = request.headers if self.location == "header" else request.query_params
             texts = source.getlist(self.name)
         if len(texts) > 1:
             raise InvalidInput(f"{where} is given {len(texts)} times: give it once")
@@ -90,7 +90,7 @@ def refuse_unknown(request: Request, parameters: Iterable[Parameter]) -> None:
     """Raise ``InvalidInput`` for any other name in the query string. With a mistyped ``id``, for
     example, a repeated start would create a second run.
     """
-    known = [each.name for each in parameters if each.place == "query"]
+    known = [each.name for each in parameters if each.location == "query"]
     for name in request.query_params:
         if name not in known:
             listed = f"the parameters are: {', '.join(known)}" if known else "this route has none"
@@ -136,12 +136,12 @@ IDEMPOTENCY_KEY: Final = Parameter(
     "Idempotency-Key",
     "Requests with the same key and id take effect only once. A request that repeats a key with a"
     " different body is refused with the status 422.",
-    place="header",
+    location="header",
 )
 CONTEXT: Final = Parameter(
     "Flowactor-Context",
     'A JSON object of strings for fa.current_context(), such as {"tenant": "acme"}.',
-    place="header",
+    location="header",
     json_schema={
         "type": "object",
         "propertyNames": {"minLength": 1},
@@ -171,7 +171,7 @@ LAST_EVENT: Final = Parameter(
 FOLLOW: Final = Parameter(
     "follow", "Keep sending values until the run ends.", {"type": "boolean", "default": True}
 )
-TOKEN: Final = Parameter("token", "It is the promise's token.", place="path", is_required=True)
+TOKEN: Final = Parameter("token", "It is the promise's token.", location="path", is_required=True)
 # One term of a filter: a name, a comparison, and a value that may have quotes and backslashes.
 _TERM: Final = (
     r"""[A-Za-z_][A-Za-z0-9_.-]{0,63}(=|[<>]=?)([^\s"'\\]|\\.|"([^"\\]|\\.)*"|'[^']*')*"""

@@ -15,7 +15,7 @@ from flowactor.errors import InvalidInput
 from flowactor.protocol.run_views import SelectedRuns
 from flowactor.protocol.selection import ListPlace
 from flowactor.web.actions import ACTIONS
-from flowactor.web.pages.run_list import ROWS, place_of, status_numbers
+from flowactor.web.pages.run_list import ROWS, cursor_of, status_numbers
 from flowactor.web.run_filter import FAILING, RunFilter
 from flowactor.web.run_kinds import ACTORS, Kinds
 from flowactor.web.visit import Visit
@@ -40,7 +40,7 @@ async def show(visit: Visit) -> Response:
         raise InvalidInput(f"actors have no status {status!r:.40}; use one of: failing, parked")
     wanted = RunFilter(status, visit.asked("type"), key=visit.asked("key").strip(), kind=ACTORS)
     kinds = await Kinds.of(visit)
-    after = place_of(visit)
+    after = cursor_of(visit)
     counts_by_type = Counter(dict.fromkeys(kinds.actors, 0))
     for name, _, count in (await RunFilter(kind=ACTORS).select(visit, kinds).page(0)).counts:
         counts_by_type[name] += count

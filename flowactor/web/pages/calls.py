@@ -151,8 +151,10 @@ async def call_handler(visit: Visit) -> Response:
     if run is None:
         key_field = form.options.children[0]
         key_field.text = key
-    place = {"id": run.workflow_id, "run": run.run_id} if run else {"actor": actor, "key": key}
-    return form.page("calls/handler.html", run=run, calls=menu, kind=kind, name=name, place=place)
+    recipient = {"id": run.workflow_id, "run": run.run_id} if run else {"actor": actor, "key": key}
+    return form.page(
+        "calls/handler.html", run=run, calls=menu, kind=kind, name=name, recipient=recipient
+    )
 
 
 async def answer(visit: Visit) -> Response:

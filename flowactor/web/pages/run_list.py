@@ -39,7 +39,7 @@ _ONLY_FOR_ACTORS: Final = ("skip", "redeliver", "discard")
 async def show(visit: Visit) -> Response:
     """The runs that the filter chooses. A search that names one run leads to it."""
     wanted = evolve(RunFilter.of(visit), kind=WORKFLOWS, key="")
-    after = place_of(visit)
+    after = cursor_of(visit)
     kinds = await Kinds.of(visit)
     found, any_status = await _find(visit, kinds, wanted, after)
     is_only_text = wanted.q and wanted == RunFilter(q=wanted.q, kind=WORKFLOWS)
@@ -78,8 +78,8 @@ async def show(visit: Visit) -> Response:
     )
 
 
-def place_of(visit: Visit) -> ListPlace | None:
-    """The place in the address after which the page begins."""
+def cursor_of(visit: Visit) -> ListPlace | None:
+    """The cursor in the address after which the page begins."""
     if not visit.asked("run"):
         return None
     return ListPlace(visit.number("after"), visit.asked("id"), visit.asked("run"))

@@ -51,7 +51,7 @@ def of_traceback(traceback: TracebackType | None) -> str:
 
 
 def of_function(function: object) -> str:
-    """The place where a function is defined."""
+    """The location where a function is defined."""
     code: CodeType | None = getattr(function, "__code__", None)
     if code is None:
         return ""
@@ -66,9 +66,9 @@ def described(site: str) -> str:
     function, _, line = rest.rpartition(":")
     if not line:
         return ""
-    place = module
+    location = module
     if file := getattr(sys.modules.get(module), "__dict__", {}).get("__file__"):
         path = PurePath(file)
         depth = module.count(".") + 1 + (path.stem == "__init__")
-        place = "/".join(path.parts[-depth:])
-    return f"{place}, line {line}, in {function}"
+        location = "/".join(path.parts[-depth:])
+    return f"{location}, line {line}, in {function}"

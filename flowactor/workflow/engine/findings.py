@@ -17,7 +17,7 @@ from flowactor.codec.changes.compared_values import (
     UNSET,
     Difference,
     Path,
-    Place,
+    ValueLocation,
     differences,
     encoded_part,
     path_problem,
@@ -47,7 +47,7 @@ class Finding:
 
     Attributes:
         subject: what differs, such as the name of a parameter. It contains no user's data.
-        difference: the first place that differs, with both values.
+        difference: the first location that differs, with both values.
         declaration: the keyword argument that would let the run continue, if there is one.
         advice: the sentences that suggest a fix.
         is_advice_private: the advice may contain a user's data, such as the key of a dict.
@@ -112,7 +112,7 @@ def of_call(signature: Signature | None, recorded: bytes, produced: bytes) -> Fi
     # A list with other items is other work, which a declaration would count as done.
     if signature is None or not signature.decorator or any(each.is_length for each in found):
         return finding
-    differing = dict.fromkeys(each.place.path for each in found)
+    differing = dict.fromkeys(each.location.path for each in found)
     paths = dict.fromkeys((*signature.may_change, *(_declarable(signature, x) for x in differing)))
     declaration = f"may_change={json.dumps(['.'.join(x) for x in paths], ensure_ascii=False)}"
     if len(declaration) > _DECLARATION_CHARACTERS_MAX:
@@ -122,7 +122,7 @@ def of_call(signature: Signature | None, recorded: bytes, produced: bytes) -> Fi
         f" `@fa.{signature.decorator}({declaration})`. Open runs then keep their recorded"
         " arguments. Never do that for a recipient, an amount or a unit."
     )
-    is_private = any(each.place.has_key for each in found)
+    is_private = any(each.location.has_key for each in found)
     return evolve(finding, declaration=declaration, advice=advice, is_advice_private=is_private)
 
 
@@ -144,7 +144,7 @@ def of_value(name: str, hint: Any, recorded: bytes, produced: bytes) -> Finding 
 
 def of_plain_values(name: str, old: Any, new: Any) -> Finding:
     """Explain the first difference between two strings or JSON values."""
-    first = next(differences(old, new, Place((name,), name), ()), None)
+    first = next(differences(old, new, ValueLocation((name,), name), ()), None)
     return Finding(name) if first is None else _of_difference(first)
 
 
@@ -162,10 +162,10 @@ def _of_difference(found: Difference) -> Finding:
         old, new = f"{old} ({type(found.old).__name__})", f"{new} ({type(found.new).__name__})"
     pairs = enumerate(zip(old, new, strict=False))
     index = next((i for i, (left, right) in pairs if left != right), min(len(old), len(new)))
-    place = f"the length of {found.place.text}" if found.is_length else found.place.text
-    text = f"{place:.300} was {_excerpt(old, index)}, and is {_excerpt(new, index)} now"
-    path = found.place.path
-    return Finding(path[0] if found.place.has_key else ".".join(path), text)
+    location = f"the length of {found.location.text}" if found.is_length else found.location.text
+    text = f"{location:.300} was {_excerpt(old, index)}, and is {_excerpt(new, index)} now"
+    path = found.location.path
+    return Finding(path[0] if found.location.has_key else ".".join(path), text)
 
 
 def _shown(value: Any) -> str:

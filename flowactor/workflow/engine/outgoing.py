@@ -121,7 +121,7 @@ class RunOutbox:
         self._scheduler: Final = scheduler
         # The messages whose answer or reply is still expected.
         self._sent: Final[dict[StepKey, SentMessage]] = {}
-        self._unanswered = 0  # how many of the ``MESSAGES_UNANSWERED_MAX`` places are taken
+        self._unanswered = 0  # how many of the ``MESSAGES_UNANSWERED_MAX`` slots are taken
         self._blocked_senders: Final[dict[Task, None]] = {}
 
     def key(self, task: Task, name: str) -> StepKey:
@@ -165,10 +165,10 @@ class RunOutbox:
         if self._unanswered < MESSAGES_UNANSWERED_MAX:
             self._unanswered += 1
         else:
-            # The task inherits the place of an answered message, so the count stays the same.
+            # The task inherits the slot of an answered message, so the count stays the same.
             await suspend(Queued(self._blocked_senders, task))
         if self._unanswered > MESSAGES_UNANSWERED_MAX // 2:
-            wanted = Wanted.ANY  # frees its place without a reply, which may never come
+            wanted = Wanted.ANY  # frees its slot without a reply, which may never come
         self._sent[key] = sent
         self.emit(task, key, to, message, wanted)
 
@@ -237,7 +237,7 @@ class RunOutbox:
         sent.waiting.clear()
 
     def _unblock_next_sender(self) -> None:
-        """Pass the place of an answered message to the first blocked sender, or else free it."""
+        """Pass the slot of an answered message to the first blocked sender, or else free it."""
         first = next(iter(self._blocked_senders), None)
         if first is None:
             self._unanswered -= 1

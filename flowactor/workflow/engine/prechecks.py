@@ -14,7 +14,7 @@ from attrs import frozen
 from flowactor.codec import records
 from flowactor.codec.json.typed_input import typed_input
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.errors import NotFound
 from flowactor.workflow.definition import WorkflowDefinition

@@ -24,7 +24,7 @@ deadline that its timer has, and an activation is full at the same command as be
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from flowactor.codec.changes.compared_values import Difference, Place, differences
+from flowactor.codec.changes.compared_values import Difference, ValueLocation, differences
 from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.payloads import api as payloads
 from flowactor.machine.commands import ArmTimer, Command, Marks
@@ -102,7 +102,7 @@ def argument_differences(
     if signature is None:
         return value_differences("arguments", None, recorded, produced)
     found = _differences(signature.by_name, recorded, produced)
-    return (each for each in found if not any(map(each.place.is_within, signature.may_change)))
+    return (each for each in found if not any(map(each.location.is_within, signature.may_change)))
 
 
 def value_differences(
@@ -122,4 +122,4 @@ def _differences(
     with noting_differences() as found:
         old = decode(recorded)
     for name, value in decode(produced).items():
-        yield from differences(old[name], value, Place((name,), name), found.filled)
+        yield from differences(old[name], value, ValueLocation((name,), name), found.filled)

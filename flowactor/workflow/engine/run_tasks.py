@@ -36,7 +36,7 @@ class RunTasks:
         return self._main_ended and self._open == handlers
 
     def start(self, body: Any, site: str) -> None:
-        """Start the main task. ``body`` is its coroutine, and ``site`` its place in the code."""
+        """Start the main task. ``body`` is its coroutine, and ``site`` its location in the code."""
         self._open += 1
         self._main = self._scheduler.spawn(
             body, self._scheduler.root_path, self, self._scheduler.root, site

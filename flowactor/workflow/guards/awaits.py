@@ -54,7 +54,7 @@ from flowactor.levels import EVERY_AWAIT_IS_CHECKED, INSTALLED_LINES, MISUSE_IS_
 from flowactor.limits import LEVEL
 from flowactor.workflow.contexts import resuming_context
 from flowactor.workflow.engine.context import ACTIVE
-from flowactor.workflow.engine.errors.tracebacks import place_of
+from flowactor.workflow.engine.errors.tracebacks import location_of
 from flowactor.workflow.guards.call_values import Use, is_dropping, may_last, use_at
 from flowactor.workflow.guards.later_awaits import may_await_later
 
@@ -312,8 +312,8 @@ def _text(caller: FrameType, kind: str, name: str, *, is_older: bool = False) ->
     # Only a step is called by its bare name. Older runs keep their text, which replays compare.
     advice = f"Write: await {name}(...)" if kind or is_older else "Put await before the call"
     return (
-        f"{place_of(caller, caller.f_lineno)} calls {kind}{name} without await, so it never runs."
-        f" {advice}"
+        f"{location_of(caller, caller.f_lineno)} calls {kind}{name} without await, so it never"
+        f" runs. {advice}"
     )
 
 
@@ -375,7 +375,7 @@ def watched(body: Body, name: str, caller: FrameType, kind: str = "step ") -> Bo
     if reader := scheduler.reader:
         body.close()
         error = ReadOnlyViolation(
-            f"{place_of(caller, caller.f_lineno)} calls {kind}{name} without await, so it never"
+            f"{location_of(caller, caller.f_lineno)} calls {kind}{name} without await, so it never"
             f" runs, and {reader} cannot await it. Await it elsewhere, and keep the result in an"
             " attribute"
         )
@@ -491,8 +491,8 @@ def watched_in_step(body: Body, name: str, caller: FrameType, *, is_plain: bool)
         return _guarded(body, owner, _text(caller, "step ", name), use)
     advice = f"write {name}.function(...)" if is_plain else "make the calling step async"
     text = (
-        f"{place_of(caller, caller.f_lineno)} calls step {name} in a plain step, which cannot await"
-        f" it, so it never runs. Await both steps in the workflow, or {advice}"
+        f"{location_of(caller, caller.f_lineno)} calls step {name} in a plain step, which cannot"
+        f" await it, so it never runs. Await both steps in the workflow, or {advice}"
     )
     # ``may_last`` returns None if the value is used. Both True and False mean that it is lost.
     # The call that ``calls.extend(map(step, items))`` discards is not the call of the step.
@@ -643,8 +643,8 @@ def refusal(body: Any, awaited: object, level: int) -> ForeignAwait:
     if level >= MISUSE_IS_EXPLAINED and frame is not None:
         if name.startswith("_asyncio."):
             name = _named_at(frame, frame.f_lineno) or "asyncio.Future"
-        return ForeignAwait(_later_message(place_of(frame, frame.f_lineno), name))
-    return ForeignAwait(_message(*_place(chain[at]), name))
+        return ForeignAwait(_later_message(location_of(frame, frame.f_lineno), name))
+    return ForeignAwait(_message(*_location(chain[at]), name))
 
 
 def waits_at(body: Any) -> str:
@@ -691,7 +691,7 @@ def translated(error: BaseException, level: int) -> BaseException:
         return error
     frame, line = user_line
     explained = ForeignAwait(
-        _later_message(place_of(frame, line), called)
+        _later_message(location_of(frame, line), called)
         if explains_all
         else _message(frame.f_code.co_filename, line, called)
     )
@@ -709,7 +709,7 @@ def _message(file: str, line: int, name: str) -> str:
     )
 
 
-def _later_message(place: str, name: str) -> str:
+def _later_message(location: str, name: str) -> str:
     """The message about a foreign await, from level ``MISUSE_IS_EXPLAINED`` on.
 
     The advice is looked up by the full name, and then by its parts from right to left:
@@ -720,7 +720,7 @@ def _later_message(place: str, name: str) -> str:
     replacements = _REPLACEMENTS | _LATER_REPLACEMENTS
     known = next((replacements[word] for word in words if word in replacements), _USE_A_STEP)
     fix = known if parts[0] in _LIBRARIES else _USE_A_STEP
-    return f"{place} uses {name}, which flowactor cannot make durable. Write instead: {fix}."
+    return f"{location} uses {name}, which flowactor cannot make durable. Write instead: {fix}."
 
 
 def _named_at(frame: FrameType, line: int) -> str:
@@ -780,7 +780,7 @@ def _innermost(chain: list[Any], level: int) -> int:
     return max((i for i, link in enumerate(chain) if _is_user_code(link, level)), default=0)
 
 
-def _place(link: Any) -> tuple[str, int]:
+def _location(link: Any) -> tuple[str, int]:
     frame = _frame(link)
     return (frame.f_code.co_filename, frame.f_lineno) if frame is not None else ("?", 0)
 

@@ -21,7 +21,7 @@ from types import FrameType
 from typing import Final, NamedTuple
 
 from flowactor._support.stack_frames import is_user
-from flowactor.workflow.engine.errors.tracebacks import place_of
+from flowactor.workflow.engine.errors.tracebacks import location_of
 from flowactor.workflow.guards.sources import versions_of
 from flowactor.workflow.logs import is_replaying, logger
 
@@ -46,15 +46,15 @@ def warn_if_timeout_is_ignored(waiting: FrameType | None) -> None:
         return
     if not any(caller.f_lineno in _lines_of(caller).guarded for caller in callers):
         return
-    place = place_of(callers[0], callers[0].f_lineno)
-    if place not in _REPORTED:
-        _REPORTED.add(place)
+    location = location_of(callers[0], callers[0].f_lineno)
+    if location not in _REPORTED:
+        _REPORTED.add(location)
         logger.warning(
             "%s discards the result of wait_condition inside a block that handles TimeoutError."
             " wait_condition does not raise that error. It returns False, so after a timeout the"
             " code continues as if the condition were true. Write instead: if not await"
             " fa.wait_condition(...): ... If the timeout does not matter, assign the result to _",
-            place,
+            location,
         )
 
 

@@ -26,7 +26,7 @@ from flowactor._support.stack_frames import is_library, is_user
 from flowactor.codec.payloads.converter_registry import CONVERTER_ADVICE, is_in_converter
 from flowactor.errors import DeterminismViolation
 from flowactor.limits import NOTICED_ACTIVATIONS, NOTICED_CALLS
-from flowactor.workflow.engine.errors.tracebacks import place_of
+from flowactor.workflow.engine.errors.tracebacks import location_of
 from flowactor.workflow.logs import logger
 
 _REPLACEMENTS: Final = {
@@ -258,14 +258,14 @@ def _warn(frame: FrameType, name: str) -> None:
         if _affects_result(name):
             _REPORTED.add(key)
             logger.warning(
-                "%s calls %s. %s", place_of(user, user.f_lineno), shown, CONVERTER_ADVICE
+                "%s calls %s. %s", location_of(user, user.f_lineno), shown, CONVERTER_ADVICE
             )
     else:
         _REPORTED.add(key)
         logger.warning(
             "%s calls %s in workflow code, which runs on several nodes and again in replays. Write"
             " instead: %s",
-            place_of(user, user.f_lineno),
+            location_of(user, user.f_lineno),
             shown,
             _replacement(name, shown),
         )

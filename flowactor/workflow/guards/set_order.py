@@ -174,9 +174,9 @@ def _statements(filename: str, source: str) -> tuple[ast.stmt, ...]:
 
 def _statement_at(line: int, statements: tuple[ast.stmt, ...]) -> int | None:
     """The index of the first top-level statement that ends at or after this line, if any."""
-    for place, statement in enumerate(statements):
+    for index, statement in enumerate(statements):
         if line <= (statement.end_lineno or 0):
-            return place
+            return index
     return None
 
 
@@ -188,12 +188,12 @@ Compiled = dict[tuple[str, int], list[tuple[types.CodeType, types.CodeType]]]
 
 
 @functools.cache
-def _compiled(filename: str, source: str, place: int) -> Compiled:
+def _compiled(filename: str, source: str, index: int) -> Compiled:
     """The functions in one statement of a file, by name and line: as they were compiled, and with
     ordered sets.
     """
     statements = _statements(filename, source)
-    tree = ast.Module([*_imports_in(statements), statements[place]], [])
+    tree = ast.Module([*_imports_in(statements), statements[index]], [])
     # The rewrite changes the cached statement in place. So the plain version must be compiled
     # first, and the cache of this function must keep a statement from being rewritten twice.
     plain = _compile(tree, filename)

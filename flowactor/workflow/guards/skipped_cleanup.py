@@ -4,32 +4,32 @@ import contextvars
 import sys
 from typing import Final
 
-from flowactor.workflow.engine.errors.tracebacks import place_of
+from flowactor.workflow.engine.errors.tracebacks import location_of
 from flowactor.workflow.logs import logger
 
-_PLACE: Final[contextvars.ContextVar[str]] = contextvars.ContextVar("flowactor_cleanup")
+_LOCATION: Final[contextvars.ContextVar[str]] = contextvars.ContextVar("flowactor_cleanup")
 """Set in a branch that cleanup code has started in a cancelled scope, as ``gather`` does."""
 
 
 def warn_if_cleanup(what: str) -> None:
     """Log a warning if the caller is cleanup code. Its call ``what`` is about to be cancelled."""
-    if place := _cleanup_place() or _PLACE.get(""):
+    if location := _cleanup_location() or _LOCATION.get(""):
         logger.warning(
             "%s: %s is skipped, because every await raises Cancelled once a run or a scope is"
             " cancelled, also in finally and except blocks. To run cleanup code, shield it: with"
             " fa.CancelScope(shield=True): await ...",
-            place,
+            location,
             what,
         )
 
 
 def inherit_cleanup(context: contextvars.Context) -> None:
     """If the caller is cleanup code, so is the new branch with this context."""
-    if place := _cleanup_place():
-        context.run(_PLACE.set, place)
+    if location := _cleanup_location():
+        context.run(_LOCATION.set, location)
 
 
-def _cleanup_place() -> str:
+def _cleanup_location() -> str:
     """The current line of the user's function that is handling an exception, if there is one."""
     error = sys.exception()
     if error is None or error.__traceback__ is None:
@@ -37,4 +37,4 @@ def _cleanup_place() -> str:
     handler = error.__traceback__.tb_frame
     if handler.f_globals.get("__name__", "").startswith("flowactor."):
         return ""
-    return place_of(handler, handler.f_lineno)
+    return location_of(handler, handler.f_lineno)

@@ -298,7 +298,7 @@ class CollectionRows:
         return bool(self.rows.get(self.prefix + packed))
 
     def value(self, packed: bytes) -> Any:
-        return read_value(self.rows, self.prefix + packed, self.hint, self._place(packed))
+        return read_value(self.rows, self.prefix + packed, self.hint, self._describe_item(packed))
 
     def keys(self, first: bytes) -> Iterator[bytes]:
         return (key.removeprefix(self.prefix) for key in self.rows.keys(self.prefix, first))
@@ -307,7 +307,7 @@ class CollectionRows:
         """Check every stored key and value. Raises ``UnreadableState``."""
         for packed in self.keys(b""):
             if mismatch := self._key_mismatch(packed):
-                raise lose(self.rows, f"{self._place(packed)}: {mismatch}")
+                raise lose(self.rows, f"{self._describe_item(packed)}: {mismatch}")
             self.value(packed)
 
     def _key_mismatch(self, packed: bytes) -> str:
@@ -362,8 +362,8 @@ class CollectionRows:
                 # Only a new key must fit the declared type. A stored key may be older than that
                 # type.
                 if (mismatch := self._key_mismatch(packed)) and not self.has(packed):
-                    raise InvalidInput(f"{self._place(packed)}: {mismatch}")
-                data = write_value(self.rows, key, value, self.hint, self._place(packed))
+                    raise InvalidInput(f"{self._describe_item(packed)}: {mismatch}")
+                data = write_value(self.rows, key, value, self.hint, self._describe_item(packed))
             if replaces or data != self.rows.get(key):
                 writes[key] = data
         return head, replaces
@@ -382,5 +382,5 @@ class CollectionRows:
                 description[_SHAPES] = shapes
         return description
 
-    def _place(self, packed: bytes) -> str:
+    def _describe_item(self, packed: bytes) -> str:
         return f"{self.where}[{unpack_key(packed)!r:.80}]"

@@ -7,11 +7,11 @@ message. Comparing that list with the current class shows what was renamed, by t
 A renamed ``Map`` or ``Log`` keeps its rows, because it may be too large to move in one message.
 
 For example, if the map ``items`` is renamed to ``lines``, its rows stay under ``items``, which is
-called its *place*: ``places == {"lines": "items"}``. If the plain attribute ``count`` is renamed to
-``total``, its single row can move: ``moved == {"total": "count"}``.
+called its *row name*: ``row_names == {"lines": "items"}``. If the plain attribute ``count`` is
+renamed to ``total``, its single row can move: ``moved == {"total": "count"}``.
 
 A row's key begins with one byte for its kind: ``ATTRIBUTE`` for a plain value, ``HEAD`` for the
-bookkeeping of a collection, and ``ENTRY`` for an item in it. The place follows, as in
+bookkeeping of a collection, and ``ENTRY`` for an item in it. The row name follows, as in
 ``state._keys_of``, with which this module must agree. ``LAYOUT`` is the key of the list of
 attributes.
 """
@@ -45,14 +45,15 @@ class ActorLayout:
 
     Attributes:
         row: the encoded layout, to be written with the changes of the next message.
-        places: the name in the keys of an attribute's rows, if it is not the attribute's own name.
-            A collection stays where it is, because it may be too large to move in one message.
+        row_names: the name in the keys of an attribute's rows, if it is not the attribute's own
+            name. A collection stays where it is, because it may be too large to move in one
+            message.
         moved: the earlier name of each renamed attribute that is a single row.
         gone, new: the attributes that the class has lost and gained since the last message.
     """
 
     row: bytes
-    places: Mapping[str, str]
+    row_names: Mapping[str, str]
     moved: Mapping[str, str]
     gone: tuple[str, ...] = ()
     new: tuple[str, ...] = ()
@@ -93,8 +94,8 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
     match = match_names(names, names_of(cls, dict(keys)))
 
     def has_rows(name: str) -> bool:
-        place = stored["places"].get(name, name).encode()
-        return bool(rows.get(ATTRIBUTE + place) or rows.get(HEAD + place))
+        row_name = stored["places"].get(name, name).encode()
+        return bool(rows.get(ATTRIBUTE + row_name) or rows.get(HEAD + row_name))
 
     # A rename is only in question if the old name has data and the new name has none.
     match = match.only(has_rows, lambda name: not has_rows(name))
@@ -107,27 +108,29 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
         new: old for old, new in match.renamed.items()
     }
     # At first every attribute goes into one of these two, whether or not it was renamed.
-    places = {}
+    row_names = {}
     moved = {}
     for name, hint in keys:
-        place = stored["places"].get(stored_names[name], stored_names[name])
+        row_name = stored["places"].get(stored_names[name], stored_names[name])
         # Only a stored collection has a HEAD row.
-        if not rows.get(HEAD + place.encode()):
-            moved[name] = place
+        if not rows.get(HEAD + row_name.encode()):
+            moved[name] = row_name
             continue
         problem = changed_keys(stored["keys"].get(stored_names[name], b""), hint)
         # An empty collection may change the type of its keys.
-        if problem and any(rows.keys(ENTRY + place.encode() + b"\x00")):
+        if problem and any(rows.keys(ENTRY + row_name.encode() + b"\x00")):
             raise InvalidInput(f"the keys of {cls.__qualname__}.{name} cannot be read: {problem}")
-        places[name] = place
-    for name in [name for name in moved if name in places.values()]:
+        row_names[name] = row_name
+    for name in [name for name in moved if name in row_names.values()]:
         # It is new, and a renamed collection still uses its name.
-        places[name] = moved[name] = f"{name}'"
+        row_names[name] = moved[name] = f"{name}'"
     # Keep only the entries that differ from the default.
-    places = {name: place for name, place in places.items() if place != name}
-    moved = {name: place for name, place in moved.items() if place != places.get(name, name)}
+    row_names = {name: row_name for name, row_name in row_names.items() if row_name != name}
+    moved = {
+        name: row_name for name, row_name in moved.items() if row_name != row_names.get(name, name)
+    }
     gone, new = (match.gone, match.new) if row else ((), ())
-    return ActorLayout(_encoded(cls, keys, places, level), places, moved, gone, new)
+    return ActorLayout(_encoded(cls, keys, row_names, level), row_names, moved, gone, new)
 
 
 @lru_cache(1024)
@@ -136,12 +139,12 @@ def _usual_layout(cls: type, keys: KeyHints, level: int) -> ActorLayout:
     return ActorLayout(_encoded(cls, keys, {}, level), {}, {})
 
 
-def _encoded(cls: type, keys: KeyHints, places: Mapping[str, str], level: int) -> bytes:
+def _encoded(cls: type, keys: KeyHints, row_names: Mapping[str, str], level: int) -> bytes:
     """Encode the layout row.
 
     ``keys`` describes the key classes of each ``Map``. Later code detects renames from ``names``
     (the attributes), ``other`` (their earlier names and aliases) and ``removed`` (the names
-    declared as removed). ``places`` has the attributes that are stored under another name.
+    declared as removed). ``row_names`` has the attributes that are stored under another name.
     """
     if not keys:
         return b""  # any row would make the actor exist
@@ -150,7 +153,7 @@ def _encoded(cls: type, keys: KeyHints, places: Mapping[str, str], level: int) -
         "keys": {name: tail for name, hint in keys if (tail := description_of_keys(hint, level))},
         "names": list(names.current),
         "other": dict(names.other),
-        "places": dict(places),
+        "places": dict(row_names),
         "removed": list(names.removed),
     }
     return payloads.encode_bare(fields, dict[str, Any], _WHERE)

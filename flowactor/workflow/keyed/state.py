@@ -91,9 +91,9 @@ class _Attribute:
             rows, self.prefix, *hints, self.where, self.key_type, self.needs_source
         )
 
-    def at(self, place: str) -> "_Attribute":
-        """The same attribute, with the rows of the name ``place``."""
-        return evolve(self, **_keys_of(place))
+    def at(self, row_name: str) -> "_Attribute":
+        """The same attribute, with the rows of the name ``row_name``."""
+        return evolve(self, **_keys_of(row_name))
 
 
 def _keys_of(name: str) -> dict[str, Any]:
@@ -187,11 +187,11 @@ class ActorObject:
             name for name in definition.hints if getattr(self.instance, name, _MISSING) is None
         }
         self._layout = layout = self._find_layout()
-        # A renamed collection (``places``) stays under its old name, since it may be too large to
-        # move. A renamed single row (``moved``) is read under the old name and written under the
+        # A renamed collection (``row_names``) stays under its old name, since it may be too large
+        # to move. A renamed single row (``moved``) is read under the old name and written under the
         # new.
-        for name, place in layout.places.items():
-            self._attributes[name] = self._attributes[name].at(place)
+        for name, row_name in layout.row_names.items():
+            self._attributes[name] = self._attributes[name].at(row_name)
         if not (layout.gone or layout.new):
             self._load_all(layout)
             return
@@ -300,8 +300,8 @@ class ActorObject:
             # by a copy, which lacks them.
             kept.check(self._definition.name)
         # Delete the old rows of renamed attributes. An empty value deletes a row.
-        for place in self._layout.moved.values():
-            writes.setdefault(ATTRIBUTE + place.encode(), b"")
+        for row_name in self._layout.moved.values():
+            writes.setdefault(ATTRIBUTE + row_name.encode(), b"")
         row = self._layout.row
         if row and row != self._rows.get(LAYOUT) and has_level(DESCRIBED_VALUES):
             writes[LAYOUT] = row
@@ -330,8 +330,8 @@ class ActorObject:
             if value is None and attribute.name in self._optional and has_level(NONE_ATTRIBUTES):
                 hint = Any
             # ``write_value`` only encodes. It reads the old row for the fields that must be kept.
-            place = self._layout.moved.get(attribute.name)
-            key = attribute.row if place is None else ATTRIBUTE + place.encode()
+            row_name = self._layout.moved.get(attribute.name)
+            key = attribute.row if row_name is None else ATTRIBUTE + row_name.encode()
             encoded = write_value(self._rows, key, value, hint, attribute.where)
         rows = ((attribute.row, encoded), (attribute.head, head))
         writes.update((key, data) for key, data in rows if data != self._rows.get(key))

@@ -115,18 +115,18 @@ def promise(type: Any) -> Promise[Any]:  # noqa: A002 - the name in the public A
     task = scheduler.task
     info = scheduler.info
     # ``__init__`` and plain handlers have no task, so they use the number of open promises.
-    place = len(scheduler.promises) if task is None else task.next_key("", "promise ")
+    ordinal = len(scheduler.promises) if task is None else task.next_key("", "promise ")
     # The run id is the secret. The rest tells the promises of a run apart.
     drawn = scheduler.random.getrandbits(128)
     if scheduler.level >= STABLE_KEYS:  # the token is the same in a restored cluster
         call_identity = (
-            scheduler.identity_of(task, place) if task and isinstance(place, tuple) else b""
+            scheduler.identity_of(task, ordinal) if task and isinstance(ordinal, tuple) else b""
         )
         key = digest_of(
-            scheduler.identity or info.run_id, f"{drawn:x}", call_identity or place
+            scheduler.identity or info.run_id, f"{drawn:x}", call_identity or ordinal
         ).hex()
     else:
-        seed = (info.run_id, info.started_ns, place, drawn)
+        seed = (info.run_id, info.started_ns, ordinal, drawn)
         key = blake2b(repr(seed).encode(), digest_size=16).hexdigest()
     created = scheduler.promises[key] = Promise[Any](token_of(info.workflow_id, key), type)
     scheduler.emit(CreatePromise(key, expects, call_sites.here(task.site if task else "")))

@@ -104,9 +104,9 @@ def _add_validator(handler: HandlerDefinition, function: Callable[..., None]) ->
     if function.__name__ == handler.function.__name__:
         raise ConfigurationError(f"{where} would replace the update: give it another name")
     signature = handler.signature
-    by_place = [name for name in signature.names if name not in signature.keyword_only]
+    positional = [name for name in signature.names if name not in signature.keyword_only]
     try:
-        read_signature(function).bind(None, *by_place, **dict.fromkeys(signature.keyword_only))
+        read_signature(function).bind(None, *positional, **dict.fromkeys(signature.keyword_only))
     except TypeError:
         listed = ", ".join(("self", *signature.names))
         raise ConfigurationError(f"{where} must take the same arguments: ({listed})") from None

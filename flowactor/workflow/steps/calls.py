@@ -414,12 +414,12 @@ class SagaMarks:
         if self._first is None:
             self._first = first
         index = len(self._covered)
-        place = (scheduler.task.path, scheduler.task.spawned, first)
-        self._covered.append((*place, _UNFINISHED))
+        beginning = (scheduler.task.path, scheduler.task.spawned, first)
+        self._covered.append((*beginning, _UNFINISHED))
         try:
             yield
         finally:  # this also runs when the run leaves memory, where ``current`` would raise
-            self._covered[index] = (*place, scheduler.issued + len(scheduler.commands))
+            self._covered[index] = (*beginning, scheduler.issued + len(scheduler.commands))
 
     def without_step(self) -> None:
         """A compensation was registered alone, so it may belong to any step of the block."""

@@ -9,7 +9,7 @@ import sys
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
-_INVOKE_MARK: Final = "flowactor_call"
+_INVOKE_ID_KEY: Final = "flowactor_call"
 """The key in a graph's metadata that names the call of ``flowactor.ext.langgraph.invoke``."""
 
 _TASK_ID: Final = re.compile(r":[0-9a-f-]{36}")
@@ -42,14 +42,19 @@ def graph_task() -> GraphTask | None:
     parents = metadata["langgraph_checkpoint_ns"].rpartition("|")[0]
     saver, thread = options.get("__pregel_checkpointer"), options.get("thread_id")
     is_lasting = saver is not None and type(saver).__name__ != "InMemorySaver"
-    if not (is_lasting or _INVOKE_MARK in metadata):  # a new attempt may get new ids
+    if not (is_lasting or _INVOKE_ID_KEY in metadata):  # a new attempt may get new ids
         parents = _TASK_ID.sub("", parents)
         thread = None
     execution = getattr(options.get("__pregel_runtime"), "execution_info", None)
-    place = (str(thread), parents, metadata.get("langgraph_step"), metadata.get("langgraph_path"))
+    task_identity = (
+        str(thread),
+        parents,
+        metadata.get("langgraph_step"),
+        metadata.get("langgraph_path"),
+    )
 
     def name(node_attempt: int) -> str:
-        digest = blake2b(repr((*place, node_attempt)).encode(), digest_size=6).hexdigest()
+        digest = blake2b(repr((*task_identity, node_attempt)).encode(), digest_size=6).hexdigest()
         return f"{metadata.get('langgraph_node')}@{digest}"
 
     attempt = getattr(execution, "node_attempt", 1)

@@ -78,8 +78,8 @@ def test_a_crash_in_workflow_code(restarted):
     def crash():
         calls = TrackedCalls(GROUP, restarted())
         assert calls.suspects == (Suspect("killer", "", 4),)
-        assert calls.holds_back("killer")
-        assert not calls.holds_back("other")
+        assert calls.must_wait("killer")
+        assert not calls.must_wait("other")
 
     TrackedCalls(GROUP, first).caller("killer")(crash)
 

@@ -12,8 +12,8 @@ from flowactor.codec.records import decode
 from flowactor.identity import GroupId
 from flowactor.limits import (
     BEAT_SECONDS,
+    DIRECTORY_VERSION_SECONDS,
     ELECTION_TICKS_MAX,
-    MARK_SECONDS,
     OWNER_LEASE_SECONDS,
     SILENCE_SECONDS,
     TICK_SECONDS,
@@ -142,7 +142,7 @@ async def test_idle_cluster_sleeps(tmp_path, autojump_clock, monkeypatch):
             sent.append(message)
             return add(outbox, message)
 
-        await trio.sleep(2 * MARK_SECONDS)  # what was done last is marked
+        await trio.sleep(2 * DIRECTORY_VERSION_SECONDS)  # what was done last is marked
         monkeypatch.setattr(GroupActor, "process", processed)
         monkeypatch.setattr(SendQueue, "add", queued)
         await trio.sleep(60)

@@ -50,7 +50,7 @@ def test_snapshot_arrives(leader, follower):
     """
     begin(leader, 2)
     chunks = exchange(leader, follower)
-    (staged,) = leader.told
+    (staged,) = leader.events
     assert (staged.peer, staged.snapshot.index) == (2, INDEX)
     assert [chunk.offset for chunk in chunks] == sorted({chunk.offset for chunk in chunks})
     assert follower.receiving.admits(InstallSnapshot(3, 1, staged.snapshot), 0)
@@ -69,10 +69,10 @@ def test_transfer_resumes_after_a_cut(leader, follower):
     """
     begin(leader, 2)
     first = exchange(leader, follower, alter=lose_after(9))
-    assert leader.told == []
+    assert leader.events == []
     leader.tick(2, seconds=RESEND_SECONDS)
     second = exchange(leader, follower)
-    assert isinstance(leader.told[0], SnapshotStaged)
+    assert isinstance(leader.events[0], SnapshotStaged)
     size = follower.observed[-1].size_bytes
     assert 0 < size_of(first) + size_of(second) - size <= PACE.window_bytes_max
     resumed = [event.offset for event in follower.observed if isinstance(event, SnapshotReceived)]
@@ -87,14 +87,14 @@ def test_transfer_resumes_after_a_restart(leader, follower, tmp_path, chunks):
     begin(leader, 2)
     first = exchange(leader, follower, alter=lose_after(chunks))
     follower.die()
-    leader.told.clear()
+    leader.events.clear()
     leader.sender.add_receivers(
         [2]
     )  # the core hears nothing of its installation, if it came so far
     again = Follower(2, tmp_path / "two")
     leader.tick(2, seconds=RESEND_SECONDS)
     second = exchange(leader, again)
-    assert isinstance(leader.told[0], SnapshotStaged)
+    assert isinstance(leader.events[0], SnapshotStaged)
     size = again.observed[-1].size_bytes
     assert size_of(first) + size_of(second) - size <= PACE.window_bytes_max
     assert again.rows() == leader.states.current.scan("rows")
@@ -123,7 +123,7 @@ def test_receivers_share_a_copy(leader, tmp_path):
     followers = [Follower(node, tmp_path / f"node {node}") for node in (2, 3, 4)]
     begin(leader, 2, 3, 4)
     most = 0
-    while len(leader.told) < 3:
+    while len(leader.events) < 3:
         on_their_way = [e for _, e in leader.sent if isinstance(e, SnapshotChunk)]
         most = max(most, size_of(on_their_way))
         exchange(leader, *followers, rounds=1)
@@ -188,8 +188,8 @@ def test_waiting_receiver_is_not_given_up(tmp_path):
     first, second = Follower(2, tmp_path / "two"), Follower(3, tmp_path / "three")
     begin(leader, 2, 3)
     ticks, offers = 0, []
-    while len(leader.told) < 2:
-        leader.match.update({staged.peer: INDEX for staged in leader.told})
+    while len(leader.events) < 2:
+        leader.match.update({staged.peer: INDEX for staged in leader.events})
         offers += [peer for peer, sent in leader.sent if isinstance(sent, SnapshotOffer)]
         exchange(leader, first, second)
         leader.tick(2, 3, seconds=0.5)
@@ -207,7 +207,7 @@ def test_rate_may_change_during_a_transfer(leader, follower):
     leader.rate = PACE
     leader.tick(2)
     exchange(leader, follower)
-    assert isinstance(leader.told[0], SnapshotStaged)
+    assert isinstance(leader.events[0], SnapshotStaged)
 
 
 def test_transfer_waits_for_a_full_disk(leader, follower):
@@ -220,11 +220,11 @@ def test_transfer_waits_for_a_full_disk(leader, follower):
     for _ in range(3):
         leader.tick(2, seconds=RESEND_SECONDS)
         exchange(leader, follower)
-    assert leader.told == []
+    assert leader.events == []
     follower.full = False
     leader.tick(2, seconds=RESEND_SECONDS)
     exchange(leader, follower)
-    assert isinstance(leader.told[0], SnapshotStaged)
+    assert isinstance(leader.events[0], SnapshotStaged)
     assert any(isinstance(event, SnapshotFailed) for event in follower.observed)
     assert follower.failed == []
 
@@ -236,7 +236,7 @@ def test_silent_receiver_is_given_up(leader, follower):
     for _ in range(int(SNAPSHOT_PATIENCE_SECONDS) + 1):
         leader.tick(2, seconds=1.0)
         leader.sent.clear()
-    assert leader.told == [SnapshotStaged(2, None)]
+    assert leader.events == [SnapshotStaged(2, None)]
     assert leader.sender.held_index is None
     leader.sender.add_receivers([2])
     leader.tick(2)
@@ -269,7 +269,7 @@ def test_copy_without_a_log_is_replaced(leader, follower):
     leader.tick(2)
     leader.tick(2)
     exchange(leader, follower)
-    assert isinstance(leader.told[0], SnapshotStaged)
+    assert isinstance(leader.events[0], SnapshotStaged)
     assert leader.states.copies > 1
 
 
@@ -302,7 +302,7 @@ def test_new_leader_replaces_the_snapshot(leader, follower, tmp_path):
     begin(other, 2)
     exchange(other, follower)
     exchange(leader, follower)  # the old one goes on for a while
-    assert isinstance(other.told[0], SnapshotStaged)
+    assert isinstance(other.events[0], SnapshotStaged)
     assert follower.rows() == other.states.current.scan("rows")
 
 
@@ -311,4 +311,4 @@ def test_follower_that_caught_up_declines(leader, follower):
     follower.commit = INDEX
     begin(leader, 2)
     assert exchange(leader, follower) == []
-    assert isinstance(leader.told[0], SnapshotStaged)
+    assert isinstance(leader.events[0], SnapshotStaged)

@@ -24,12 +24,12 @@ class Watched:
 
     def __init__(self):
         self.seconds = 5.0
-        self.told = []
+        self.reports = []
         self.monitored_nodes = {OTHER}
         self.detector = FailureDetector(
             self,
             lambda: self.monitored_nodes,
-            lambda node, ticks: self.told.append((node, ticks)),
+            lambda node, ticks: self.reports.append((node, ticks)),
         )
 
     def now_ns(self):
@@ -53,7 +53,7 @@ def watched():
     watched = Watched()
     watched.detector.on_connected(OTHER)
     watched.detector.check()
-    watched.told.clear()
+    watched.reports.clear()
     return watched
 
 
@@ -61,24 +61,24 @@ def test_any_message_keeps_a_node_alive(watched):
     """There are no reports while messages arrive."""
     watched.beats(100, OTHER)
     assert watched.detector.is_alive(OTHER)
-    assert watched.told == []
+    assert watched.reports == []
 
 
 def test_silent_node_is_reported_once(watched):
     """The report comes after the full silence, with its duration, and is not repeated."""
     watched.beats(1)
-    assert watched.told == []
+    assert watched.reports == []
     watched.beats(9)
-    assert watched.told == [(OTHER, round(SILENCE_SECONDS / TICK_SECONDS))]
+    assert watched.reports == [(OTHER, round(SILENCE_SECONDS / TICK_SECONDS))]
     assert not watched.detector.is_alive(OTHER)
 
 
 def test_returned_node_is_reported(watched):
     """The first message after a silence is reported."""
     watched.beats(4)
-    watched.told.clear()
+    watched.reports.clear()
     watched.beats(3, OTHER)
-    assert watched.told == [(OTHER, 0)]
+    assert watched.reports == [(OTHER, 0)]
     assert watched.detector.is_alive(OTHER)
 
 
@@ -87,17 +87,17 @@ def test_lost_connection_is_reported_at_once(watched):
     watched.beats(1, OTHER)
     watched.seconds += TICK_SECONDS
     watched.detector.on_disconnected(OTHER)
-    assert watched.told == [(OTHER, 1)]
+    assert watched.reports == [(OTHER, 1)]
     watched.detector.on_disconnected(OTHER)
     watched.beats(9)
-    assert watched.told == [(OTHER, 1)]
+    assert watched.reports == [(OTHER, 1)]
 
 
 def test_new_connection_is_reported(watched):
     """The peer may have restarted, even if there was no silence."""
     watched.beats(3, OTHER)
     watched.detector.on_connected(OTHER)
-    assert watched.told == [(OTHER, 0)]
+    assert watched.reports == [(OTHER, 0)]
 
 
 def test_suspended_process_reports_no_silence(watched):
@@ -105,25 +105,25 @@ def test_suspended_process_reports_no_silence(watched):
     watched.beats(1, OTHER)
     watched.seconds += 60
     watched.detector.check()
-    assert watched.told == []
+    assert watched.reports == []
     watched.beats(1)
-    assert watched.told == [(OTHER, round(SILENCE_SECONDS / TICK_SECONDS))]
+    assert watched.reports == [(OTHER, round(SILENCE_SECONDS / TICK_SECONDS))]
 
 
 def test_unknown_node_is_not_alive(watched):
     """A node that was never heard from is neither alive nor failed."""
     watched.beats(9, OTHER)
     assert not watched.detector.is_alive(NodeId(3))
-    assert watched.told == []
+    assert watched.reports == []
 
 
 def test_unmonitored_node_may_be_silent(watched):
     """It was not asked for heartbeats. A lost connection is still reported, without any silence."""
     watched.monitored_nodes = {NodeId(3)}
     watched.beats(100)
-    assert watched.told == []
+    assert watched.reports == []
     watched.detector.on_disconnected(OTHER)
-    assert watched.told == [(OTHER, 0)]
+    assert watched.reports == [(OTHER, 0)]
 
 
 def test_silence_counts_from_the_start_of_monitoring(watched):
@@ -134,9 +134,9 @@ def test_silence_counts_from_the_start_of_monitoring(watched):
     watched.beats(100)
     watched.monitored_nodes = {OTHER}
     watched.beats(2)
-    assert watched.told == []
+    assert watched.reports == []
     watched.beats(1)
-    assert watched.told == [(OTHER, round(SILENCE_SECONDS / TICK_SECONDS))]
+    assert watched.reports == [(OTHER, round(SILENCE_SECONDS / TICK_SECONDS))]
 
 
 def test_monitored_nodes_are_asked_for_heartbeats(watched):
@@ -184,7 +184,7 @@ def test_member_without_a_replica_is_alive():
     for watched in (leader, member):
         watched.detector.on_connected(OTHER)
         watched.detector.check()
-        watched.told.clear()
+        watched.reports.clear()
     for _ in range(20):
         for one, other in ((leader, member), (member, leader)):
             one.beats(1)
@@ -194,7 +194,7 @@ def test_member_without_a_replica_is_alive():
                 if sign.asks:
                     other.detector.on_heartbeat_request(OTHER)
     assert leader.detector.is_alive(OTHER)
-    assert leader.told == member.told == []
+    assert leader.reports == member.reports == []
 
 
 @pytest.mark.parametrize(

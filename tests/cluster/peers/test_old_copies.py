@@ -8,13 +8,13 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.peers.disk_marks import DiskMarks
+from flowactor.cluster.peers.directory_versions import VersionTracker
 from flowactor.errors import Refused
-from flowactor.limits import LEVEL, MARK_SECONDS
+from flowactor.limits import DIRECTORY_VERSION_SECONDS, LEVEL
 from tests.cluster.harness import cluster
 
 
-async def work(c, seconds=2 * MARK_SECONDS):
+async def work(c, seconds=2 * DIRECTORY_VERSION_SECONDS):
     """Let the cluster acknowledge a write every second."""
     for number in range(round(seconds)):
         await c.client(c.running[0]).variable("x", int).set(number)
@@ -108,7 +108,7 @@ async def test_restart_is_not_taken_for_a_copy(tmp_path, autojump_clock):
             await c.settle()
             await work(c, 15)
             c.isolate(2)
-            await trio.sleep(2 * MARK_SECONDS)
+            await trio.sleep(2 * DIRECTORY_VERSION_SECONDS)
             c.kill(1, 2, 3)
             await c.dead(1, 2, 3)
             c.heal()
@@ -124,10 +124,10 @@ async def test_a_late_hello_accuses_nobody(tmp_path, autojump_clock, monkeypatch
     """A healthy node's hellos arrive after its later marks, whichever side connects."""
     async with cluster(tmp_path, fa.App([]), 3) as c:
         await c.settle()
-        stale, current = {}, DiskMarks.own.fget
+        stale, current = {}, VersionTracker.own.fget
         own = property(lambda marks: stale.get(marks._node) or current(marks))
-        monkeypatch.setattr(DiskMarks, "own", own)
-        stale[number] = c.node(number)._assembly.membership.disk_marks.own
+        monkeypatch.setattr(VersionTracker, "own", own)
+        stale[number] = c.node(number)._assembly.membership.directory_versions.own
         await work(c)
         c.isolate(number, silent=False)
         c.heal()

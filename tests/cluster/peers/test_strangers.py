@@ -94,7 +94,7 @@ def make_links(network, node, events):
         refusal=lambda _: None,
         on_greeted=lambda _: None,
         on_removed=lambda _: None,
-        on_marks=lambda _: None,
+        on_versions=lambda _: None,
         observer=events.append,
     )
 

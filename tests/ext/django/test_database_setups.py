@@ -75,7 +75,7 @@ def check_every_statement(setup, tmp_path, damage=None):
     async def relay():
         async with fa.connect(address) as client:
             use = Tables(setup).use
-            await Round("outbox", client, use, 60).run(is_told=True, is_scheduled=False)
+            await Round("outbox", client, use, 60).run(is_forced=True, is_scheduled=False)
 
     def run():
         asyncio.run(relay())

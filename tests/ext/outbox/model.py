@@ -375,7 +375,7 @@ class World:
     async def relay(self):
         try:
             await Round("outbox", self.cluster, self.use, KEEP).run(
-                is_told=False, is_scheduled=self.happens(0.03), wait=self.wait
+                is_forced=False, is_scheduled=self.happens(0.03), wait=self.wait
             )
         except* (ConnectionError, fa.FlowactorError):
             pass

@@ -131,7 +131,9 @@ def test_the_relay_is_killed_at_every_statement(project, tmp_path):
 
     async def relay_elsewhere():
         async with fa.connect(address) as client:
-            await Round("outbox", client, db._use_tables, 60).run(is_told=False, is_scheduled=False)
+            await Round("outbox", client, db._use_tables, 60).run(
+                is_forced=False, is_scheduled=False
+            )
 
     with fa.sync.Node(fa.App([Order, db.relay], loop="asyncio"), config) as node:
         address = node.address

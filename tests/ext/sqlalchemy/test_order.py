@@ -66,7 +66,7 @@ def test_refused_rows_hold_up_neither_their_key_nor_their_remedy(small_shop):
 
 def test_a_bulk_action_warns_of_a_backlog(small_shop, monkeypatch, caplog):
     """The relay has reported it before it delivers the first row."""
-    shop, mark, results = small_shop, delivery.mark, []
+    shop, mark, results = small_shop, delivery.mark_attempted, []
     config = fa.NodeConfig(data=shop.folder / "node", listen="127.0.0.1:0", bootstrap=True)
 
     def cancel_first(*args):
@@ -78,7 +78,7 @@ def test_a_bulk_action_warns_of_a_backlog(small_shop, monkeypatch, caplog):
         return mark(*args)
 
     monkeypatch.setattr(delivery, "BATCH_ROWS", 2)
-    monkeypatch.setattr(delivery, "mark", cancel_first)
+    monkeypatch.setattr(delivery, "mark_attempted", cancel_first)
     write(shop, *"abcde")
     with fa.sync.Node(fa.App([Order, shop.db.relay]), config) as node:
         relay(node.client, shop)

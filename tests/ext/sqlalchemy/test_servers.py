@@ -162,7 +162,9 @@ def test_a_row_is_durable_before_it_is_delivered(make_project):
     project = make_project(setups.Project, "postgres")
     engine = project.create_engine(connect_args={"options": "-c synchronous_commit=off"})
     with engine.begin() as connection:
-        delivery.mark(Tables(connection, project.db._tables), delivery.DeliveryBatch([]), 0)
+        delivery.mark_attempted(
+            Tables(connection, project.db._tables), delivery.DeliveryBatch([]), 0
+        )
         assert connection.exec_driver_sql("SHOW synchronous_commit").scalar() == "on"
 
 

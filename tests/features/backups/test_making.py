@@ -17,8 +17,8 @@ from flowactor.levels import BACKUPS
 from flowactor.limits import (
     BACKUP_COPIES_MAX,
     BACKUP_CUTS_MAX,
-    BACKUP_HOLD_SECONDS,
     BACKUP_IDLE_SECONDS,
+    BACKUP_PAUSE_SECONDS,
 )
 from flowactor.protocol import backups as protocol
 from flowactor.security import Account, Role
@@ -128,11 +128,11 @@ async def test_hold_ends_by_itself_and_is_not_confirmed(tmp_path, autojump_clock
     async with cluster(tmp_path, APP, 1) as c, writing(c, 1) as times:
         sender = RequestSender(Tap(c, 1), SeededEntropy(1))
         held = await sender.read(protocol.HoldWrites(1, 1))
-        await trio.sleep(BACKUP_HOLD_SECONDS * 0.9)
+        await trio.sleep(BACKUP_PAUSE_SECONDS * 0.9)
         assert await sender.read(protocol.HoldWrites(1, 1)) == held
         await trio.sleep(1)
         longest = max(later - earlier for earlier, later in pairwise(times))
-        assert BACKUP_HOLD_SECONDS <= round(longest, 6) <= 0.25
+        assert BACKUP_PAUSE_SECONDS <= round(longest, 6) <= 0.25
         answer = await sender.read(protocol.ReleaseWrites(1, 1, held.term, held.index))
         assert "not all other leaders answered" in answer.reason
 

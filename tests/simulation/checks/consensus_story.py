@@ -61,8 +61,8 @@ class Story:
     """Three nodes observed by the checker, with helpers for their steps."""
 
     def __init__(self):
-        self.marks = Coverage()
-        self.checker = ConsensusChecker((1, 2, 3), self.marks, write_ticks_max=5)
+        self.coverage = Coverage()
+        self.checker = ConsensusChecker((1, 2, 3), self.coverage, write_ticks_max=5)
         self.cores = {}
         self.numbers = dict.fromkeys((1, 2, 3), 0)
         for node in (1, 2, 3):

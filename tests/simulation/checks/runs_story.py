@@ -116,11 +116,11 @@ class Story:
     """A state machine observed by the checker, with helpers for applied entries."""
 
     def __init__(self, books=None):
-        self.marks, self.told, self.given_away = Coverage(), [], []
+        self.coverage, self.traced, self.given_away = Coverage(), [], []
         self.checker = RunsChecker(
             fa.App([Answer]),
-            self.marks,
-            lambda node, kind, details: self.told.append((node, kind, *details)),
+            self.coverage,
+            lambda node, kind, details: self.traced.append((node, kind, *details)),
             lambda term, owner: self.given_away.append((term, owner)),
             books,
         )

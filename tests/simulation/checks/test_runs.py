@@ -72,7 +72,7 @@ def test_a_sound_story_passes(story):
     story.apply(RunClosed("r", RunStatus.COMPLETED))
     assert story.checker.open == {}
     assert story.checker.runs["r"].status is RunStatus.COMPLETED
-    assert [kind for _, kind, *_ in story.told] == [
+    assert [kind for _, kind, *_ in story.traced] == [
         "opened",
         "advanced",
         *["owner"] * 3,
@@ -95,11 +95,11 @@ def test_who_gives_a_run_away_was_not_given_up(story):
     story.apply(OwnerChanged("r", "r", 2, 2))
     story.machine.runs["r"].owner = 2
     story.apply(voters=(1, 3), outgoing=(1, 2, 3))
-    assert story.marks["owner lost its vote"] == 0
+    assert story.coverage["owner lost its vote"] == 0
     story.machine.voters, story.machine.runs["r"].owner = (1, 3), 3
     story.apply(OwnerChanged("r", "r", 3, 3), voters=(1, 3))
     assert story.given_away == []
-    assert story.marks["owner lost its vote"] == 1
+    assert story.coverage["owner lost its vote"] == 1
 
 
 def test_who_has_no_vote_loses_its_runs_when_that_is_committed(story):
@@ -166,7 +166,7 @@ def test_refusals_and_repetitions_are_marked(story):
     story.apply(OperationRefused("r", "Advance", "late"), replies=[("s", 1, Done())])
     story.apply(OperationRefused("", "AnnounceNode", "lost disk", stale=False))
     story.apply(replies=[("s", 1, Done())])
-    assert +story.marks == {"stale epoch refused": 1, "duplicate answered": 1}
+    assert +story.coverage == {"stale epoch refused": 1, "duplicate answered": 1}
     assert story.checker.replied == {("s", 1)}
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from flowactor.errors import StorageCorrupt, StorageRefused
 from flowactor.identity import NodeId
-from flowactor.simulation.disk.damage import WAL_FILE, guarded_place
+from flowactor.simulation.disk.damage import WAL_FILE, guarded_bit
 from flowactor.storage import InlineWorker, StateStore, open_identity
 from tests.simulation.disk.building import (
     HERE,
@@ -79,7 +79,7 @@ def test_bit_of_the_wal():
 def place_in_wal(device, random):
     """A value of ``place`` that selects a position in the WAL, before its last transaction."""
     places = iter(random.random, None)
-    return next(p for p in places if guarded_place(device.files, p)[0] == WAL_FILE)
+    return next(p for p in places if guarded_bit(device.files, p)[0] == WAL_FILE)
 
 
 @pytest.mark.long

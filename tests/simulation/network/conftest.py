@@ -85,7 +85,7 @@ class Lab:
     def __init__(self, event_queue: ClockEventQueue, seed: int = 1, **options: Any) -> None:
         self.event_queue = event_queue
         self.arrivals: list[tuple[float, int, int, int]] = []
-        self.network = Network(event_queue, Random(seed), told=self.note, **options)
+        self.network = Network(event_queue, Random(seed), on_arrival=self.note, **options)
         self.hosts = {machine: self.network.host(machine) for machine in (1, 2, 3, 100)}
 
     def note(self, sender: int, receiver: int, size: int, connection: int) -> None:

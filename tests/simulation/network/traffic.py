@@ -52,7 +52,7 @@ class Day:
         self.runtime, self.frames = runtime, frames
         self.random = runtime.random("traffic")
         self.network = Network(
-            runtime.time, runtime.random("network"), told=self.note, silence_seconds=1.5
+            runtime.time, runtime.random("network"), on_arrival=self.note, silence_seconds=1.5
         )
         self.hosts: dict[int, HostNetwork] = {}
         self.lives: dict[int, trio.CancelScope] = {}

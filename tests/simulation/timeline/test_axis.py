@@ -16,11 +16,11 @@ def test_a_long_wait_is_a_small_part_of_the_axis():
     scale.
     """
     axis = Axis.of([Quiet(3 * SECOND, 14 * DAY)], 0, 14 * DAY + SECOND)
-    assert axis.place(0) == 0
-    assert axis.place(2 * SECOND) == 2 * SECOND
-    assert axis.place(14 * DAY) == 3 * SECOND + 4 * SECOND // 20
-    assert axis.place(14 * DAY + SECOND) == axis.place(14 * DAY) + SECOND
-    assert axis.place(7 * DAY) == pytest.approx(3.1 * SECOND, rel=0.01)
+    assert axis.distance(0) == 0
+    assert axis.distance(2 * SECOND) == 2 * SECOND
+    assert axis.distance(14 * DAY) == 3 * SECOND + 4 * SECOND // 20
+    assert axis.distance(14 * DAY + SECOND) == axis.distance(14 * DAY) + SECOND
+    assert axis.distance(7 * DAY) == pytest.approx(3.1 * SECOND, rel=0.01)
 
 
 def test_moments_keep_their_order():
@@ -29,7 +29,7 @@ def test_moments_keep_their_order():
     axis = Axis.of(quiet, 0, 3 * DAY + SECOND)
     assert len(axis.breaks) == 2
     moments = (-SECOND, 0, SECOND, SECOND + 10**9, DAY, DAY + 1, 2 * DAY, 3 * DAY, 4 * DAY)
-    places = [axis.place(at_ns) for at_ns in moments]
+    places = [axis.distance(at_ns) for at_ns in moments]
     assert places == sorted(places)
     assert len({*places}) == len(places)
 

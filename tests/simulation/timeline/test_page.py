@@ -287,10 +287,10 @@ def test_page_and_picture_agree_on_places(browser, files):
     axis = sample.waiting().axis
     [gap] = axis.breaks
     moments = (0, gap.begin_ns, gap.begin_ns + 12_345, gap.end_ns - 1, gap.end_ns, gap.end_ns + 7)
-    asked = f"{json.dumps(moments)}.map(at => data.axis.place(at))"
-    assert browser.evaluate(asked) == [axis.place(at_ns) for at_ns in moments]
+    asked = f"{json.dumps(moments)}.map(at => data.axis.distance(at))"
+    assert browser.evaluate(asked) == [axis.distance(at_ns) for at_ns in moments]
     drawn = (0, gap.begin_ns, gap.end_ns, gap.end_ns + 7)
-    turned = f"{json.dumps(drawn)}.map(at => data.axis.moment(data.axis.place(at)))"
+    turned = f"{json.dumps(drawn)}.map(at => data.axis.moment(data.axis.distance(at)))"
     assert browser.evaluate(turned) == list(drawn)
 
 

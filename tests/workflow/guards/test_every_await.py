@@ -535,7 +535,7 @@ def test_a_kept_call_shows_where_it_waits():
             calls = [saga.step(waits, undo=pay)]
             await calls[0]
 
-    assert_names_its_line(Driver(workflow_of(code)).interpreter.places[0])
+    assert_names_its_line(Driver(workflow_of(code)).interpreter.wait_locations[0])
 
 
 def test_python_still_warns_outside_workflows():

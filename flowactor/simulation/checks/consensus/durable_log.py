@@ -60,18 +60,18 @@ class SyncedLog:
             return self.entries[offset - 1].term
         return None if offset else self.previous_term
 
-    def holds(self, index: int, term: int) -> bool:
+    def contains(self, index: int, term: int) -> bool:
         """True if this entry, or a state that includes it, would survive a power cut now."""
         return index < self.previous_index or self.term_at(index) == term
 
     def held(self, index: int, term: int, leader_term: int) -> bool:
-        """Like ``holds``, but also True if the node's deleted replica had the entry and the leader
-        may not know of the deletion yet.
+        """Like ``contains``, but also True if the node's deleted replica had the entry and the
+        leader may not know of the deletion yet.
         """
         before = self.before
         if before is None or leader_term > before.hard_state.term:
-            return self.holds(index, term)
-        return self.holds(index, term) or before.holds(index, term)
+            return self.contains(index, term)
+        return self.contains(index, term) or before.contains(index, term)
 
     def between(self, first: int, last: int) -> list[Entry]:
         """The existing entries from ``first`` to ``last``."""

@@ -55,8 +55,8 @@ class IdleChecker:
         self._rests[node] = _IdleLeader(status.term, group.applied, undone)
         for what, ticks in undone.items():
             if ticks > PATIENCE_TICKS:
-                name, _, told = what.partition(" ")
-                raise CheckFailed(name, f"leader {node} is idle for {ticks} ticks, but {told}")
+                name, _, problem = what.partition(" ")
+                raise CheckFailed(name, f"leader {node} is idle for {ticks} ticks, but {problem}")
 
 
 def _undone(group: ExecutionGroup) -> Iterator[str]:

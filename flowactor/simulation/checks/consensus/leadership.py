@@ -88,7 +88,7 @@ class _NodeView:
         outdated_leaders: leader of an older term -> tick of its last unanswered append.
         removed_candidates: non-member that asked this leader for a vote -> tick of the request.
         spoken: peer -> tick of this leader's last message to it, other than answers to votes.
-        told: later terms that messages of this step allow it to enter.
+        heard_terms: later terms that messages of this step allow it to enter.
         owed: highest term that messages of this step require it to enter.
         free: nodes that asked for a pre-vote in this step while no leader was known to be alive.
         quiet: True while its group is quiet and does not count ticks.
@@ -124,7 +124,7 @@ class _NodeView:
     outdated_leaders: dict[int, int] = Factory(dict)
     removed_candidates: dict[int, int] = Factory(dict)
     spoken: dict[int, int] = Factory(dict)
-    told: set[int] = Factory(set)
+    heard_terms: set[int] = Factory(set)
     owed: int = 0
     free: set[int] = Factory(set)
     quiet: bool = False
@@ -160,7 +160,7 @@ class _NodeView:
     def in_lease(self) -> bool:
         """True if it leads, or has heard its leader within the shortest election timeout."""
         # A later term in this step ends the lease, although ``term`` is not updated yet.
-        if any(term > self.term for term in self.told):
+        if any(term > self.term for term in self.heard_terms):
             return False
         alive = bool(self.leader) and self.leader_silence < ELECTION_TICKS_MIN
         return self.role is Role.LEADER or alive
@@ -170,11 +170,11 @@ class LeadershipChecker:
     """Checks elections and silence in one group.
 
     Args:
-        marks: counts rare states.
+        coverage: counts rare states.
     """
 
-    def __init__(self, marks: Coverage) -> None:
-        self._marks: Final = marks
+    def __init__(self, coverage: Coverage) -> None:
+        self._coverage: Final = coverage
         # The view of each node's latest process, by node id.
         self._sights: Final[dict[int, _NodeView]] = {}
         # (term, peer) for each peer that the leader of that term has not heard for a whole lease.
@@ -236,8 +236,8 @@ class LeadershipChecker:
             self._check_elected(node, view)
         if ticked and view.outdated_leaders and could_speak:
             self._check_outdated_leaders(node, view)
-        if view.told or view.free:
-            view.told.clear()
+        if view.heard_terms or view.free:
+            view.heard_terms.clear()
             view.free.clear()
         view.owed = 0
         view.commit = core.commit_index
@@ -324,40 +324,41 @@ class LeadershipChecker:
         if type(message) is AppendReply:
             if term == view.term and sender in view.unanswered:
                 view.unanswered[sender] = 0
-            self._told(view, term)
+            self._hear_term(view, term)
         elif type(message) is Append:
             if term >= view.term:
                 view.leader_silence = 0
             else:
                 view.outdated_leaders.setdefault(sender, view.ticks)
-            self._told(view, term)
+            self._hear_term(view, term)
         else:
             self._heard_other(view, sender, message)
 
     def _heard_other(self, view: _NodeView, sender: int, message: Message) -> None:
         term = message.term
         if isinstance(message, Vote) and sender not in view.members.current.members:
-            self._marks["stranger asked for votes"] += 1
+            self._coverage["stranger asked for votes"] += 1
         match message:
             case Vote(pre=True):  # a pre-vote does not oblige anyone to enter its term
                 if not view.in_lease:
                     view.free.add(sender)
                 if view.role is Role.LEADER and term <= view.term + 1:
                     self._asked(view, sender)
-            # A real vote request allows its term (``told``), but does not require it (``owed``).
+            # A real vote request allows its term (``heard_terms``), but does not require it
+            # (``owed``).
             case Vote(transfer=transfer):
                 if term > view.term and (transfer or not view.in_lease):
-                    view.told.add(term)
+                    view.heard_terms.add(term)
             # The leader hands over, so this node may begin the next term without a pre-vote.
             case TimeoutNow():
                 if term == view.term:
-                    view.told.add(term + 1)
+                    view.heard_terms.add(term + 1)
             case VoteReply(pre=True, granted=True):
                 view.promised.setdefault(term, set()).add(sender)
             case VoteReply(granted=True) if view.restored_term < term == view.term:
                 view.votes.add(sender)
             case _:
-                self._told(view, term)
+                self._hear_term(view, term)
 
     @staticmethod
     def _asked(view: _NodeView, sender: int) -> None:
@@ -372,10 +373,10 @@ class LeadershipChecker:
             view.removed_candidates.setdefault(sender, view.ticks)
 
     @staticmethod
-    def _told(view: _NodeView, term: int) -> None:
+    def _hear_term(view: _NodeView, term: int) -> None:
         """Note a message that requires this node to enter its term."""
         if term > view.term:
-            view.told.add(term)
+            view.heard_terms.add(term)
             view.owed = max(view.owed, term)
 
     def _check_reported_silence(
@@ -397,7 +398,7 @@ class LeadershipChecker:
             view.silence[peer] = max(view.silence[peer], ticks)
             view.unanswered[peer] = max(view.unanswered[peer], ticks)
         if slept and ticks and not view.quiet:
-            self._marks["quiet group woken by a silence"] += 1
+            self._coverage["quiet group woken by a silence"] += 1
 
     # -- effects ----------------------------------------------------------------------------------
 
@@ -407,7 +408,7 @@ class LeadershipChecker:
         if status.term < view.owed:
             raise CheckFailed("I40", f"node {node} ignores term {view.owed}, of which it was told")
         same_term = status.term == view.term
-        if not same_term and status.term not in view.told:
+        if not same_term and status.term not in view.heard_terms:
             # The node has begun this term itself, which takes the pre-votes of a quorum.
             promised = {node, *view.promised.get(status.term, ())}
             if not is_quorum(promised, view.members.current):

@@ -51,11 +51,11 @@ def check_goes_quiet(node: int, status: Status, checker: ConsensusChecker) -> No
     Raises:
         CheckFailed: I16.
     """
-    term, last, commit, durable = checker.place_of(node)
+    term, last, commit, durable = checker.log_state_of(node)
     if not commit == last == durable:
         raise CheckFailed("I16", f"node {node} goes quiet with entries left to commit or write")
     for peer, known in status.peers:
-        its_term, its_last, _, _ = checker.place_of(peer)
+        its_term, its_last, _, _ = checker.log_state_of(peer)
         is_lost = known.ticks_silent >= ELECTION_TICKS_MAX
         is_member = peer in status.configuration.members
         # Term 0 means that the peer has no replica, or has not entered any term yet.

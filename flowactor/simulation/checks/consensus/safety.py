@@ -81,7 +81,7 @@ class ConsensusChecker:
 
     Args:
         voters: the founders, if known; otherwise the first founder that starts defines them.
-        marks: counts rare states.
+        coverage: counts rare states.
         write_ticks_max: how long a leader may wait for its disk; decides between two marks.
 
     Attributes:
@@ -91,7 +91,7 @@ class ConsensusChecker:
     """
 
     def __init__(
-        self, voters: Sequence[int], marks: Coverage, write_ticks_max: int = ELECTION_TICKS_MIN
+        self, voters: Sequence[int], coverage: Coverage, write_ticks_max: int = ELECTION_TICKS_MIN
     ) -> None:
         self.committed: Final[list[Entry]] = []
         self.leaders: Final[dict[int, int]] = {}
@@ -104,7 +104,7 @@ class ConsensusChecker:
         self._write_ticks_max: Final = write_ticks_max
         self._views: Final[dict[int, _View]] = {}
         self._closing: Final[set[int]] = set()  # nodes that are about to delete their replica
-        self._marks: Final = marks
+        self._coverage: Final = coverage
 
     @property
     def last_term(self) -> int:
@@ -115,7 +115,7 @@ class ConsensusChecker:
         """The term of a committed entry; 0 if the index is not committed."""
         return self.committed[index - 1].term if 0 < index <= len(self.committed) else 0
 
-    def place_of(self, node: int) -> tuple[int, int, int, int]:
+    def log_state_of(self, node: int) -> tuple[int, int, int, int]:
         """Term, last index, commit index and durable index of a node. The durable index is 0 while
         a write is in progress. All are 0 if the node has no replica.
         """
@@ -193,8 +193,8 @@ class ConsensusChecker:
                 )
             write, _ = writing.popleft()
             durable.persist(write)
-            self._marks["unsynced write survived"] += 1
-        self._marks["torn tail"] += bool(writing)
+            self._coverage["unsynced write survived"] += 1
+        self._coverage["torn tail"] += bool(writing)
 
     def closed(self, node: int) -> None:
         """The node is no longer a member and is about to delete its replica. Its vote remains, but
@@ -294,7 +294,7 @@ class ConsensusChecker:
         if view.asked or effects.reads or effects.refused:
             self._reads(node, view, effects)
         if effects.loads:
-            self._marks["entries read back"] += len(effects.loads)
+            self._coverage["entries read back"] += len(effects.loads)
         if view.role is LEADER:
             self._look_for_figure_8(view, events)
 
@@ -302,7 +302,7 @@ class ConsensusChecker:
         """Remember the commit index and the heartbeat round of a new read, for ``_served``."""
         view.asked[token] = (len(self.committed), view.round)
         if view.role is Role.LEADER and self._term_at(view, view.commit) != view.term:
-            self._marks["read before the first commit"] += 1
+            self._coverage["read before the first commit"] += 1
 
     def _persisted(self, node: int, view: _View, number: int) -> None:
         """Move the writes up to ``number`` to the record of the node's disk."""
@@ -312,7 +312,7 @@ class ConsensusChecker:
             durable.persist(write)
             last = durable.last_index
             if last and self._term_at(view, last) != durable.term_at(last):
-                self._marks["late write"] += 1
+                self._coverage["late write"] += 1
 
     def _asked(self, node: int, view: _View, sender: int, vote: Vote) -> None:
         """Note a candidate whose log is behind. A vote already granted in this term may be
@@ -349,7 +349,7 @@ class ConsensusChecker:
             del view.log[write.truncate_from - 1 :]
             view.behind.clear()
             view.verified = min(view.verified, write.truncate_from - 1)
-            self._marks["follower truncated"] += 1
+            self._coverage["follower truncated"] += 1
         view.log.extend(write.entries)
         if view.log and view.log[-1].index != len(view.log):
             raise CheckFailed("I11", f"node {node}: gap before entry {view.log[-1].index}")
@@ -406,7 +406,7 @@ class ConsensusChecker:
         view.log[:] = self.committed[:index]
         view.behind.clear()
         view.verified = view.commit = index
-        self._marks["snapshot installed"] += 1
+        self._coverage["snapshot installed"] += 1
 
     def _restored(self, node: int, view: _View, snapshot: Snapshot) -> None:
         """I10, I11: a snapshot replaces the applied state only once it is durable."""
@@ -435,12 +435,12 @@ class ConsensusChecker:
                 # so that a new voter needs the first entry of this term.
                 view.commits.clear()
                 view.commits.append(len(view.log))
-                self._marks["leader changed"] += len(self.leaders) > 1
+                self._coverage["leader changed"] += len(self.leaders) > 1
                 self._leads(node, view, status.term)
         elif view.role is Role.LEADER and status.term == view.term:
             waited = view.ticks - view.writing[0][1] if view.writing else 0
             why = "over its disk" if waited > self._write_ticks_max else "without a quorum"
-            self._marks[f"leader {why}"] += 1
+            self._coverage[f"leader {why}"] += 1
         if status.term != view.term:
             view.round = 0
             view.rounds.clear()
@@ -468,7 +468,7 @@ class ConsensusChecker:
             given = ", ".join(map(str, sorted(votes)))
             raise CheckFailed("I1", f"node {node} leads in term {term} with the votes of {given}")
         if view.members.current.is_joint:
-            self._marks["leader changed inside a joint configuration"] += 1
+            self._coverage["leader changed inside a joint configuration"] += 1
 
     def _verify(self, node: int, view: _View, last: int, name: str) -> None:
         """Compare the node's log with the committed entries up to ``last``, for the invariant
@@ -543,7 +543,7 @@ class ConsensusChecker:
                     raise CheckFailed(
                         "I13", f"{apart[0]} and {apart[1]} are quorums without a common node"
                     )
-                self._marks["members changed"] += 1
+                self._coverage["members changed"] += 1
 
     def _reads(self, node: int, view: _View, effects: Effects) -> None:
         """I14: every read gets one answer, and a served read misses nothing."""
@@ -554,9 +554,9 @@ class ConsensusChecker:
         for token, reason in effects.refused:
             waited = view.asked.pop(token, None) is not None
             if reason is RefusalReason.OVERLOADED:
-                self._marks["uncommitted limit"] += 1
+                self._coverage["uncommitted limit"] += 1
             elif reason is RefusalReason.LOST_LEADERSHIP:
-                self._marks["read abandoned"] += 1
+                self._coverage["read abandoned"] += 1
                 if not waited:
                     raise CheckFailed("I14", f"node {node} refuses unknown read {token}")
         if view.asked and view.role is not Role.LEADER:
@@ -582,7 +582,7 @@ class ConsensusChecker:
                 if state.term < message.term:
                     raise CheckFailed("I10", f"node {node} acknowledges in a term not yet durable")
                 index = message.index
-                if index and not durable.holds(index, self._term_at(view, index)):
+                if index and not durable.contains(index, self._term_at(view, index)):
                     raise CheckFailed("I10", f"node {node} acknowledges {index}, not yet durable")
             case VoteReply(granted=True, pre=False):
                 if (state.term, state.vote) != (message.term, peer):
@@ -599,7 +599,7 @@ class ConsensusChecker:
             case VoteReply(granted=False, pre=True):
                 asker = self._views.get(peer)
                 if asker is not None and asker.term < message.term:
-                    self._marks["pre-vote refused with a higher term"] += 1
+                    self._coverage["pre-vote refused with a higher term"] += 1
             case _:
                 pass
 
@@ -633,7 +633,7 @@ class ConsensusChecker:
         for peer, status in core.status().peers:
             index = status.match_index
             disk = self.disks.get(peer)
-            # Unlike ``holds``, ``held`` accepts a deleted replica if the leader may not know of
+            # Unlike ``contains``, ``held`` accepts a deleted replica if the leader may not know of
             # that.
             held = not index or (disk and disk.held(index, self._term_at(view, index), view.term))
             if not held and peer not in self._lost:
@@ -649,7 +649,7 @@ class ConsensusChecker:
                 term = self._term_at(view, index)
                 if event.message.success and view.commit < index and 0 < term < view.term:
                     holding = self._nodes_with(index, term)
-                    self._marks["figure 8"] += is_quorum(holding, view.members.current)
+                    self._coverage["figure 8"] += is_quorum(holding, view.members.current)
 
     def _nodes_with(self, index: int, term: int) -> set[int]:
         """Nodes on which an entry is durable. Includes nodes that acknowledged it and then lost
@@ -658,8 +658,8 @@ class ConsensusChecker:
         return {
             node
             for node, disk in self.disks.items()
-            if disk.holds(index, term)
-            or (node in self._lost and self._lost[node].holds(index, term))
+            if disk.contains(index, term)
+            or (node in self._lost and self._lost[node].contains(index, term))
         }
 
     @staticmethod

@@ -36,7 +36,7 @@ class _Shared:
     Attributes:
         term: the leader's term.
         owed: commit index that the peer must be told.
-        told: highest commit index that an append has covered.
+        announced: highest commit index that an append has covered.
         acked: index that is durable on the peer.
         loading: peers whose next entries are being read from disk, which have priority.
         compacted: index at which the peer needed a snapshot. No append can cover that entry.
@@ -44,7 +44,7 @@ class _Shared:
 
     term: int
     owed: dict[int, int] = Factory(dict)
-    told: dict[int, int] = Factory(dict)
+    announced: dict[int, int] = Factory(dict)
     acked: dict[int, int] = Factory(dict)
     loading: set[int] = Factory(set)
     compacted: dict[int, int] = Factory(dict)
@@ -72,8 +72,8 @@ class SharedCommitChecker:
                 if shared is None or shared.term != message.term:
                     shared = self._leaders[node] = _Shared(message.term)
                 covered = min(message.commit, message.previous_index + len(message.entries))
-                if covered >= shared.told.get(peer, 0):
-                    shared.told[peer] = covered
+                if covered >= shared.announced.get(peer, 0):
+                    shared.announced[peer] = covered
         if shared is None:
             return
         for event in events:
@@ -98,7 +98,7 @@ class SharedCommitChecker:
         for peer, commit in list(shared.owed.items()):
             # The index that the peer must have acknowledged before the leader can be blamed.
             needed = max(commit, shared.compacted.get(peer, 0) + 1)
-            if shared.told.get(peer, 0) >= commit:
+            if shared.announced.get(peer, 0) >= commit:
                 del shared.owed[peer]
             elif shared.acked.get(peer, 0) >= needed and peer not in shared.loading:
                 status = core.status()

@@ -17,9 +17,9 @@ Both rules apply to each shard separately. Nodes and groups disagree about the t
 are measured by the clock of the queue's actor. A run is earlier than another if the queue heard
 of it first.
 
-The word *hold* has two uses here. ``_Shard.holds`` and ``held_ns`` are the pauses of a key after a
-``RetryAfter``. ``AdmissionsChecker.held`` concerns the hold of a single run: the reasons why it may
-not execute, such as waiting in a queue.
+The word *hold* has two uses here. ``_Shard.suspensions`` and ``suspended_until_ns`` are the pauses
+of a key after a ``RetryAfter``. ``AdmissionsChecker.held`` concerns the hold of a single run: the
+reasons why it may not execute, such as waiting in a queue.
 """
 
 from collections import Counter, deque
@@ -91,8 +91,9 @@ class _Shard:
             has not begun. The ticket of a run is 0 here.
         begun_ns: for the latest runs, the last time that the actor saw before they began. It is
             kept for each key, and under None for the whole shard.
-        holds: (key, end) of each ``RetryAfter`` that the actor was sent, but may not have read.
-        held_ns: key -> the end of the holds that the actor has surely read.
+        suspensions: (key, end) of each ``RetryAfter`` that the actor was sent, but may not have
+            read.
+        suspended_until_ns: key -> the end of the holds that the actor has surely read.
         latest_child: for each parent, the number of the message that started its latest child.
     """
 
@@ -108,8 +109,8 @@ class _Shard:
     begun_ns: dict[str | None, deque[int]] = Factory(dict)
     latest_child: dict[RunId, int] = Factory(dict)
     own_limits: dict[str, dict[str, Any]] = Factory(dict)
-    holds: list[tuple[str, int]] = Factory(list)
-    held_ns: dict[str, int] = Factory(dict)
+    suspensions: list[tuple[str, int]] = Factory(list)
+    suspended_until_ns: dict[str, int] = Factory(dict)
 
     def limit(self, key: str, name: str) -> Any:
         """The ``per_key`` or the ``rate_per_key`` of a key."""
@@ -175,8 +176,8 @@ class AdmissionsChecker:
             elif isinstance(event, SignalReceived | UpdateReceived):
                 has_new_settings |= event.name in ("declare", "redeclare", "change", "change_key")
                 if event.name == "resume_key":
-                    shard.holds = []
-                    shard.held_ns = {}
+                    shard.suspensions = []
+                    shard.suspended_until_ns = {}
         old_queue = shard.queue
         state = shard.actor.at_rest()
         shard.queue = state.queue
@@ -186,7 +187,7 @@ class AdmissionsChecker:
         }
         has_new_key_limit = old_queue and shard.queue and old_queue.per_key != shard.queue.per_key
         # ``state.tokens`` counts the admissions that still use up the rate of a key.
-        if shard.own_limits or shard.holds or state.tokens or has_new_key_limit:
+        if shard.own_limits or shard.suspensions or state.tokens or has_new_key_limit:
             shard.is_reviewed = True
         for send in fact.advance.commands:
             if isinstance(send, Send) and isinstance(send.message, Admit):
@@ -205,9 +206,9 @@ class AdmissionsChecker:
         if not shard.actor.current:
             # No handler is in progress, so the actor has read everything that it was sent.
             shard.known = shard.heard
-            while shard.holds:
-                key, until_ns = shard.holds.pop()
-                shard.held_ns[key] = max(until_ns, shard.held_ns.get(key, 0))
+            while shard.suspensions:
+                key, until_ns = shard.suspensions.pop()
+                shard.suspended_until_ns[key] = max(until_ns, shard.suspended_until_ns.get(key, 0))
             shard.waiting = {at: run for at, run in shard.waiting.items() if not run.has_left}
             shard.admitted = {at: run for at, run in shard.admitted.items() if not run.has_left}
 
@@ -225,7 +226,7 @@ class AdmissionsChecker:
             elif what == "aside":
                 _step_aside(shard, run_id)
             elif what == "throttled":
-                shard.holds.append((details[0], now_ns + ticket))
+                shard.suspensions.append((details[0], now_ns + ticket))
             elif what in ("left", "withdrew"):
                 # A node that has lost the run may still begin its attempt, at any time.
                 shard.starting = {at: key for at, key in shard.starting.items() if at[0] != run_id}
@@ -286,7 +287,7 @@ def _admit(shard: _Shard, ticket: _Ticket) -> str:
             is_full = other.key and per_key and slots[other.key] >= per_key
             is_overtaken = other.priority > run.priority and not (is_full or shard.is_reviewed)
         if is_overtaken:
-            raise shard.actor.failure("I97", f"admits {_told(run)} before {_told(other)}")
+            raise shard.actor.failure("I97", f"admits {_describe(run)} before {_describe(other)}")
     shard.admitted[ticket] = run
     return run.key
 
@@ -296,11 +297,11 @@ def _check_key(shard: _Shard, key: str, now_ns: int) -> None:
     limit = shard.limit(key, "per_key")
     if limit and slots > limit:
         raise shard.actor.failure("I96", f"gives key {key!r} {slots} slots, which is too many")
-    if now_ns < shard.held_ns.get(key, 0):
+    if now_ns < shard.suspended_until_ns.get(key, 0):
         raise shard.actor.failure("I96", f"admits key {key!r} while a RetryAfter holds it back")
 
 
-def _told(run: _Entry) -> str:
+def _describe(run: _Entry) -> str:
     return f"{run.workflow_id} (number {run.number}, key {run.key!r}, priority {run.priority})"
 
 

@@ -40,18 +40,18 @@ def check_bases(group: ExecutionGroup, keys: ClusterKeys) -> None:
             continue
         if number < (first_visible := history_start(rows, run_id)):
             continue
-        place = f"row {number} of run {run_id}"
+        location = f"row {number} of run {run_id}"
         whole = whole_row(rows, row)[-1]
         if whole is None or any(source < first_visible for source, _, _ in pieces_of(data, number)):
-            raise CheckFailed("I82", f"{place} refers to a row that is deleted or obsolete")
+            raise CheckFailed("I82", f"{location} refers to a row that is deleted or obsolete")
         try:
             if is_shared(data):
                 keys.opened(records.decode(whole))
         except UnsealError as error:
-            raise CheckFailed("I82", f"in {place}, {error}") from None
+            raise CheckFailed("I82", f"in {location}, {error}") from None
         # Every delta contains ``HEAD``, so other rows need not be decoded.
         if HEAD in whole and _has_delta(_outliving(records.decode(whole), run.version)):
-            raise CheckFailed("I82", f"{place} has a delta that outlives the history")
+            raise CheckFailed("I82", f"{location} has a delta that outlives the history")
 
 
 def _outliving(row: object, version: int) -> object:

@@ -121,12 +121,12 @@ class MessagesChecker:
     def _advanced(self, fact: notices.Advanced) -> None:
         """Record the responses that an activation consumed and the messages that it sent."""
         redelivered = {
-            place
-            for place, item in enumerate(fact.advance.consumed)
+            index
+            for index, item in enumerate(fact.advance.consumed)
             if isinstance(item, InboxRef) and (fact.run_id, item.number) in self._redelivered
         }
-        for place, event in enumerate(fact.events):
-            if place in redelivered:
+        for index, event in enumerate(fact.events):
+            if index in redelivered:
                 continue  # an operator has asked for it again, see I73
             if isinstance(event, CancelRequested):
                 self._cancelled.add(fact.run_id)
@@ -195,9 +195,9 @@ class MessagesChecker:
                 raise CheckFailed("I52", said, [lane.run_id])
         for child, (parent, name, policy) in self._children.items():
             # A child may outlive its cancellation, and a held child cannot consume it yet.
-            is_told = policy is ParentClose.CANCEL and child in self._cancelled | self._held
+            is_notified = policy is ParentClose.CANCEL and child in self._cancelled | self._held
             outlives = child in self._open and parent not in self._open
-            if outlives and not is_told and policy is not ParentClose.ABANDON:
+            if outlives and not is_notified and policy is not ParentClose.ABANDON:
                 said = f"child {name!r} outlives its parent, which should {policy.value} it"
                 raise CheckFailed("I51", said, [RunId(child)])
         for (run_id, key), asked in self._asked.items():

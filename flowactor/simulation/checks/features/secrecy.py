@@ -58,25 +58,25 @@ class SecrecyChecker:
     """Searches everything that is stored.
 
     Args:
-        marks: counts the markers that are found without encryption, as ``KIND in PLACE``.
+        coverage: counts the markers that are found without encryption, as ``KIND in MEDIUM``.
         is_encrypted: whether the nodes have keys. Only then is a marker a violation.
     """
 
-    def __init__(self, marks: Coverage, *, is_encrypted: bool) -> None:
-        self._marks: Final = marks
+    def __init__(self, coverage: Coverage, *, is_encrypted: bool) -> None:
+        self._coverage: Final = coverage
         self._is_encrypted: Final = is_encrypted
         self._searched: Final[set[str]] = set()
 
-    def search(self, data: bytes, place: str, where: str) -> None:
-        """Search bytes that are written to ``place``, such as ``"the log"``.
+    def search(self, data: bytes, medium: str, where: str) -> None:
+        """Search bytes that are written to ``medium``, such as ``"the log"``.
 
         Raises:
-            CheckFailed: names the kind of value, the place, and the details in ``where``.
+            CheckFailed: names the kind of value, the medium, and the details in ``where``.
         """
         for kind in marked_kinds(data):
             if self._is_encrypted:
-                raise CheckFailed("secrecy", f"the {kind} is in plain text in {place} ({where})")
-            self._marks[f"{kind} in {place}"] += 1
+                raise CheckFailed("secrecy", f"the {kind} is in plain text in {medium} ({where})")
+            self._coverage[f"{kind} in {medium}"] += 1
 
     def search_entries(self, entries: Iterable[Entry], group: int, node: int) -> None:
         """Search entries when they are appended, which includes those that are never committed.
@@ -88,8 +88,8 @@ class SecrecyChecker:
 
     def search_write(self, machine: int, file: str, data: bytes) -> None:
         """Search data that is written to a file. Raises like ``search``."""
-        places = (place for prefix, place in _FILES.items() if file.startswith(prefix))
-        self.search(data, next(places, "a file"), f"{file} on machine {machine}")
+        media = (medium for prefix, medium in _FILES.items() if file.startswith(prefix))
+        self.search(data, next(media, "a file"), f"{file} on machine {machine}")
 
     def search_backups(self, store: Store) -> None:
         """Search all objects, even in unfinished backups. Raises like ``search``."""

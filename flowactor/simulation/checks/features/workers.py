@@ -136,7 +136,7 @@ class WorkersChecker:
             raise CheckFailed("I100", f"worker {worker.name} uses {used} of {worker.slots} slots")
 
     def adopted(
-        self, worker: WatchedWorker, body: WorkerBody, begin: Begin, marks: Coverage
+        self, worker: WatchedWorker, body: WorkerBody, begin: Begin, coverage: Coverage
     ) -> None:
         """I101: an attempt takes over only a body whose result would be a full one."""
         flaws = {
@@ -150,7 +150,7 @@ class WorkersChecker:
                 f"attempt {begin.attempt} of {_shown(begin)} adopts a body on worker {worker.name}"
                 f" that {flaw}",
             )
-        marks["body adopted" if body.outcome is None else "result adopted"] += 1
+        coverage["body adopted" if body.outcome is None else "result adopted"] += 1
         if execution := worker.bodies.get(body):
             execution.owners.clear()
             execution.unclaimed = execution.unheard = 0.0

@@ -146,11 +146,11 @@ class _Transaction:
         self.savepoints: Final[list[str]] = []
         self.tables: Final[dict[str, None]] = {}
         self.has_own_savepoint = self.has_released = False
-        # Without its attempt number, ``place`` identifies the call of the step.
+        # Without its attempt number, ``attempt_key`` identifies the call of the step.
         self.has_real_savepoints: Final = (
             self.is_inherited
             and id(connection.raw) not in IN_TEST_CASE
-            and attempt.place._replace(attempt=0) in attempt.recorder.real_savepoints
+            and attempt.attempt_key._replace(attempt=0) in attempt.recorder.real_savepoints
         )
         self.inner: Final[set[str]] = set()
         self.thread: Final = threading.get_ident()  # aiosqlite has one of its own
@@ -233,7 +233,7 @@ def before_orm_commit(attempt: ObservedAttempt) -> None:
 def _check_savepoints(attempt: ObservedAttempt, work: _Transaction) -> None:
     """At a commit, tell the recorder if an earlier release was wrongly counted as a commit."""
     if work.has_released:
-        attempt.recorder.real_savepoints.add(attempt.place._replace(attempt=0))
+        attempt.recorder.real_savepoints.add(attempt.attempt_key._replace(attempt=0))
 
 
 def commit_in_test(attempt: ObservedAttempt) -> None:

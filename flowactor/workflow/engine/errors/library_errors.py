@@ -168,11 +168,11 @@ def validation_error(title: str, entries: list[dict[str, Any]]) -> Exception:
     lines = []
     for entry in entries:
         context = entry.get("ctx")
-        place = {"loc": tuple(entry["loc"]), "input": entry.get("input")}
-        line = {**place, "type": core.PydanticCustomError(entry["type"], entry["msg"], context)}
+        location = {"loc": tuple(entry["loc"]), "input": entry.get("input")}
+        line = {**location, "type": core.PydanticCustomError(entry["type"], entry["msg"], context)}
         if context and (cause := _CAUSES.get(entry["type"])) and "error" in context:
             context = {**context, "error": cause(context["error"])}
-        built_in = {**place, "type": entry["type"], **({"ctx": context} if context else {})}
+        built_in = {**location, "type": entry["type"], **({"ctx": context} if context else {})}
         with suppress(KeyError, TypeError, ValueError):  # the type is one of the program's own
             if build(title, [built_in]).errors()[0]["msg"] == entry["msg"]:
                 line = built_in

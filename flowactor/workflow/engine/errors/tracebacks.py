@@ -62,7 +62,7 @@ def stopped_at(error: BaseException) -> tuple[Frame, ...]:
     return frames[: users[-1] + 1] if users else ()
 
 
-def place_of(frame: FrameType, line: int) -> str:
+def location_of(frame: FrameType, line: int) -> str:
     """File and line, for messages that must be the same on every node."""
     return f"{_relative(frame.f_code.co_filename, _module(frame))}:{line}"
 

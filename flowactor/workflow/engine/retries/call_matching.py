@@ -55,7 +55,7 @@ calls would rewind cursors. Accounting for every finished call would stop each j
 - ``target`` is the receiver of a message, or ``ANY_TARGET`` for a child with a generated id.
 
 **Names in this file.** ``new`` is the call that the retry is making, ``known`` is the ``Evidence``
-about it, and ``place`` is the *cursor* of its task: how far the task has got among the earlier
+about it, and ``cursor`` is the *cursor* of its task: how far the task has got among the earlier
 calls. ``following`` is the earlier call that came next at that cursor, and ``failed`` is the failed
 call that is being repaired. ``x.key[0]`` is the path of the task that made ``x``.
 
@@ -240,12 +240,12 @@ class Matching:
         return None
 
     def note_call(
-        self, place: TaskCursor, new: EarlierCall, chosen: EarlierCall | None, *, is_rerun: bool
+        self, cursor: TaskCursor, new: EarlierCall, chosen: EarlierCall | None, *, is_rerun: bool
     ) -> None:
         """Note a call of the retry, for later questions.
 
         Args:
-            place: where its task is.
+            cursor: where its task is.
             new: the call.
             chosen: the call with other values whose result a person has given it, if any.
             is_rerun: it matches no earlier call, and runs because of a decision or a declaration.
@@ -255,7 +255,7 @@ class Matching:
         if chosen:  # the other items of that batch are finished, and may turn up in a later batch
             self._displaced[new.kind] |= elements_of(chosen) - elements_of(new)
         if values_of(new):
-            place.latest = new
+            cursor.latest = new
 
     def left_out(self) -> list[EarlierCall]:
         """The finished calls that a retry which ended now would not account for.
@@ -282,12 +282,12 @@ class Matching:
         added = values_of(new) - values_of(failed)
         return any(len(self._with_value.get(value, ())) == 1 for value in added)
 
-    def take(self, place: TaskCursor, call: EarlierCall | None) -> None:
+    def take(self, cursor: TaskCursor, call: EarlierCall | None) -> None:
         """Note that a task has matched this call, or made a new one."""
         if call is None or call.outcome:
-            place.made += 1
+            cursor.made += 1
         else:  # it repeats a call that had not completed
-            place.made = 0
+            cursor.made = 0
         if call is None:
             return
         del self.left[call.number]
@@ -296,22 +296,22 @@ class Matching:
         if not call.is_handling:  # cleanup does not move the cursor
             if call.outcome is None:
                 self.repeated.append(call)
-            place.path = call.key[0]
-            place.number = call.number
-            place.is_repairing = call.outcome is None
-            place.failed = call if place.is_repairing else None
+            cursor.path = call.key[0]
+            cursor.number = call.number
+            cursor.is_repairing = call.outcome is None
+            cursor.failed = call if cursor.is_repairing else None
 
-    def next_call(self, place: TaskCursor) -> EarlierCall | None:
+    def next_call(self, cursor: TaskCursor) -> EarlierCall | None:
         """The call that came next in the earlier task or its branches."""
-        return next(self._ahead(place), None)
+        return next(self._ahead(cursor), None)
 
-    def _ahead(self, place: TaskCursor) -> Iterator[EarlierCall]:
+    def _ahead(self, cursor: TaskCursor) -> Iterator[EarlierCall]:
         """The remaining calls after the cursor in its task and branches, without cleanup."""
-        calls = self._below[place.path].values()
-        return (x for x in calls if x.number > place.number and not x.is_handling)
+        calls = self._below[cursor.path].values()
+        return (x for x in calls if x.number > cursor.number and not x.is_handling)
 
     def judge(
-        self, place: TaskCursor, new: EarlierCall, known: Evidence
+        self, cursor: TaskCursor, new: EarlierCall, known: Evidence
     ) -> EarlierCall | Doubt | None:
         """Apply the module's rules to a call of the retry.
 
@@ -319,49 +319,49 @@ class Matching:
         if it is new work and must run. A failed call can be repeated with other values. The order
         matters: the doubts before ``_belongs`` apply even if the call names the repaired item.
         """
-        if match := self._equal_call(place, known):
+        if match := self._equal_call(cursor, known):
             is_outdated = known.declared == "rerun" and match.role is not CallRole.NONE
             must_ask = match.needs_decision and known.declared is None
             if match.outcome and (is_outdated or must_ask):
                 why = "it first ran without the work that this retry has repaired"
                 return Doubt(why, match, is_closing=True)
             return match
-        following = self.next_call(place)
-        if self._is_skipped_call(place, new, known, following):
+        following = self.next_call(cursor)
+        if self._is_skipped_call(cursor, new, known, following):
             return None
         if any(x.has_work for x in known.equal):
             why = "an equal call may have belonged to another item"
-            return Doubt(why, self._likeliest(place, new, known))
-        if known.has_drawn and place.failed is not None:
+            return Doubt(why, self._likeliest(cursor, new, known))
+        if known.has_drawn and cursor.failed is not None:
             why = "it may have a random value that a later call has used"
-            return Doubt(why, self._likeliest(place, new, known))
-        if doubt := self._batch_doubt(place, new, known):
+            return Doubt(why, self._likeliest(cursor, new, known))
+        if doubt := self._batch_doubt(cursor, new, known):
             return doubt
-        if place.failed and self._belongs(new, place.failed, place, following):
+        if cursor.failed and self._belongs(new, cursor.failed, cursor, following):
             return None
-        if following and self._is_changed(place, new, following):
+        if following and self._is_changed(cursor, new, following):
             return following
-        if any(self._rivals(place, new)):
+        if any(self._rivals(cursor, new)):
             why = "it may stand for a finished call whose values have changed"
-            return Doubt(why, self._likeliest(place, new, known))
+            return Doubt(why, self._likeliest(cursor, new, known))
         return None
 
-    def _batch_doubt(self, place: TaskCursor, new: EarlierCall, known: Evidence) -> Doubt | None:
+    def _batch_doubt(self, cursor: TaskCursor, new: EarlierCall, known: Evidence) -> Doubt | None:
         """Rule 4: a doubt if the call lists items that a finished call has handled."""
         why = "it lists items that a finished call has already handled"
         displaced = self._displaced[new.kind]
         if displaced and not displaced.isdisjoint(elements_of(new)):
-            return Doubt(why, self._likeliest(place, new, known), is_batch=True)
+            return Doubt(why, self._likeliest(cursor, new, known), is_batch=True)
         for cleanup in (call for call in self._cleanup_batches if call.kind == new.kind):
             if not elements_of(cleanup).isdisjoint(regrouped_elements(new, cleanup)):
                 return Doubt(why, None, is_batch=True)
-        if place.failed and (batch := self._batches.overlapping(new, place.failed, self.left)):
+        if cursor.failed and (batch := self._batches.overlapping(new, cursor.failed, self.left)):
             return Doubt(why, batch, is_batch=True)
         return None
 
     def resolve(
         self,
-        place: TaskCursor,
+        cursor: TaskCursor,
         new: EarlierCall,
         known: Evidence,
         doubt: Doubt,
@@ -373,11 +373,11 @@ class Matching:
         """
         # In the result, ``EQUAL`` takes over the earlier call's work, ``CHOSEN`` does so despite
         # other values, and ``CHANGED`` runs in its place. Without a call, the new one simply runs.
-        following = self.next_call(place)
+        following = self.next_call(cursor)
         decision = given
         if given and given.is_for_remaining:
             self.for_remaining[new.kind] = given
-        elif not given and not place.is_repairing:
+        elif not given and not cursor.is_repairing:
             decision = self.for_remaining.get(new.kind)
         if decision is None and known.declared != "rerun":
             return None
@@ -396,31 +396,31 @@ class Matching:
         # The call may still repeat the next one, but must not get the checkpoints of a later item.
         if following is None or following.is_reused or following.kind != new.kind:
             return None, Likeness.EQUAL
-        if following in known.equal and (place.is_at_start or not following.has_work):
+        if following in known.equal and (cursor.is_at_start or not following.has_work):
             return following, Likeness.EQUAL
-        is_changed = place.is_at_start and not _shares_checkpoints(following, new)
+        is_changed = cursor.is_at_start and not _shares_checkpoints(following, new)
         replaced = following if is_changed else None
         return replaced, Likeness.CHANGED
 
-    def _equal_call(self, place: TaskCursor, known: Evidence) -> EarlierCall | None:
+    def _equal_call(self, cursor: TaskCursor, known: Evidence) -> EarlierCall | None:
         """Rule 1: the equal earlier call, if it certainly belongs to the same item."""
         if not known.equal:
             return None
         first = known.equal[0]
         is_unique = len(known.equal) == 1 and first.is_unique
         if is_unique and (known.is_in_loop or not self._may_serve_any_item(first)):
-            would_skip_ahead = place.is_repairing and not self._is_due(place, first)
+            would_skip_ahead = cursor.is_repairing and not self._is_due(cursor, first)
             return None if would_skip_ahead else first
-        following = self.next_call(place)
+        following = self.next_call(cursor)
         # The values do not identify the call, so only its position can. If no equal call has a
         # result to reuse, accept the next call (unless a failed call is being repaired), or cleanup
         # that has done no work.
         if not any(x.is_reused for x in known.equal):
-            if following in known.equal and place.failed is None:
+            if following in known.equal and cursor.failed is None:
                 return following
             return first if first.is_handling and not first.has_work else None
         # A result is at stake. Position is only trusted inside the loop, and outside a repair.
-        if not known.is_in_loop or place.is_repairing or following not in known.equal:
+        if not known.is_in_loop or cursor.is_repairing or following not in known.equal:
             return None
         assert following is not None
         # Equal calls in a row would be a loop of their own, to which the repair may add an item.
@@ -442,9 +442,9 @@ class Matching:
         consumers = (values_of(self.left[x]) for x in numbers if x > call.number and x in self.left)
         return any(each - result and each.isdisjoint(values_of(call)) for each in consumers)
 
-    def _is_due(self, place: TaskCursor, call: EarlierCall) -> bool:
+    def _is_due(self, cursor: TaskCursor, call: EarlierCall) -> bool:
         """True if a repair can end with this call without skipping finished work."""
-        next_with_work = next((x for x in self._ahead(place) if x.has_work), None)
+        next_with_work = next((x for x in self._ahead(cursor) if x.has_work), None)
         if call.is_handling or (next_with_work and next_with_work.number == call.number):
             return True
         # No finished call may be left before this one, in its task or in the tasks above it.
@@ -456,13 +456,13 @@ class Matching:
                 if each.has_work and not each.is_handling:
                     return False
         # A call of another task, as in a pool of workers. Its values must be what identifies it.
-        is_told_apart = self._counts[_sort_of(call)] > 1 or (
-            place.failed is not None and place.failed.kind == call.kind
+        is_distinguished = self._counts[_sort_of(call)] > 1 or (
+            cursor.failed is not None and cursor.failed.kind == call.kind
         )
-        return is_told_apart or not call.has_work or place.failed is None
+        return is_distinguished or not call.has_work or cursor.failed is None
 
     def _is_skipped_call(
-        self, place: TaskCursor, new: EarlierCall, known: Evidence, following: EarlierCall | None
+        self, cursor: TaskCursor, new: EarlierCall, known: Evidence, following: EarlierCall | None
     ) -> bool:
         """True if the call belongs to the repair, although another item has made an equal call.
 
@@ -470,11 +470,11 @@ class Matching:
         repeated ``pay("bob")``, ``pay("cid")`` is still ahead. The loop has not begun Cid's turn,
         so this ``next_number()`` is the call that Bob's error had skipped.
         """
-        if not (known.is_in_loop and known.equal and place.failed and following):
+        if not (known.is_in_loop and known.equal and cursor.failed and following):
             return False
         if known.equal[0].is_unique and not self._may_serve_any_item(known.equal[0]):
             return False
-        failed_values = values_of(place.failed)
+        failed_values = values_of(cursor.failed)
         next_item_values = values_of(following) - failed_values
         if following.kind == new.kind or not next_item_values:
             return False  # the next call does not clearly mark the start of another item
@@ -482,10 +482,10 @@ class Matching:
             return False  # the new call already names that item
         # Another item has made the same call at the same distance from its call of the failed step.
         # That call must resemble the failed call as closely as any does, to count as the same loop.
-        calls = self._of_kind[place.failed.kind].values()
-        siblings = (x for x in calls if self.left.get(x.number + place.made + 1) in known.equal)
+        calls = self._of_kind[cursor.failed.kind].values()
+        siblings = (x for x in calls if self.left.get(x.number + cursor.made + 1) in known.equal)
         return any(
-            len(failed_values - values_of(x)) <= self._distance(place.failed) for x in siblings
+            len(failed_values - values_of(x)) <= self._distance(cursor.failed) for x in siblings
         )
 
     def _distance(self, failed: EarlierCall) -> int:
@@ -499,7 +499,7 @@ class Matching:
         self,
         new: EarlierCall,
         failed: EarlierCall,
-        place: TaskCursor,
+        cursor: TaskCursor,
         following: EarlierCall | None,
     ) -> bool:
         """True if the call names the item of the failed call, and not the next item."""
@@ -518,7 +518,7 @@ class Matching:
         next_of_other_tasks = (
             next(iter(calls.values()))
             for path, calls in self._of_task.items()
-            if calls and path[: len(place.path)] != place.path
+            if calls and path[: len(cursor.path)] != cursor.path
         )
         nearest = (
             values_of(x) for x in next_of_other_tasks if x.kind == new.kind and not x.is_handling
@@ -532,20 +532,20 @@ class Matching:
         if following.has_work and following.kind == new.kind and not has_next_item:
             return False  # this may be a summary that now mentions the item
         # The next item may have failed too, and its call may have been rerun with other values.
-        next_with_work = next((x for x in self._ahead(place) if x.has_work), following)
+        next_with_work = next((x for x in self._ahead(cursor) if x.has_work), following)
         ahead = following, next_with_work
         return all(added.isdisjoint(x) for x in (*map(values_of, ahead), *nearest))
 
-    def _is_changed(self, place: TaskCursor, new: EarlierCall, failed: EarlierCall) -> bool:
+    def _is_changed(self, cursor: TaskCursor, new: EarlierCall, failed: EarlierCall) -> bool:
         """True if the call repeats the next earlier call, which had failed, with other values.
 
-        Here ``failed`` is that next call, not ``place.failed``. It may turn out to have completed.
+        Here ``failed`` is that next call, not ``cursor.failed``. It may turn out to have completed.
         """
         if failed.outcome or failed.kind != new.kind or _shares_checkpoints(failed, new):
             return False
-        if failed.has_work and not place.is_at_start:
+        if failed.has_work and not cursor.is_at_start:
             return False  # its partial work may belong to a later item
-        if not place.is_at_start and self.has_value_of_another(new, failed):
+        if not cursor.is_at_start and self.has_value_of_another(new, failed):
             return False  # it may have drawn the random value of another call
         added = values_of(new) - values_of(failed)
         calls = self._of_kind[new.kind].values()
@@ -556,15 +556,15 @@ class Matching:
         if self._belongs(new, failed, after, self.next_call(after)):
             return True
         # The values prove nothing. Position is enough only at the start, and without other rivals.
-        return place.is_at_start and all(x is failed for x in self._rivals(place, new))
+        return cursor.is_at_start and all(x is failed for x in self._rivals(cursor, new))
 
-    def _rivals(self, place: TaskCursor, new: EarlierCall) -> Iterator[EarlierCall]:
+    def _rivals(self, cursor: TaskCursor, new: EarlierCall) -> Iterator[EarlierCall]:
         """The calls whose work would be done twice if the new call stood for them."""
-        yield from (x for x in self._ahead(place) if x.has_work)
+        yield from (x for x in self._ahead(cursor) if x.has_work)
         yield from (x for x in self._of_kind[new.kind].values() if _is_rival(x, new))
 
     def _likeliest(
-        self, place: TaskCursor, new: EarlierCall, known: Evidence
+        self, cursor: TaskCursor, new: EarlierCall, known: Evidence
     ) -> EarlierCall | None:
         """Return the rival whose result a doubt offers for reuse, or None if there is none.
 
@@ -572,7 +572,7 @@ class Matching:
         then by all shared values, and then by their position.
         """
         values = values_of(new)
-        following = self.next_call(place)
+        following = self.next_call(cursor)
         rivals = [x for x in known.equal if x.has_work] or [
             x
             for x in self._of_kind[new.kind].values()
@@ -581,7 +581,7 @@ class Matching:
 
         def rank(call: EarlierCall) -> tuple[int, ...]:
             shared = values & values_of(call)
-            is_ahead = call.key[0] == place.path and call.number > place.number
+            is_ahead = call.key[0] == cursor.path and call.number > cursor.number
             return sum(map(is_string, shared)), len(shared), call is following, is_ahead
 
         return max(rivals, key=rank, default=None)

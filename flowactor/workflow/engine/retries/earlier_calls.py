@@ -95,9 +95,9 @@ class _Branch:
 
     Attributes:
         path: the path of the task in this run. It may be repeating the calls of an earlier task
-            with another path, which is ``place.path``.
+            with another path, which is ``cursor.path``.
         random: returns the task's random generator, which is created on first use.
-        place: how far the task has got among the earlier calls.
+        cursor: how far the task has got among the earlier calls.
         parent: the task above it in the tree of tasks, if that is known.
         drawn: a hash of the generator's state when the task's latest repair began, or 0 before the
             first repair. If the hash differs now, the task has drawn a random value since then.
@@ -105,7 +105,7 @@ class _Branch:
 
     path: tuple[int, ...]
     random: Callable[[], Random]
-    place: TaskCursor
+    cursor: TaskCursor
     parent: "_Branch | None" = field(repr=False)
     drawn: int = 0
 
@@ -168,7 +168,7 @@ class EarlierCalls:
         for call in calls:
             path, _, _ = call.key
             if call.is_kept and (branch := self._branches.get(path)):
-                branch.place.latest = call
+                branch.cursor.latest = call
                 self._begin_repair(branch, call)
 
     def spawned(self, task: Task, spawner: Task | None) -> None:
@@ -176,14 +176,14 @@ class EarlierCalls:
         is_main = task.path == self._scheduler.root_path
         parent = self._branches.get(spawner.path if spawner else task.path[:-1])
         if parent and spawner:
-            place = evolve(parent.place)  # a copy, which continues from where the spawner is
+            cursor = evolve(parent.cursor)  # a copy, which continues from where the spawner is
         else:
             # The main task may be in a repair without repeating a call, because the failure may
             # have come from a promise or a deadline.
-            place = TaskCursor(task.path, is_repairing=is_main)
-        branch = _Branch(task.path, lambda: self._scheduler.random_of(task), place, parent)
+            cursor = TaskCursor(task.path, is_repairing=is_main)
+        branch = _Branch(task.path, lambda: self._scheduler.random_of(task), cursor, parent)
         self._branches[task.path] = branch
-        if place.is_repairing:
+        if cursor.is_repairing:
             branch.note_state()
         self._draw_afresh(branch)
 
@@ -210,7 +210,7 @@ class EarlierCalls:
             is_caller = caller_path == branch.path
             # An ancestor in a repair may draw the value and pass it down to the caller.
             is_ancestor = caller_path[: len(branch.path)] == branch.path
-            if is_caller or (is_ancestor and branch.place.failed is not None):
+            if is_caller or (is_ancestor and branch.cursor.failed is not None):
                 generator = branch.random()
                 self._states.append((generator, generator.getstate()))
                 generator.seed(f"{decision.run_id}/{branch.path}/{decision.call}")
@@ -260,8 +260,8 @@ class EarlierCalls:
         applicable = decision or matching.for_remaining.get(new.kind)
         may_rerun = declared == "rerun" or (applicable is not None and not applicable.reuses)
         chosen = earlier if likeness is Likeness.CHOSEN else None
-        matching.note_call(branch.place, new, chosen, is_rerun=may_rerun and earlier is None)
-        matching.take(branch.place, earlier)
+        matching.note_call(branch.cursor, new, chosen, is_rerun=may_rerun and earlier is None)
+        matching.take(branch.cursor, earlier)
         if earlier is None:
             return Claim(key, None if note == CallNote() else note)  # an empty note is not stored
 
@@ -328,8 +328,8 @@ class EarlierCalls:
     def _begin_repair(self, branch: _Branch, failed: EarlierCall) -> None:
         """Begin a repair in a task and in its ancestors, which the error may have ended too."""
         for each in branch.lineage:
-            each.place.is_repairing = True
-            each.place.failed = failed
+            each.cursor.is_repairing = True
+            each.cursor.failed = failed
             each.note_state()
             # A seed from ``_draw_afresh`` is temporary, so note the state that will be restored.
             for generator, state in self._states:
@@ -386,26 +386,28 @@ class EarlierCalls:
         Without an earlier call, the likeness has no meaning. The first doubt that no decision or
         declaration resolves is stored in ``doubt``.
         """
-        place = branch.place
+        cursor = branch.cursor
         matching = self._matching
         evidence = Evidence(
             self._equal_to(new, signature),
             has_drawn=self._has_drawn(branch, new),
             declared=declared,
         )
-        verdict = matching.judge(place, new, evidence)
+        verdict = matching.judge(cursor, new, evidence)
         if isinstance(verdict, EarlierCall) and verdict.has_work and verdict in evidence.equal:
             verdict = _obstacle_to_reuse(verdict, new) or verdict
         if not isinstance(verdict, Doubt):
             is_equal = verdict in evidence.equal or self._keeps_arguments(verdict, new, signature)
             return verdict, Likeness.EQUAL if is_equal else Likeness.CHANGED
-        resolved = matching.resolve(place, new, evidence, verdict, decision)
+        resolved = matching.resolve(cursor, new, evidence, verdict, decision)
         if resolved is not None:
             return resolved
         # Older versions did not ask about batches, and a replay must send what they have sent.
         was_sent = verdict.is_batch and self._scheduler.recorded is not None
         if self.doubt is None and not was_sent:
-            lines = explanation(new, verdict, matching, place, signature.names if signature else ())
+            lines = explanation(
+                new, verdict, matching, cursor, signature.names if signature else ()
+            )
             self.doubt = _undecided(self._name_of(new), lines, verdict)
         return None, Likeness.EQUAL
 
@@ -439,7 +441,7 @@ class EarlierCalls:
         reseeded = [generator for generator, _ in self._states]
         matching = self._matching
         for each in branch.lineage:
-            failed = each.place.failed
+            failed = each.cursor.failed
             if failed is None:
                 continue  # it is not repairing a failed call
             generator = each.random()
@@ -448,7 +450,7 @@ class EarlierCalls:
             if each.drawn == hash(generator.getstate()):
                 continue  # it has drawn nothing during the repair
             # In the origin, the value may have gone to one of the task's remaining calls.
-            if matching.has_calls_below(each.place.path) or matching.has_calls_below(each.path):
+            if matching.has_calls_below(each.cursor.path) or matching.has_calls_below(each.path):
                 return True
             # An earlier retry may have moved a call, with this task's values, to another task.
             if matching.has_value_of_another(new, failed):

@@ -50,7 +50,11 @@ def shown_calls(calls: Sequence[EarlierCall]) -> str:
 
 
 def explanation(
-    new: EarlierCall, doubt: Doubt, matching: Matching, place: TaskCursor, parameters: Sequence[str]
+    new: EarlierCall,
+    doubt: Doubt,
+    matching: Matching,
+    cursor: TaskCursor,
+    parameters: Sequence[str],
 ) -> Iterator[str]:
     """Yield the lines that follow a question. ``parameters`` are the names of the arguments."""
     rival = doubt.rival
@@ -72,8 +76,8 @@ def explanation(
         yield "Rerun it if it must include that work, as a report must. Otherwise reuse it."
         yield 'To answer this for every retry, give the step after_repair="rerun" or "reuse".'
         return
-    if place.latest:  # the task's last call with values, which shows the item that it has reached
-        yield f"This call follows: {shown_call(place.latest)}"
+    if cursor.latest:  # the task's last call with values, which shows the item that it has reached
+        yield f"This call follows: {shown_call(cursor.latest)}"
     if rival and (before := matching.call_before(rival)):
         yield f"The earlier call followed: {shown_call(before)}"
     yield _batch_advice(new, rival, matching) or (

@@ -60,7 +60,7 @@ def test_a_sound_story_passes(story):
     assert story.checker.leaders == {1: 1, 2: 2}
     assert story.checker.last_term == 2
     assert [story.checker.committed_term(index) for index in range(4)] == [0, 1, 2, 0]
-    assert story.marks["leader changed"] == story.marks["follower truncated"] == 1
+    assert story.coverage["leader changed"] == story.coverage["follower truncated"] == 1
 
 
 def test_an_acknowledgement_counts_though_its_disk_was_lost_since(story):
@@ -85,7 +85,7 @@ def test_what_survived_without_a_promise_is_taken(story):
     story.step(2, state=HardState(2, 0, 0), term=2)
     story.step(2, state=HardState(2, 3, 0))
     story.start(2, blank, state=HardState(2, 3, 0))
-    assert story.marks["unsynced write survived"] == 2
+    assert story.coverage["unsynced write survived"] == 2
     one, other = entry(2, 2), entry(2, 3)
     story.append(2, 2, blank, one, entry(3, 2))
     story.step(2, story.appended(3, 1, 1, other), term=3, state=HardState(3, 0, 0), cut=2,
@@ -112,7 +112,7 @@ def test_a_leader_may_lack_what_a_later_term_has_committed(story):
 def test_what_is_rare_is_marked(story):
     """Each rare state sets its mark when it occurs, and not before."""
     blank = story.elect(1, 1, 2, 3)
-    assert not +story.marks
+    assert not +story.coverage
     story.step(1, ReadIndex(7))
     story.step(1, refused=[(8, RefusalReason.OVERLOADED)], loads=[LoadEntries(2, 1, 1, 9)])
     story.step(3, messages=[(1, VoteReply(1, False, pre=True))])
@@ -129,7 +129,7 @@ def test_what_is_rare_is_marked(story):
                entries=[other])  # fmt: skip
     story.step(1, WritePersisted(story.numbers[1] - 1))
     assert after.index == other.index
-    assert +story.marks == {
+    assert +story.coverage == {
         "read before the first commit": 1,
         "uncommitted limit": 1,
         "entries read back": 1,

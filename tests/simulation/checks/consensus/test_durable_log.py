@@ -16,7 +16,7 @@ def test_a_purged_log_knows_where_it_begins():
     log.purge_to(3)
     assert (log.previous_index, log.previous_term, log.last_index) == (3, 2, 5)
     assert [log.term_at(index) for index in range(2, 7)] == [None, 2, 2, 2, None]
-    assert [log.holds(index, 2) for index in range(2, 7)] == [True, True, True, True, False]
+    assert [log.contains(index, 2) for index in range(2, 7)] == [True, True, True, True, False]
     assert log.between(1, 9) == log.between(4, 5) == [entry(4, 2), entry(5, 2)]
     log.persist(LogWrite(1, None, 5, (entry(5, 3), entry(6, 3))))
     assert log.between(5, 6) == [entry(5, 3), entry(6, 3)]

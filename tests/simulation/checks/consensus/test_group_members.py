@@ -43,7 +43,7 @@ def test_a_sound_change_passes(story):
     """A voter may become a learner once an entry of the leader's term is committed."""
     begun(story)
     commits(story, members(2, 1, 2, learners=(3,)), 2)
-    assert story.marks["members changed"] == 1
+    assert story.coverage["members changed"] == 1
     assert story.checker.members == Configuration((1, 2), (3,))
     assert story.checker.is_able([1, 2])
     assert not story.checker.is_able([1, 3])

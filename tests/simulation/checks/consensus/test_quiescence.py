@@ -115,7 +115,7 @@ def places(**changed):
     """A consensus checker that reports these (term, last, committed, durable) indexes."""
     known = {"one": (1, 5, 5, 5), "two": (1, 5, 5, 5), "three": (1, 5, 4, 5)} | changed
     by_node = dict(zip((1, 2, 3), known.values(), strict=True))
-    return SimpleNamespace(place_of=by_node.__getitem__)
+    return SimpleNamespace(log_state_of=by_node.__getitem__)
 
 
 @pytest.mark.parametrize("one", [(1, 5, 4, 5), (1, 5, 5, 0)])

@@ -1,7 +1,7 @@
 """The types that say whether a ``bytes`` field of a record holds a user's value.
 
 Every such field has one of these types, and a test fails if one has plain ``bytes``. They are all
-``bytes`` at run time and in the encoding. ``machine.values.record_values`` reads the marks to
+``bytes`` at run time and in the encoding. ``machine.values.record_values`` reads the annotations to
 find the values that a node must encrypt.
 """
 
@@ -9,7 +9,7 @@ import enum
 from typing import Annotated
 
 
-class Mark(enum.Enum):
+class BytesKind(enum.Enum):
     """The kind of data in a field. The aliases below explain each kind."""
 
     PAYLOAD = enum.auto()
@@ -19,17 +19,17 @@ class Mark(enum.Enum):
     NOT_PAYLOAD = enum.auto()
 
 
-Payload = Annotated[bytes, Mark.PAYLOAD]
+Payload = Annotated[bytes, BytesKind.PAYLOAD]
 """A user's encoded value, or something that reveals one. Empty bytes stand for no value."""
 
-StartInput = Annotated[bytes, Mark.START_INPUT]
+StartInput = Annotated[bytes, BytesKind.START_INPUT]
 """The arguments of a run. The state machine compares them to recognize a repeated start."""
 
-InputDigest = Annotated[bytes, Mark.INPUT_DIGEST]
+InputDigest = Annotated[bytes, BytesKind.INPUT_DIGEST]
 """The digest of a large ``StartInput``, which was computed in advance from its plain form."""
 
-StateRows = Annotated[tuple[tuple[bytes, bytes], ...], Mark.STATE_ROWS]
+StateRows = Annotated[tuple[tuple[bytes, bytes], ...], BytesKind.STATE_ROWS]
 """Keys and values from the state of a keyed actor. The key determines what the value is."""
 
-NotPayload = Annotated[bytes, Mark.NOT_PAYLOAD]
+NotPayload = Annotated[bytes, BytesKind.NOT_PAYLOAD]
 """The engine's own bytes: a key, a digest, or records that are already in their stored form."""

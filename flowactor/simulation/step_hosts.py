@@ -31,7 +31,7 @@ class Life(Protocol):
     alive: bool
 
 
-class ProcessPlace:
+class ProcessStepHost:
     """The process in which step bodies run; a ``world.StepHost``.
 
     Args:
