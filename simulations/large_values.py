@@ -17,7 +17,7 @@ from flowactor.limits import ACTOR_HISTORY_ROWS, LARGE_BYTES_MIN
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Depth, Fork, Scenario, Start
 from flowactor.simulation.world import World
-from simulations.families import moves_near
+from simulations.child_runs import moves_near
 
 NAME: Final = "documents"
 ROUNDS: Final = 3
@@ -111,7 +111,7 @@ class Diarist:
 WORKFLOWS: Final = (Document, Archive, Archivist, Notebook, Diarist)
 
 
-def check_documents(world: World) -> None:
+def check_large_values(world: World) -> None:
     """Every step has received exactly the text that the code gave it."""
     expected = TEXT
     for _ in range(4 * ROUNDS):
@@ -121,7 +121,7 @@ def check_documents(world: World) -> None:
             raise CheckFailed("results", f"{name} ended with {outcome!r}, not with {expected!r}")
 
 
-def with_documents(scenario: Scenario, depth: Depth, share: float = NOTEBOOK_SHARE) -> Scenario:
+def with_large_values(scenario: Scenario, depth: Depth, share: float = NOTEBOOK_SHARE) -> Scenario:
     """Add this workload to a scenario. ``share`` is the probability that it has the actor."""
     rng = Random(f"documents {scenario.seed}")
     start = Start(round(rng.uniform(0, scenario.seconds / 3), 3), "Document", NAME, (TEXT, ROUNDS))
@@ -132,6 +132,6 @@ def with_documents(scenario: Scenario, depth: Depth, share: float = NOTEBOOK_SHA
     return evolve(
         scenario,
         acts=tuple(sorted((*scenario.acts, start, archive, fork, *diary), key=lambda act: act.at)),
-        invariants=(*scenario.invariants, check_documents),
+        invariants=(*scenario.invariants, check_large_values),
         changes=(*scenario.changes, *moves),
     )

@@ -22,14 +22,14 @@ from flowactor.simulation.scenario import (
     Terminate,
 )
 from flowactor.simulation.world import World
-from simulations import forked
-from simulations.families import moves_near
+from simulations import forks
+from simulations.child_runs import moves_near
 
 PREFIX: Final = "repair/"
 SHELVES: Final = "shelf/"
 IMPORTED: Final = "imported/"
-FORKED_SHARE: Final = 0.5
-"""Share of these runs that also have the workloads of ``simulations.forked``."""
+FORKS_SHARE: Final = 0.5
+"""Share of these runs that also have the workloads of ``simulations.forks``."""
 
 
 class Cracked(Exception):
@@ -93,7 +93,7 @@ class Shelf:
         self.dusted += 1
 
 
-WORKFLOWS: Final = (Glaze, Pottery, Shelf, *forked.WORKFLOWS)
+WORKFLOWS: Final = (Glaze, Pottery, Shelf, *forks.WORKFLOWS)
 
 
 def check_repairs(world: World) -> None:
@@ -128,8 +128,8 @@ def with_repairs(scenario: Scenario, depth: Depth) -> Scenario:
     if depth is Depth.NODE:
         acts += _reimported(rng, scenario.seconds)
         acts += dusting(rng.choice(acts).at, scenario.seconds)
-    if Random(f"has forked {scenario.seed}").random() < FORKED_SHARE:
-        scenario = forked.with_forked(scenario)
+    if Random(f"has forked {scenario.seed}").random() < FORKS_SHARE:
+        scenario = forks.with_forks(scenario)
     moves = moves_near(rng, acts, scenario.seconds) if depth is Depth.NODE else []
     return evolve(
         scenario,

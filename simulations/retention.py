@@ -11,7 +11,7 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.simulation.scenario import Depth, Scenario, Start
-from simulations.families import moves_near
+from simulations.child_runs import moves_near
 
 
 @fa.workflow

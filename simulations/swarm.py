@@ -39,15 +39,17 @@ from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Act, Depth, Scenario
 from flowactor.simulation.strike import Strike
 from simulations.alerts import with_alerts
-from simulations.calls import draw_calls
-from simulations.careless import with_careless
-from simulations.continuing import draw_tallies
-from simulations.executions import with_executions
-from simulations.families import with_families
-from simulations.keyed import draw_accounts, draw_mailrooms
-from simulations.large_values import with_documents
-from simulations.lingering import with_lingering
-from simulations.marked import with_marked, with_sealing
+from simulations.at_most_once import with_at_most_once
+from simulations.checkpoints import with_checkpoints
+from simulations.child_runs import with_child_runs
+from simulations.context_isolation import with_context_isolation
+from simulations.continue_as_new import draw_continue_as_new
+from simulations.execute_requests import with_execute_requests
+from simulations.idempotency_keys import with_idempotency_keys
+from simulations.interaction import draw_interaction
+from simulations.key_limits import with_key_limits
+from simulations.keyed_actors import draw_keyed_actors, draw_redelivery
+from simulations.large_values import with_large_values
 from simulations.membership import (
     MembershipPlan,
     draw_absences,
@@ -57,19 +59,17 @@ from simulations.membership import (
     draw_orders,
     draw_shapes,
 )
-from simulations.metered import with_metered
-from simulations.payouts import with_payouts
-from simulations.queued import app_path, with_queued
-from simulations.remote import with_films
+from simulations.misbehaving_code import with_misbehaving_code
+from simulations.queues import app_path, with_queues
 from simulations.repairs import with_repairs
-from simulations.researches import with_researches
 from simulations.retention import with_retention
+from simulations.retry_after import with_retry_after
+from simulations.secrecy import with_sealing, with_secrecy
+from simulations.signal_ids import with_signal_ids
 from simulations.split_membership import NODES, draw_split_membership
-from simulations.tenants import with_tenants
-from simulations.throttled import with_throttled
-from simulations.tills import with_tills
-from simulations.wallets import with_wallets
-from simulations.webhooks import with_webhooks
+from simulations.step_cleanup import with_step_cleanup
+from simulations.type_descriptions import with_type_descriptions
+from simulations.workers import with_workers
 from simulations.workflows import app
 from simulations.workloads import INVARIANTS, WORKLOADS, registers, updates, workload
 from simulations.zones import with_machines_and_zones
@@ -81,52 +81,58 @@ PLAIN_SHARE = 0.5
 """Share of runs with none of the workloads below. These keep groups busy and add changes, so runs
 with quiet groups or a fixed cluster would become rare. The shares below are of the other runs.
 """
-ACCOUNTS_SHARE = 0.45
-"""Share of runs that also have workloads of ``simulations.keyed`` or ``continuing``."""
-MAILROOMS_SHARE = 0.1
+KEYED_ACTORS_SHARE = 0.45
+"""Share of runs that also have workloads of ``simulations.keyed_actors`` or ``continue_as_new``."""
+REDELIVERY_SHARE = 0.1
 """Share of runs with actors whose messages fail and are redelivered."""
-CALLS_SHARE = 0.35
-"""Share of runs that also have workloads of ``simulations.calls``."""
-FAMILIES_SHARE = 0.35
-"""Share of runs that also have workloads of ``simulations.families``."""
+INTERACTION_SHARE = 0.35
+"""Share of runs that also have workloads of ``simulations.interaction``."""
+CHILD_RUNS_SHARE = 0.35
+"""Share of runs that also have workloads of ``simulations.child_runs``."""
 RETENTION_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.retention``."""
 REPAIRS_SHARE = 0.25
 """Share of runs that also have workloads of ``simulations.repairs``."""
-RESEARCHES_SHARE = 0.1
-"""Share of runs that also have the workload of ``simulations.researches``."""
-PAYOUTS_SHARE = 0.2
-"""Share of runs that also have the workload of ``simulations.payouts``."""
+CHECKPOINTS_SHARE = 0.1
+"""Share of runs that also have the workload of ``simulations.checkpoints``."""
+AT_MOST_ONCE_SHARE = 0.2
+"""Share of runs that also have the workload of ``simulations.at_most_once``."""
 ALERTS_SHARE = 0.25
 """Share of the runs of the common app that also have the workload of ``simulations.alerts``."""
-TENANTS_SHARE = 0.1
-"""Share of runs that also have the workload of ``simulations.tenants``."""
-THROTTLED_SHARE = 0.1
-"""Share of runs that also have the workload of ``simulations.throttled``."""
-LINGERING_SHARE = 0.1
-"""Share of runs that also have the workload of ``simulations.lingering``."""
-QUEUED_SHARE = 0.2
-"""Share of runs that also have the workload of ``simulations.queued``."""
-METERED_SHARE = 0.2
-"""Share of the runs without queues or workers that have the workload of ``simulations.metered``."""
-DOCUMENTS_SHARE = 0.15
+CONTEXT_ISOLATION_SHARE = 0.1
+"""Share of runs that also have the workload of ``simulations.context_isolation``."""
+RETRY_AFTER_SHARE = 0.1
+"""Share of runs that also have the workload of ``simulations.retry_after``."""
+STEP_CLEANUP_SHARE = 0.1
+"""Share of runs that also have the workload of ``simulations.step_cleanup``."""
+QUEUES_SHARE = 0.2
+"""Share of runs that also have the workload of ``simulations.queues``."""
+KEY_LIMITS_SHARE = 0.2
+"""Share of the runs without queues or workers that have the workload of
+``simulations.key_limits``.
+"""
+LARGE_VALUES_SHARE = 0.15
 """Share of runs that also have the workload of ``simulations.large_values``."""
-WEBHOOKS_SHARE = 0.15
-"""Share of runs that also have the workload of ``simulations.webhooks``."""
-WALLETS_SHARE = 0.15
-"""Share of runs that also have the workload of ``simulations.wallets``."""
-TILLS_SHARE = 0.1
-"""Share of runs that also have the workload of ``simulations.tills``."""
-EXECUTIONS_SHARE = 0.4
-"""Share of runs at node depth that also have the workload of ``simulations.executions``."""
-CARELESS_SHARE = 0.07
-"""Share of runs that have workloads of ``simulations.careless``, instead of that of ``queued``."""
-FILMS_SHARE = 0.3
-"""Share of runs without ``careless`` or ``queued`` that get workers (``simulations.remote``)."""
+SIGNAL_IDS_SHARE = 0.15
+"""Share of runs that also have the workload of ``simulations.signal_ids``."""
+TYPE_DESCRIPTIONS_SHARE = 0.15
+"""Share of runs that also have the workload of ``simulations.type_descriptions``."""
+IDEMPOTENCY_KEYS_SHARE = 0.1
+"""Share of runs that also have the workload of ``simulations.idempotency_keys``."""
+EXECUTE_REQUESTS_SHARE = 0.4
+"""Share of runs at node depth that also have the workload of ``simulations.execute_requests``."""
+MISBEHAVING_CODE_SHARE = 0.07
+"""Share of runs that have workloads of ``simulations.misbehaving_code``, instead of that of
+``queues``.
+"""
+WORKERS_SHARE = 0.3
+"""Share of runs without ``misbehaving_code`` or ``queues`` that get workers
+(``simulations.workers``).
+"""
 SEALING_SHARE = 0.25
 """Share of all runs without old nodes in which the nodes encrypt or compress values."""
-MARKED_SHARE = 0.3
-"""Share of those that get the workload of ``simulations.marked``, unless they have another app."""
+SECRECY_SHARE = 0.3
+"""Share of those that get the workload of ``simulations.secrecy``, unless they have another app."""
 UPDATES_SHARE = 0.5
 """Share of runs at node depth that also have bursts of concurrent ``update()`` calls."""
 ZONES_SHARE = 0.2
@@ -199,8 +205,8 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
     scenario = evolve(scenario, waiting_runs=Random(f"waiting runs {seed}").choice(WAITING_RUNS))
     if scenario.old or rng.random() >= SEALING_SHARE:
         return _maybe_with_alerts(scenario)
-    if scenario.app is app and rng.random() < MARKED_SHARE:
-        scenario = with_marked(scenario, depth)
+    if scenario.app is app and rng.random() < SECRECY_SHARE:
+        scenario = with_secrecy(scenario, depth)
     return with_sealing(_maybe_with_alerts(scenario))
 
 
@@ -211,6 +217,7 @@ def _maybe_with_alerts(scenario: Scenario) -> Scenario:
 
 
 def _draw_workloads(depth: Depth, seed: int) -> Scenario:
+    # The strings only seed the random streams. Changing one changes the scenario of every seed.
     scenario = draw_reshaping(seed) if depth is Depth.CORE else draw_changing(seed)
     if depth is Depth.NODE and Random(f"has zones {seed}").random() < ZONES_SHARE:
         scenario = with_machines_and_zones(draw(seed))
@@ -220,49 +227,51 @@ def _draw_workloads(depth: Depth, seed: int) -> Scenario:
         scenario = with_updates(scenario)
     if Random(f"has filings {seed}").random() < RETENTION_SHARE:
         scenario = with_retention(scenario, depth)
-    if (keyed := Random(f"accounts {seed}")).random() < ACCOUNTS_SHARE:
+    if (keyed := Random(f"accounts {seed}")).random() < KEYED_ACTORS_SHARE:
         acts = (
             *scenario.acts,
-            *keyed.choice((draw_accounts, draw_accounts, draw_tallies))(keyed, scenario.seconds),
+            *keyed.choice((draw_keyed_actors, draw_keyed_actors, draw_continue_as_new))(
+                keyed, scenario.seconds
+            ),
         )
         scenario = evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
         if depth is Depth.CORE and keyed.random() < 0.5:
             scenario = evolve(scenario, direct_messages=keyed.choice((1, 2)))
-    if Random(f"has payouts {seed}").random() < PAYOUTS_SHARE:
-        scenario = with_payouts(scenario, depth)
-    if Random(f"has researches {seed}").random() < RESEARCHES_SHARE:
-        scenario = with_researches(scenario, depth)
-    if Random(f"has tenants {seed}").random() < TENANTS_SHARE:
-        scenario = with_tenants(scenario)
-    if Random(f"has throttled {seed}").random() < THROTTLED_SHARE:
-        scenario = with_throttled(scenario)
-    if Random(f"has lingering {seed}").random() < LINGERING_SHARE:
-        scenario = with_lingering(scenario, depth)
-    if (failing := Random(f"mailrooms {seed}")).random() < MAILROOMS_SHARE:
-        acts = (*scenario.acts, *draw_mailrooms(failing, scenario.seconds))
+    if Random(f"has payouts {seed}").random() < AT_MOST_ONCE_SHARE:
+        scenario = with_at_most_once(scenario, depth)
+    if Random(f"has researches {seed}").random() < CHECKPOINTS_SHARE:
+        scenario = with_checkpoints(scenario, depth)
+    if Random(f"has tenants {seed}").random() < CONTEXT_ISOLATION_SHARE:
+        scenario = with_context_isolation(scenario)
+    if Random(f"has throttled {seed}").random() < RETRY_AFTER_SHARE:
+        scenario = with_retry_after(scenario)
+    if Random(f"has lingering {seed}").random() < STEP_CLEANUP_SHARE:
+        scenario = with_step_cleanup(scenario, depth)
+    if (failing := Random(f"mailrooms {seed}")).random() < REDELIVERY_SHARE:
+        acts = (*scenario.acts, *draw_redelivery(failing, scenario.seconds))
         scenario = evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
     if Random(f"has repairs {seed}").random() < REPAIRS_SHARE:
         scenario = with_repairs(scenario, depth)
-    if Random(f"has careless {seed}").random() < CARELESS_SHARE:
-        scenario = with_careless(scenario, depth)
-    elif Random(f"has queued {seed}").random() < QUEUED_SHARE:
-        scenario = with_queued(scenario, depth)
-    elif Random(f"has films {seed}").random() < FILMS_SHARE:
-        scenario = with_films(scenario, depth)
-    elif Random(f"has metered {seed}").random() < METERED_SHARE:
-        scenario = with_metered(scenario, depth)
-    if Random(f"has webhooks {seed}").random() < WEBHOOKS_SHARE:
-        scenario = with_webhooks(scenario, depth)
-    if Random(f"has wallets {seed}").random() < WALLETS_SHARE:
-        scenario = with_wallets(scenario)
-    if Random(f"has tills {seed}").random() < TILLS_SHARE:
-        scenario = with_tills(scenario, depth)
-    if depth is Depth.NODE and Random(f"has executions {seed}").random() < EXECUTIONS_SHARE:
-        scenario = with_executions(scenario)
-    if Random(f"has documents {seed}").random() < DOCUMENTS_SHARE:
-        scenario = with_documents(scenario, depth)
-    has_families = Random(f"has families {seed}").random() < FAMILIES_SHARE
-    return with_families(scenario, depth) if has_families else scenario
+    if Random(f"has careless {seed}").random() < MISBEHAVING_CODE_SHARE:
+        scenario = with_misbehaving_code(scenario, depth)
+    elif Random(f"has queued {seed}").random() < QUEUES_SHARE:
+        scenario = with_queues(scenario, depth)
+    elif Random(f"has films {seed}").random() < WORKERS_SHARE:
+        scenario = with_workers(scenario, depth)
+    elif Random(f"has metered {seed}").random() < KEY_LIMITS_SHARE:
+        scenario = with_key_limits(scenario, depth)
+    if Random(f"has webhooks {seed}").random() < SIGNAL_IDS_SHARE:
+        scenario = with_signal_ids(scenario, depth)
+    if Random(f"has wallets {seed}").random() < TYPE_DESCRIPTIONS_SHARE:
+        scenario = with_type_descriptions(scenario)
+    if Random(f"has tills {seed}").random() < IDEMPOTENCY_KEYS_SHARE:
+        scenario = with_idempotency_keys(scenario, depth)
+    if depth is Depth.NODE and Random(f"has executions {seed}").random() < EXECUTE_REQUESTS_SHARE:
+        scenario = with_execute_requests(scenario)
+    if Random(f"has documents {seed}").random() < LARGE_VALUES_SHARE:
+        scenario = with_large_values(scenario, depth)
+    has_families = Random(f"has families {seed}").random() < CHILD_RUNS_SHARE
+    return with_child_runs(scenario, depth) if has_families else scenario
 
 
 def _draw(seed: int, rng: Random, plan: MembershipPlan, changing: Random | None = None) -> Scenario:
@@ -278,8 +287,8 @@ def _draw(seed: int, rng: Random, plan: MembershipPlan, changing: Random | None 
     if rng.random() < 0.5:
         every = rng.choice((0.05, 0.2))
         acts += registers(IDLE_AFTER_SECONDS if is_idle_soon else seconds, every=every)
-    if (calling := Random(f"calls {seed}")).random() < CALLS_SHARE and not _is_plain(seed):
-        acts += draw_calls(calling, IDLE_AFTER_SECONDS if is_idle_soon else seconds)
+    if (calling := Random(f"calls {seed}")).random() < INTERACTION_SHARE and not _is_plain(seed):
+        acts += draw_interaction(calling, IDLE_AFTER_SECONDS if is_idle_soon else seconds)
     seconds = max(seconds, *(act.at for act in acts))
     changes: tuple[Change, ...] = ()
     faults = drawn.faults

@@ -9,23 +9,23 @@ from attrs import field, frozen
 import flowactor as fa
 from flowactor.simulation.world import current_world
 from simulations import (
-    calls,
-    continuing,
-    executions,
-    keyed,
+    at_most_once,
+    checkpoints,
+    context_isolation,
+    continue_as_new,
+    execute_requests,
+    idempotency_keys,
+    interaction,
+    keyed_actors,
     large_values,
-    lingering,
-    payouts,
     repairs,
-    researches,
     retention,
-    tenants,
-    throttled,
-    tills,
-    wallets,
-    webhooks,
+    retry_after,
+    signal_ids,
+    step_cleanup,
+    type_descriptions,
 )
-from simulations.families import FAMILIES
+from simulations.child_runs import FAMILIES
 
 PATIENT: Final = fa.RetryPolicy(initial_interval=0.05, backoff_coefficient=1.5, maximum_interval=1)
 BACK_OFF: Final = fa.RetryPolicy(initial_interval=1, backoff_coefficient=2, maximum_interval=5)
@@ -51,9 +51,9 @@ async def do(ledger: str, whose: str, what: Any, *, seconds: float = 0.0) -> Non
 
 async def call(whose: str, what: str) -> int:
     """Record a call without an idempotency key, and return its number for this run, from 1."""
-    calls = current_world().ledger("calls")
-    await calls.record((whose, what))
-    return calls.values.count((whose, what))
+    interaction = current_world().ledger("calls")
+    await interaction.record((whose, what))
+    return interaction.values.count((whose, what))
 
 
 def me() -> str:
@@ -523,15 +523,15 @@ class Poller:
 
 app: Final = fa.App(
     [
-        *calls.WORKFLOWS,
-        *continuing.WORKFLOWS,
-        *keyed.WORKFLOWS,
-        *payouts.WORKFLOWS,
-        *researches.WORKFLOWS,
+        *interaction.WORKFLOWS,
+        *continue_as_new.WORKFLOWS,
+        *keyed_actors.WORKFLOWS,
+        *at_most_once.WORKFLOWS,
+        *checkpoints.WORKFLOWS,
         *repairs.WORKFLOWS,
-        *tenants.WORKFLOWS,
-        *throttled.WORKFLOWS,
-        *lingering.WORKFLOWS,
+        *context_isolation.WORKFLOWS,
+        *retry_after.WORKFLOWS,
+        *step_cleanup.WORKFLOWS,
         Branches,
         Cart,
         Checkpoints,
@@ -540,10 +540,10 @@ app: Final = fa.App(
         Fibonacci,
         *FAMILIES,
         *retention.WORKFLOWS,
-        *webhooks.WORKFLOWS,
-        *tills.WORKFLOWS,
-        *executions.WORKFLOWS,
-        *wallets.WORKFLOWS,
+        *signal_ids.WORKFLOWS,
+        *idempotency_keys.WORKFLOWS,
+        *execute_requests.WORKFLOWS,
+        *type_descriptions.WORKFLOWS,
         *large_values.WORKFLOWS,
         GivesUp,
         Month,

@@ -23,9 +23,9 @@ from flowactor.simulation.scenario import (
     Write,
 )
 from flowactor.simulation.world import Effect, World
-from simulations.calls import check_calls
-from simulations.continuing import check_tallies
-from simulations.keyed import check_accounts
+from simulations.continue_as_new import check_continue_as_new
+from simulations.interaction import check_interaction
+from simulations.keyed_actors import check_keyed_actors
 from simulations.workflows import Computed, Declined, Receipt, Tally
 
 RACE_SECONDS: Final = 0.001
@@ -357,9 +357,9 @@ def check_bookings(world: World) -> None:
 INVARIANTS: Final[tuple[Invariant, ...]] = (
     check_ends,
     check_results,
-    check_calls,
-    check_tallies,
-    check_accounts,
+    check_interaction,
+    check_continue_as_new,
+    check_keyed_actors,
     check_deeds,
     check_one_effect_a_step,
     check_attempts,

@@ -10,13 +10,13 @@ from flowactor.machine.messages import starts
 from flowactor.protocol.backups import Held, HoldWrites, NoCut, ReleaseWrites
 from flowactor.simulation.scenario import Depth
 from flowactor.workflow.engine.scheduler import Scheduler
-from simulations.disasters import draw_disaster
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
-from simulations.payers import draw_payers
+from simulations.restored_keys import draw_restored_keys
+from simulations.restores import draw_restore
 from simulations.scenarios import backups_over_a_slow_link
 
-DISASTERS: Final = Workload(draw_disaster, Depth.NODE)
+RESTORES: Final = Workload(draw_restore, Depth.NODE)
 SLOW_LINK: Final = scripted(backups_over_a_slow_link.STORY)
 RULE: Final = "backup_is_one_instant"
 
@@ -60,16 +60,16 @@ async def group_released_early(
     return await original(leaders, hasty)
 
 
-PAYERS: Final = Workload(draw_payers, Depth.NODE)
+RESTORED_KEYS: Final = Workload(draw_restored_keys, Depth.NODE)
 
 
-@mutant(Scheduler.identity_of, rule="keys_survive_restores", workload=PAYERS, seeds=6)
+@mutant(Scheduler.identity_of, rule="keys_survive_restores", workload=RESTORED_KEYS, seeds=6)
 def keys_follow_message_numbers(original: Original, scheduler: Any, task: Any, key: Any) -> bytes:
     """A call is identified by the number of its message, which a restore gives to another."""
     return b""
 
 
-@mutant(starts.cause_of_message, rule="keys_survive_restores", workload=PAYERS, seeds=6)
+@mutant(starts.cause_of_message, rule="keys_survive_restores", workload=RESTORED_KEYS, seeds=6)
 def messages_lose_their_cause(original: Original, level: int, sender: Any, send: Any) -> bytes:
     """A message that a restored run sends again counts as a new message."""
     return b""

@@ -15,7 +15,7 @@ from flowactor.machine.owners.ownership import Ownership
 from flowactor.simulation.scenario import Scenario
 from flowactor.workflow.keyed import key_types
 from simulations import swarm
-from simulations.continuing import check_tallies, draw_tallies
+from simulations.continue_as_new import check_continue_as_new, draw_continue_as_new
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
 from simulations.workflows import app
@@ -26,20 +26,20 @@ _TESTS: Final = "tests/cluster/runs/test_recovery.py"
 
 
 def _only_tallies(scenario: Scenario) -> Scenario:
-    acts = tuple(draw_tallies(Random(f"only tallies {scenario.seed}"), scenario.seconds))
-    return evolve(scenario, app=app, acts=acts, old=(), invariants=(check_tallies,))
+    acts = tuple(draw_continue_as_new(Random(f"only tallies {scenario.seed}"), scenario.seconds))
+    return evolve(scenario, app=app, acts=acts, old=(), invariants=(check_continue_as_new,))
 
 
-TALLIES: Final = Workload(lambda seed: _only_tallies(swarm.draw(seed)))
+CONTINUE_AS_NEW: Final = Workload(lambda seed: _only_tallies(swarm.draw(seed)))
 
 
-@mutant(continuation.continue_run, rule=_MOVES, workload=TALLIES)
+@mutant(continuation.continue_run, rule=_MOVES, workload=CONTINUE_AS_NEW)
 def run_keeps_its_version(original: Original, live: Any, run: Any, command: Any) -> None:
     """The new history gets the arguments for the new version, but the run stays in the old one."""
     original(live, run, evolve(command, version=0))
 
 
-@mutant(RunActors._replace_actor, rule=_MOVES, workload=TALLIES)
+@mutant(RunActors._replace_actor, rule=_MOVES, workload=CONTINUE_AS_NEW)
 def actor_keeps_the_old_code(original: Original, actors: Any, run_id: Any) -> None:
     """A node keeps the actor of a run that has moved, and with it the code of the old version."""
     actors._wake(run_id)

@@ -20,7 +20,7 @@ from flowactor.simulation.scenario import Scenario
 from flowactor.workflow.engine.retries.call_matching import Matching
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.steps.calls import SagaMarks
-from simulations import forked, swarm
+from simulations import forks, swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
 from simulations.scenarios import (
@@ -30,41 +30,41 @@ from simulations.scenarios import (
     two_retries_at_once,
 )
 
-_APP: Final = fa.App(forked.WORKFLOWS, schedules=[forked.SCHEDULE])
+_APP: Final = fa.App(forks.WORKFLOWS, schedules=[forks.SCHEDULE])
 
 
 def _only_forked(seed: int) -> Scenario:
-    return forked.with_forked(evolve(swarm.draw(seed), app=_APP, acts=(), old=(), invariants=()))
+    return forks.with_forks(evolve(swarm.draw(seed), app=_APP, acts=(), old=(), invariants=()))
 
 
-FORKED: Final = Workload(_only_forked)
+FORKS: Final = Workload(_only_forked)
 
 
-@mutant(Compensations.restart, rule="fork_repeats_what_follows", workload=FORKED)
+@mutant(Compensations.restart, rule="fork_repeats_what_follows", workload=FORKS)
 def fork_keeps_compensated_steps(original: Original, sagas: Any, kept: int, failed: int) -> None:
     """The fork of a saga starts at the failed step, although the earlier ones were compensated."""
 
 
-@mutant(Lineage.rerun_for, rule="fork_repeats_what_follows", workload=FORKED)
+@mutant(Lineage.rerun_for, rule="fork_repeats_what_follows", workload=FORKS)
 def fork_keeps_later_child(original: Original, lineage: Any, run_id: str, child: str) -> None:
     """A fork takes the outcome of a named child that lies after its fork point."""
 
 
-@mutant(Lineage.set_rerun, rule="fork_repeats_what_follows", workload=FORKED)
+@mutant(Lineage.set_rerun, rule="fork_repeats_what_follows", workload=FORKS)
 def rerun_stops_at_the_child(original: Original, lineage: Lineage, run_id: Any, rerun: Any) -> None:
     """A child that runs again cannot start its own named child again."""
     if lineage.origin_of(run_id) is not None:
         original(lineage, run_id, rerun)
 
 
-@mutant(Matching.judge, rule="retry_reuses_finished_work", workload=FORKED)
+@mutant(Matching.judge, rule="retry_reuses_finished_work", workload=FORKS)
 def retry_repeats_later_calls(
     original: Original, matching: Any, cursor: Any, new: Any, known: Any
 ) -> None:
     """A retry runs the steps and children again that finished after the failure."""
 
 
-@mutant(Matching._equal_call, rule="result_stays_with_its_call", workload=FORKED)
+@mutant(Matching._equal_call, rule="result_stays_with_its_call", workload=FORKS)
 def equal_calls_match_in_order(original: Original, matching: Any, cursor: Any, known: Any) -> Any:
     """A retry gives the repaired item the result of the next item's equal call."""
     return next(iter(known.equal), None)
@@ -85,7 +85,7 @@ def cause_is_found_by_its_text(original: Original, history: Any, end: Any) -> An
     return original(history, evolve(end, causes=()))
 
 
-@mutant(Scheduler.note_call, rule="retry_repeats_cleanup", workload=FORKED)
+@mutant(Scheduler.note_call, rule="retry_repeats_cleanup", workload=FORKS)
 def retry_skips_the_cleanup(original: Original, scheduler: Any, key: Any) -> None:
     """A retry reuses the step of a ``finally`` block, so what it has created stays."""
 
@@ -104,7 +104,7 @@ def deleted_fork_is_forgotten(original: Original, lineage: Any, fork: Any) -> No
     """A run can be retried a second time once its completed fork has expired."""
 
 
-@mutant(KeyedActors.has_expired, rule="key_names_one_request", workload=FORKED, seeds=60)
+@mutant(KeyedActors.has_expired, rule="key_names_one_request", workload=FORKS, seeds=60)
 def quiet_actor_remembers_ids(
     original: Original, actors: Any, run: Any, update_id: str, now_ns: int
 ) -> bool:
@@ -112,13 +112,13 @@ def quiet_actor_remembers_ids(
     return False
 
 
-@mutant(ForkRun.apply, rule="fork_inherits_its_start", workload=FORKED)
+@mutant(ForkRun.apply, rule="fork_inherits_its_start", workload=FORKS)
 def fork_skips_the_delay(original: Original, fork: ForkRun, state: Any) -> Any:
     """The fork of a delayed run begins at once."""
     return original(evolve(fork, plan=evolve(fork.plan, until_ns=0)), state)
 
 
-@mutant(Lineage.resume_step, rule="fork_keeps_original_keys", workload=FORKED)
+@mutant(Lineage.resume_step, rule="fork_keeps_original_keys", workload=FORKS)
 def fork_forgets_original_keys(
     original: Original, lineage: Any, fork: str, step: Any, first_run: str
 ) -> None:
@@ -134,17 +134,17 @@ def fork_forgets_kept_keys(original: Original, lineage: Any, fork: str, kept: An
     """A retry that was asked to keep its keys pays again under a new key."""
 
 
-@mutant(Updates.inherit, rule="fork_inherits_its_start", workload=FORKED)
+@mutant(Updates.inherit, rule="fork_inherits_its_start", workload=FORKS)
 def fork_forgets_update_ids(original: Original, updates: Any, run_id: str, answer: Any) -> None:
     """A fork applies an update again that its origin received before a continue-as-new."""
 
 
-@mutant(HistoryRows.started, rule="time_starts_once", workload=FORKED)
+@mutant(HistoryRows.started, rule="time_starts_once", workload=FORKS)
 def new_history_loses_its_time(original: Original, history: Any, run_id: str) -> None:
     """A scheduled run has no time after it has continued as new."""
 
 
-@mutant(starts.start_child, rule="one_open_run_per_id", workload=FORKED)
+@mutant(starts.start_child, rule="one_open_run_per_id", workload=FORKS)
 def retry_replaces_completed_child(
     original: Original, state: Any, parent: Any, send: Any, start: Any
 ) -> Any:
@@ -154,7 +154,7 @@ def retry_replaces_completed_child(
     return original(state, parent, send, start)
 
 
-@mutant(starts._is_stranger, rule="fork_repeats_what_follows", workload=FORKED)
+@mutant(starts._is_stranger, rule="fork_repeats_what_follows", workload=FORKS)
 def fork_adopts_an_earlier_run(
     original: Original, state: Any, fork: Any, rerun: Any, other: Any
 ) -> bool:
@@ -162,7 +162,7 @@ def fork_adopts_an_earlier_run(
     return False
 
 
-@mutant(Variables.delete, rule="versions_never_repeat", workload=FORKED)
+@mutant(Variables.delete, rule="versions_never_repeat", workload=FORKS)
 def delete_forgets_the_version(original: Original, variables: Any, name: str, level: int) -> Any:
     """A variable that is deleted and written again starts at version 1."""
     return original(variables, name, LASTING_VERSIONS - 1)

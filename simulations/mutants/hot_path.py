@@ -16,7 +16,7 @@ from flowactor.machine.state import RunState
 from flowactor.raft import Entry
 from flowactor.steps import Outcome
 from simulations import swarm
-from simulations.mutants.calls import CALLS
+from simulations.mutants.interaction import INTERACTION
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
 
@@ -73,7 +73,7 @@ def put_off_until_the_next_commit(original: Original, deferred: DeferredEntries)
     """Entries that were put off wait for later ones, which may never be durable here."""
 
 
-@mutant(DirectAttempt._record, rule="report_recorded_once", workload=CALLS)
+@mutant(DirectAttempt._record, rule="report_recorded_once", workload=INTERACTION)
 async def outcome_overtakes_reports(
     original: Original,
     attempt: DirectAttempt,

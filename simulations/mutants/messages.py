@@ -15,12 +15,12 @@ from flowactor.machine.messages.relations import Relations
 from flowactor.machine.migration import rows as slot_rows
 from flowactor.simulation.scenario import Depth
 from simulations import swarm
-from simulations.families import with_families
+from simulations.child_runs import with_child_runs
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
 from simulations.scenarios import messages_on_the_move, messages_through_power_cuts
 
-ONE_GROUP: Final = Workload(lambda seed: with_families(swarm.draw(seed), Depth.CORE))
+ONE_GROUP: Final = Workload(lambda seed: with_child_runs(swarm.draw(seed), Depth.CORE))
 POWER_CUTS: Final = scripted(messages_through_power_cuts.STORY)
 MOVES: Final = scripted(messages_on_the_move.STORY)
 PROTOCOL: Final = "tests/features/messages/test_protocol.py"

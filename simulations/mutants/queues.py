@@ -17,33 +17,33 @@ from flowactor.machine.rows.history import HistoryRows
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.workflow import Cron, Schedule
 from simulations import swarm
-from simulations.careless import with_careless
-from simulations.continuing import draw_tallies
+from simulations.continue_as_new import draw_continue_as_new
+from simulations.misbehaving_code import with_misbehaving_code
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
-from simulations.queued import with_queued
+from simulations.queues import with_queues
 from simulations.scenarios import children_in_other_groups, schedules_that_end
 
 
 def _with_tallies(scenario: Scenario) -> Scenario:
-    acts = (*scenario.acts, *draw_tallies(Random(scenario.seed), scenario.seconds))
+    acts = (*scenario.acts, *draw_continue_as_new(Random(scenario.seed), scenario.seconds))
     return evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
 
 
 CONTINUING: Final = Workload(lambda seed: _with_tallies(swarm.draw(seed)))
-QUEUED: Final = Workload(lambda seed: with_queued(swarm.draw(seed), Depth.CORE))
-KEYLESS: Final = Workload(lambda seed: with_queued(swarm.draw(seed), Depth.CORE, 1))
-CARELESS: Final = Workload(lambda seed: with_careless(swarm.draw(seed), Depth.CORE))
+QUEUES: Final = Workload(lambda seed: with_queues(swarm.draw(seed), Depth.CORE))
+KEYLESS: Final = Workload(lambda seed: with_queues(swarm.draw(seed), Depth.CORE, 1))
+MISBEHAVING_CODE: Final = Workload(lambda seed: with_misbehaving_code(swarm.draw(seed), Depth.CORE))
 
 
-@mutant(QueuedRuns.left, rule="slot_until_the_end", workload=QUEUED)
+@mutant(QueuedRuns.left, rule="slot_until_the_end", workload=QUEUES)
 def terminated_run_keeps_its_slot(original: Original, queued_runs: QueuedRuns, run: Any) -> None:
     """A queue does not hear of an end from outside."""
     if run.status is not RunStatus.TERMINATED:
         original(queued_runs, run)
 
 
-@mutant(QueueActor._next_of, rule="slot_until_the_end", workload=QUEUED)
+@mutant(QueueActor._next_of, rule="slot_until_the_end", workload=QUEUES)
 def key_has_no_limit(original: Original, queue: QueueActor, key: str, admitted: int) -> Any:
     """The admitted runs of a key do not count."""
     return original(queue, key, 0)
@@ -55,13 +55,13 @@ def batch_is_too_large(original: Original, queue: QueueActor, count: int) -> Any
     return original(queue, count + 1)
 
 
-@mutant(ScheduleActor._ready, rule="slot_until_the_end", workload=QUEUED)
+@mutant(ScheduleActor._ready, rule="slot_until_the_end", workload=QUEUES)
 def buffered_time_does_not_wait(original: Original, schedule: ScheduleActor) -> Any:
     """It starts beside the open run."""
     return schedule.buffer or None
 
 
-@mutant(holds.postpone, rule="slot_until_the_end", workload=QUEUED)
+@mutant(holds.postpone, rule="slot_until_the_end", workload=QUEUES)
 def debounce_keeps_the_first_arguments(
     original: Original, live: Any, run: Any, message: Any, digest: bytes
 ) -> Any:
@@ -71,7 +71,7 @@ def debounce_keeps_the_first_arguments(
     return original(live, run, message, digest)
 
 
-@mutant(holds.postpone, rule="slot_until_the_end", workload=QUEUED)
+@mutant(holds.postpone, rule="slot_until_the_end", workload=QUEUES)
 def queued_debounce_drops_the_arguments(
     original: Original, live: Any, run: Any, message: Any, digest: bytes
 ) -> Any:
@@ -80,7 +80,7 @@ def queued_debounce_drops_the_arguments(
     return bool(hold and hold.is_in_line) or original(live, run, message, digest)
 
 
-@mutant(QueueActor._began, rule="queue_keeps_its_rate", workload=CARELESS)
+@mutant(QueueActor._began, rule="queue_keeps_its_rate", workload=MISBEHAVING_CODE)
 def begun_run_is_forgotten(
     original: Original, queue: QueueActor, run_id: str, key: str, reports: bool
 ) -> None:
@@ -89,7 +89,7 @@ def begun_run_is_forgotten(
     queue.begun.drop(len(queue.begun))
 
 
-@mutant(QueueActor._has_room, rule="queue_keeps_its_rate", workload=CARELESS)
+@mutant(QueueActor._has_room, rule="queue_keeps_its_rate", workload=MISBEHAVING_CODE)
 def admitted_run_does_not_count(original: Original, queue: QueueActor, settings: Any) -> Any:
     """A run counts against the rate only when it has reported its beginning."""
     starting, queue.starting = queue.starting, 0
@@ -98,7 +98,7 @@ def admitted_run_does_not_count(original: Original, queue: QueueActor, settings:
     return has_room
 
 
-@mutant(QueuedRuns._tell, rule="queue_keeps_its_order", workload=QUEUED)
+@mutant(QueuedRuns._tell, rule="queue_keeps_its_order", workload=QUEUES)
 def priority_is_lost(
     original: Original, queued_runs: QueuedRuns, run: Any, queued: Any, message: Any
 ) -> None:
@@ -106,14 +106,14 @@ def priority_is_lost(
     original(queued_runs, run, queued, evolve(message, priority=0))
 
 
-@mutant(QueueActor._next_of, rule="queue_keeps_its_order", workload=QUEUED)
+@mutant(QueueActor._next_of, rule="queue_keeps_its_order", workload=QUEUES)
 def newest_of_a_key_is_first(original: Original, queue: QueueActor, key: str, admitted: int) -> Any:
     """Runs of one key and priority begin in reverse order."""
     first = original(queue, key, admitted)
     return first and max(place for place in queue.lines if place[:2] == first[:2])
 
 
-@mutant(MessageExchange._with_turn, rule="queue_keeps_its_order", workload=QUEUED)
+@mutant(MessageExchange._with_turn, rule="queue_keeps_its_order", workload=QUEUES)
 def children_overtake(
     original: Original, exchange: MessageExchange, lane: Any, number: int, send: Any, start: Any
 ) -> Any:
@@ -121,14 +121,14 @@ def children_overtake(
     return send
 
 
-@mutant(MessageExchange._skip_unused, rule="queue_keeps_its_order", workload=QUEUED)
+@mutant(MessageExchange._skip_unused, rule="queue_keeps_its_order", workload=QUEUES)
 def refused_child_keeps_its_turn(
     original: Original, exchange: MessageExchange, send: Any, turn: Any
 ) -> None:
     """The later children of a run wait forever for one whose start was refused."""
 
 
-@mutant(ScheduleActor._try_to_start, rule="time_starts_once", workload=QUEUED)
+@mutant(ScheduleActor._try_to_start, rule="time_starts_once", workload=QUEUES)
 async def time_returns_in_another_zone(
     original: Original, schedule: ScheduleActor, time: dt.datetime, *, counts: bool = True
 ) -> None:
@@ -138,7 +138,7 @@ async def time_returns_in_another_zone(
         schedule.buffer.append(time.astimezone(dt.timezone(dt.timedelta(hours=1))))
 
 
-@mutant(ScheduleActor._keep, rule="overlap_follows_policy", workload=QUEUED)
+@mutant(ScheduleActor._keep, rule="overlap_follows_policy", workload=QUEUES)
 async def time_is_not_skipped(
     original: Original, schedule: ScheduleActor, time: dt.datetime
 ) -> None:
@@ -149,7 +149,7 @@ async def time_is_not_skipped(
         await original(schedule, time)
 
 
-@mutant(ScheduleActor._keep, rule="overlap_follows_policy", workload=CARELESS)
+@mutant(ScheduleActor._keep, rule="overlap_follows_policy", workload=MISBEHAVING_CODE)
 async def clean_up_is_not_awaited(
     original: Original, schedule: ScheduleActor, time: dt.datetime
 ) -> None:
@@ -160,7 +160,7 @@ async def clean_up_is_not_awaited(
         await schedule._try_to_start(time)
 
 
-@mutant(ScheduleActor._save_due_times, rule="time_starts_once", workload=QUEUED)
+@mutant(ScheduleActor._save_due_times, rule="time_starts_once", workload=QUEUES)
 def change_drops_due_times(original: Original, schedule: ScheduleActor) -> None:
     """A time that waits for its jitter vanishes when the calendar changes."""
 
@@ -175,14 +175,14 @@ def six_fields_ignore_daylight_saving(original: Original, cron: Cron, moment: dt
     return cron.old_schedule_times(moment)
 
 
-@mutant(QueuedRuns.sent, rule="slot_until_the_end", workload=QUEUED)
+@mutant(QueuedRuns.sent, rule="slot_until_the_end", workload=QUEUES)
 def waiting_parent_is_not_reported(
     original: Original, queued_runs: QueuedRuns, run: Any, send: Any, runs: Any
 ) -> None:
     """A queue does not hear that one of its runs waits for a child in it."""
 
 
-@mutant(RetentionIndex._add_queue_row, rule="found_by_attributes", workload=QUEUED)
+@mutant(RetentionIndex._add_queue_row, rule="found_by_attributes", workload=QUEUES)
 def attribute_decides_the_queue(
     original: Original, index: RetentionIndex, run: Any, filing: Any, queue: Any
 ) -> None:
@@ -195,7 +195,7 @@ def latest_input_is_kept(original: Original, rows: HistoryRows, run_id: Any, sta
     original(rows, run_id, evolve(started, position=0))
 
 
-@mutant(flow_context._copied, rule="update_is_merged_once", workload=QUEUED)
+@mutant(flow_context._copied, rule="update_is_merged_once", workload=QUEUES)
 def context_is_copied_partly(original: Original, value: Any) -> Any:
     """The nodes and the rules of a flow share whatever is not a plain container."""
     return flow_context.partly_copied(value)

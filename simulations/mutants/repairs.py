@@ -49,7 +49,7 @@ def _crash_while_dusting(seed: int) -> Scenario:
     )
 
 
-DUSTING: Final = Workload(_crash_while_dusting, Depth.NODE)
+BULK_SIGNALS: Final = Workload(_crash_while_dusting, Depth.NODE)
 
 
 @mutant(advance.apply_advance, rule="held_run_stands_still", workload=REPAIRS)
@@ -125,7 +125,7 @@ def pause_stops_the_delay(original: Original, run: RunState, hold: Any) -> Any:
     return original(run, None if hold and hold.paused else hold)
 
 
-@mutant(RequestSender.send_as_it_is, rule="bulk_acts_once", workload=DUSTING)
+@mutant(RequestSender.send_as_it_is, rule="bulk_acts_once", workload=BULK_SIGNALS)
 def bulk_repeats_its_signals(original: Original, sender: RequestSender, request: Any) -> Any:
     """Each attempt of a step of a bulk operation has a session of its own."""
     return original(sender, evolve(request, session=f"{request.session} {trio.current_time()}"))

@@ -19,14 +19,14 @@ from flowactor.machine.requests.fork import ForkRun
 from flowactor.machine.values import sealed_records
 from flowactor.simulation.scenario import Depth
 from flowactor.simulation.sealing import Sealing
-from simulations.marked import only_marked
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
+from simulations.secrecy import only_secrecy
 
-MARKED: Final = Workload(lambda seed: only_marked(Sealing(compress=True), seed=seed))
-MARKED_NODES: Final = Workload(MARKED.draw, Depth.NODE)
+SECRECY: Final = Workload(lambda seed: only_secrecy(Sealing(compress=True), seed=seed))
+SECRECY_NODES: Final = Workload(SECRECY.draw, Depth.NODE)
 """Only whole nodes have the fast path for variables, and fork through their request handlers."""
-_leak: Final = partial(mutant, rule="values_are_sealed", workload=MARKED, seeds=1)
+_leak: Final = partial(mutant, rule="values_are_sealed", workload=SECRECY, seeds=1)
 
 
 @_leak(RequestContext.seal)
@@ -35,13 +35,13 @@ async def request_is_plain(original: Original, context: RequestContext, body: An
     return body
 
 
-@_leak(RequestContext.seal, workload=MARKED_NODES)
+@_leak(RequestContext.seal, workload=SECRECY_NODES)
 async def fork_is_plain(original: Original, context: RequestContext, body: Any) -> Any:
     """The history that a fork keeps is decrypted for the client, and not encrypted again."""
     return body if isinstance(body, ForkRun) else await original(context, body)
 
 
-@_leak(direct.sealed_change, workload=MARKED_NODES)
+@_leak(direct.sealed_change, workload=SECRECY_NODES)
 def direct_write_is_plain(original: Original, context: RequestContext, body: Any) -> Any:
     """The fast path for variables does not encrypt."""
     return body

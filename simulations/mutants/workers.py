@@ -16,16 +16,16 @@ from flowactor.worker.bodies import WorkerBody
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
-from simulations.remote import PREFIX, check_films, studio, with_films
+from simulations.workers import PREFIX, check_workers, studio, with_workers
 
 
 def _only_films(scenario: Scenario, depth: Depth) -> Scenario:
-    return with_films(evolve(scenario, acts=(), invariants=()), depth)
+    return with_workers(evolve(scenario, acts=(), invariants=()), depth)
 
 
 def _one_film(seed: int, frames: int = 3, **settings: Any) -> Scenario:
     start = Start(0.5, "Film", f"{PREFIX}0-{frames}", (frames,))
-    return Scenario(app=studio, seed=seed, acts=(start,), invariants=(check_films,), **settings)
+    return Scenario(app=studio, seed=seed, acts=(start,), invariants=(check_workers,), **settings)
 
 
 def _owner_crashes(seed: int) -> Scenario:
@@ -38,14 +38,14 @@ def _workers_are_cut_off(seed: int) -> Scenario:
     return _one_film(seed, 20, nodes=1, faults=faults, worker_lease_seconds=1.0)
 
 
-FILMS: Final = Workload(lambda seed: _only_films(swarm.draw(seed), Depth.CORE))
-MOVING_FILMS: Final = Workload(
+WORKERS: Final = Workload(lambda seed: _only_films(swarm.draw(seed), Depth.CORE))
+MOVING_WORKERS: Final = Workload(
     lambda seed: _only_films(Scenario(app=studio, seed=seed, seconds=6.0), Depth.NODE), Depth.NODE
 )
-CROWDED: Final = Workload(lambda seed: _one_film(seed, nodes=1, seconds=1.0, worker_slots=1))
+BUSY_WORKER: Final = Workload(lambda seed: _one_film(seed, nodes=1, seconds=1.0, worker_slots=1))
 
 
-@mutant(bodies.is_adoptable, rule="adopts_only_whole_bodies", workload=FILMS)
+@mutant(bodies.is_adoptable, rule="adopts_only_whole_bodies", workload=WORKERS)
 def worker_adopts_a_cancelled_body(original: Original, body: WorkerBody) -> bool:
     """The next attempt takes over a body that has timed out and is still cleaning up."""
     return not (body.has_failed or body.has_streamed)
@@ -71,7 +71,7 @@ def unclaimed_body_runs_forever(original: Original, claimant: Any, lease: float)
     return math.inf
 
 
-@mutant(bodies.Bodies.begin, rule="worker_keeps_its_slots", workload=CROWDED)
+@mutant(bodies.Bodies.begin, rule="worker_keeps_its_slots", workload=BUSY_WORKER)
 def worker_assigns_busy_slots(
     original: Original, all_bodies: Any, claimant: Any, begin: Any, taken: TakenSlots | None
 ) -> None:
@@ -81,7 +81,7 @@ def worker_assigns_busy_slots(
     original(all_bodies, claimant, begin, taken)
 
 
-@mutant(Offers.refill, rule="idle_worker_gets_work", workload=CROWDED, without=(Offers.widen,))
+@mutant(Offers.refill, rule="idle_worker_gets_work", workload=BUSY_WORKER, without=(Offers.widen,))
 def waiting_steps_are_not_offered_again(
     original: Original, offers: Any, taker: Any, now: float
 ) -> None:

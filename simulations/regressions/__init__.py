@@ -27,7 +27,7 @@ from flowactor.simulation.outcome import Failure, Outcome
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Act, CompareAndSet, Depth, Read, Scenario, Write
 from flowactor.simulation.strike import Strike
-from simulations.queued import app_path
+from simulations.queues import app_path
 from simulations.workflows import app
 
 __all__ = [

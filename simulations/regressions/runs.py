@@ -6,7 +6,7 @@ from flowactor.simulation.faults import Block, ClockJump, Crash, DiskSlow, Pause
 from flowactor.simulation.scenario import Cancel, Read, Scenario, Signal, Start, Write
 from flowactor.simulation.strike import Strike
 from flowactor.simulation.world import current_world
-from simulations.forked import check_forked
+from simulations.forks import check_forks
 from simulations.regressions import Regression, variable_acts
 from simulations.workflows import app
 from simulations.workloads import check_bookings
@@ -112,7 +112,7 @@ LEADER_CLOCK_BEHIND_ITS_LOG = Regression(
         changes=(Reshape(voters=(2, 3), at=2.399, until=2.575),),
         seconds=5.0,
         healing_seconds=90.0,
-        invariants=(check_forked,),
+        invariants=(check_forks,),
     ),
     strike=Strike(kind="owner-crash", point=1, seconds=3.533),
 )

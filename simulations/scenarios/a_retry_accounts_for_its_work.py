@@ -8,7 +8,7 @@ declared so, and does not complete without a finished call until an operator acc
 import flowactor as fa
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Fork, Resume, Scenario, Start
-from simulations.forked import RIGHT, SoldOut
+from simulations.forks import RIGHT, SoldOut
 from simulations.scenario_test import ScenarioTest
 from simulations.scenarios.a_saga_is_retried import check_retry
 

@@ -8,7 +8,7 @@ Protects: each decision applies to the call that it names, also after the run ha
 import flowactor as fa
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Fork, Scenario, Start
-from simulations.forked import BoxOffice, decisions
+from simulations.forks import BoxOffice, decisions
 from simulations.scenario_test import ScenarioTest
 from simulations.scenarios.a_saga_is_retried import check_retry
 

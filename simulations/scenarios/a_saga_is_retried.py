@@ -10,7 +10,7 @@ from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Fork, Scenario, Start
 from flowactor.simulation.world import World
-from simulations.forked import RIGHT, return_deposit, take_deposit, take_seat
+from simulations.forks import RIGHT, return_deposit, take_deposit, take_seat
 from simulations.scenario_test import ScenarioTest
 
 

@@ -11,7 +11,7 @@ from flowactor.simulation.changes import Join
 from flowactor.simulation.faults import Crash, Disaster, SlowLink
 from flowactor.simulation.orders import Found, Shift, Tune
 from flowactor.simulation.scenario import Scenario
-from simulations.disasters import APP, BEGIN, TALKERS
+from simulations.restores import APP, BEGIN, TALKERS
 from simulations.scenario_test import ScenarioTest
 
 STORY = ScenarioTest(

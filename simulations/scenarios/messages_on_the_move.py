@@ -9,7 +9,7 @@ Protects: outboxes, lanes and the tables of children move with their slots.
 from flowactor.simulation.faults import Crash, DiskFull, DiskSlow
 from flowactor.simulation.orders import Found, Shift, Tune
 from flowactor.simulation.scenario import Scenario
-from simulations.families import check_families, each_family
+from simulations.child_runs import check_child_runs, each_family
 from simulations.scenario_test import ScenarioTest
 from simulations.workflows import app
 
@@ -28,7 +28,7 @@ STORY = ScenarioTest(
             Crash(1, 7.5, 8.0),
         ),
         seconds=8.0,
-        invariants=(check_families,),
+        invariants=(check_child_runs,),
         sockets=False,
     ),
     coverage=("message moved with its sender",),

@@ -7,7 +7,7 @@ Protects: each message is handled once and in order; children end by their polic
 
 from flowactor.simulation.faults import DiskSlow, PowerCut
 from flowactor.simulation.scenario import Scenario
-from simulations.families import check_families, each_family
+from simulations.child_runs import check_child_runs, each_family
 from simulations.scenario_test import ScenarioTest
 from simulations.workflows import app
 
@@ -23,7 +23,7 @@ STORY = ScenarioTest(
         ),
         seconds=10.0,
         direct_messages=0,
-        invariants=(check_families,),
+        invariants=(check_child_runs,),
         sockets=False,
     ),
     coverage=("message waited in an outbox",),

@@ -13,7 +13,7 @@ from flowactor.simulation.faults import Crash
 from flowactor.simulation.orders import Found, Shift, Tune
 from flowactor.simulation.scenario import Fork, Scenario, Start
 from flowactor.simulation.world import World
-from simulations import forked
+from simulations import forks
 from simulations.scenario_test import ScenarioTest
 
 RUNS = tuple(f"ledger{number}" for number in range(4))
@@ -23,13 +23,13 @@ FORKS = {name: (f"{name}/left", f"{name}/right") for name in RUNS}
 def check_one_fork(world: World) -> None:
     """Exactly one retry of each run has finished its work."""
     for name, ids in FORKS.items():
-        if (count := sum(world.results.get(each) == forked.RIGHT for each in ids)) != 1:
+        if (count := sum(world.results.get(each) == forks.RIGHT for each in ids)) != 1:
             raise CheckFailed("results", f"the work of {name} was finished {count} times")
 
 
 STORY = ScenarioTest(
     scenario=Scenario(
-        app=fa.App([forked.Ledger]),
+        app=fa.App([forks.Ledger]),
         nodes=1,
         acts=(
             *(Start(0, "Ledger", name) for name in RUNS),

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from simulations.continuing import Tally, Teller
+from simulations.continue_as_new import Tally, Teller
 from tests.features.actors.shop import Cart, Counter
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from simulations.queued import Door, Guest
+from simulations.queues import Door, Guest
 from tests.features.queues.jobs import Echo, Report
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]

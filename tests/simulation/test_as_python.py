@@ -22,8 +22,8 @@ from flowactor.simulation.outcome import Failure, Outcome
 from flowactor.simulation.scenario import Depth, Scenario, Signal, Start
 from flowactor.simulation.strike import Strike
 from simulations import swarm
-from simulations.careless import with_careless
-from simulations.queued import app_path, with_queued
+from simulations.misbehaving_code import with_misbehaving_code
+from simulations.queues import app_path, with_queues
 
 
 @fa.workflow
@@ -203,7 +203,7 @@ def test_a_script_says_the_time_that_its_timeline_says():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("add", [with_queued, with_careless])
+@pytest.mark.parametrize("add", [with_queues, with_misbehaving_code])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_script_of_the_swarm_has_its_queues(seed, add):
     """They are drawn from the seed, so no module has that app. Seed 0 pauses a node and a run."""

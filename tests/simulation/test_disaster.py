@@ -5,15 +5,15 @@ import pytest
 from flowactor.errors import ConfigurationError
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth
-from simulations.disasters import draw_disaster
 from simulations.mutants import backups
-from simulations.payers import draw_payers
+from simulations.restored_keys import draw_restored_keys
+from simulations.restores import draw_restore
 
 
 def test_disaster_needs_node_depth():
     """At core depth the fault is refused rather than ignored."""
     with pytest.raises(ConfigurationError, match="needs whole nodes"):
-        simulate(draw_disaster(0), Depth.CORE)
+        simulate(draw_restore(0), Depth.CORE)
 
 
 @pytest.mark.long
@@ -29,4 +29,4 @@ def test_inconsistent_cut_is_found():
 @pytest.mark.long
 def test_keys_survive_a_restore():
     """Calls that a restored cluster repeats in another order keep their keys."""
-    assert simulate(draw_payers(0), Depth.NODE).failure is None
+    assert simulate(draw_restored_keys(0), Depth.NODE).failure is None

@@ -12,10 +12,10 @@ from flowactor.simulation.checks.features.secrecy import marker
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.simulation.sealing import Rotation, Sealing
-from simulations.marked import only_marked
 from simulations.mutants import MUTANTS
 from simulations.mutation import judge
-from simulations.queued import app_path
+from simulations.queues import app_path
+from simulations.secrecy import only_secrecy
 
 OVERWRITTEN = {"step heartbeat", "worker heartbeat", "variable value"}
 """These values may be replaced before their rows are written."""
@@ -47,7 +47,7 @@ def test_without_keys_every_kind_of_value_is_found_everywhere():
     """The workload stores each kind of value, and the checker sees each place. So a run with keys
     in which it finds nothing proves something.
     """
-    outcome = simulate(only_marked(Sealing(encrypt=False), backups=True), Depth.NODE)
+    outcome = simulate(only_secrecy(Sealing(encrypt=False), backups=True), Depth.NODE)
     assert outcome.failure is None
     assert found_in(outcome, "the log") == KINDS
     for place in ("a row", "a snapshot", "a backup"):
@@ -57,7 +57,7 @@ def test_without_keys_every_kind_of_value_is_found_everywhere():
 @pytest.mark.long
 def test_compression_hides_no_kind_of_value():
     """At core depth the checker also finds each kind, although the nodes compress the values."""
-    outcome = simulate(only_marked(Sealing(encrypt=False, compress=True)), Depth.CORE)
+    outcome = simulate(only_secrecy(Sealing(encrypt=False, compress=True)), Depth.CORE)
     assert outcome.failure is None
     assert found_in(outcome, "the log") == KINDS
     assert found_in(outcome, "a row") | OVERWRITTEN == KINDS
@@ -69,7 +69,7 @@ def test_with_keys_nothing_is_found_and_nothing_is_lost():
     and the cluster is restored from a backup.
     """
     sealing = Sealing(compress=True, rotations=(Rotation(1.1, late=2, until=2.5), Rotation(2.8)))
-    outcome = simulate(only_marked(sealing, nodes=3, backups=True), Depth.NODE)
+    outcome = simulate(only_secrecy(sealing, nodes=3, backups=True), Depth.NODE)
     assert outcome.failure is None
     assert (outcome.marks["key rotated"], outcome.marks["backup restored"]) == (2, 1)
 
@@ -114,7 +114,7 @@ def test_the_reason_for_parking_has_no_values():
 
 def test_a_script_repeats_the_keys():
     """The script of a failing seed has its rotations."""
-    scenario = only_marked(Sealing(compress=True, rotations=(Rotation(1.5, late=1, until=2),)))
+    scenario = only_secrecy(Sealing(compress=True, rotations=(Rotation(1.5, late=1, until=2),)))
     names = {"__name__": "script"}
     exec(script_of(scenario, app=app_path(scenario), depth=Depth.NODE), names)
     assert names["SCENARIO"] == scenario
@@ -123,6 +123,6 @@ def test_a_script_repeats_the_keys():
 def test_impossible_settings_are_refused():
     """Old nodes cannot encrypt, and there is nothing to rotate without keys."""
     with pytest.raises(ConfigurationError, match="old nodes"):
-        evolve(only_marked(Sealing()), old=(1,))
+        evolve(only_secrecy(Sealing()), old=(1,))
     with pytest.raises(ConfigurationError, match="encrypt=True"):
         Sealing(encrypt=False, rotations=(Rotation(1),))

@@ -1,7 +1,7 @@
 """Workflows with children and messages. Node processes import this module too."""
 
 import flowactor as fa
-from simulations.families import Board, Regret
+from simulations.child_runs import Board, Regret
 from tests.features.messages import long_lived
 
 POLICIES = ("terminate", "abandon", "cancel")

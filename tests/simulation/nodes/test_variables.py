@@ -2,7 +2,7 @@
 
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import CompareAndSet, Depth, Read, Scenario, Write
-from simulations.payers import APP
+from simulations.restored_keys import APP
 
 
 def test_compare_and_set_after_a_delete():

@@ -1,0 +1,110 @@
+"""A workload of at-most-once steps, and of attempts that faults cut off."""
+
+from collections import Counter
+from contextlib import suppress
+from random import Random
+from typing import Final
+
+import trio
+from attrs import evolve
+
+import flowactor as fa
+from flowactor.levels import ONLY_FAILURES_COUNT
+from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, Start
+from flowactor.simulation.world import World, current_world
+from flowactor.workflow import has_level
+from simulations.child_runs import moves_near
+
+PREFIX: Final = "payout/"
+TRANSFERS: Final = 6
+REFUSED: Final = 2
+"""The number of the transfer that the bank refuses."""
+TOO_SLOW: Final = 4
+"""The number of the transfer that exceeds its timeout."""
+REMINDERS: Final = 3
+OLDER: Final = "reminder of an older run"
+"""In a run that started below level 6, attempts that were cut off count, too."""
+
+
+@fa.step(at_most_once=True, start_to_close=1)
+async def transfer(number: int) -> str:
+    """The bank has no idempotency keys, so every start of this body pays."""
+    await current_world().ledger("transfers").record((fa.step_info().workflow_id, number))
+    await trio.sleep(5 if number == TOO_SLOW else 0.3)
+    if number == REFUSED:
+        raise ConnectionError("the bank refuses the transfer")
+    return "paid"
+
+
+@fa.step(retry=fa.RetryPolicy(initial_interval=0.05, maximum_attempts=REMINDERS))
+async def remind_the_bank(kind: str) -> None:
+    """Fails at the end of every attempt that is not cut off."""
+    call = (fa.step_info().workflow_id, kind)
+    await current_world().ledger("calls").record(call, seconds=0.4)
+    raise ConnectionError("the bank does not answer")
+
+
+@fa.workflow
+class Payout:
+    """Returns the outcomes of its transfers, which it makes in pairs."""
+
+    async def run(self) -> list[str]:
+        outcomes: list[str] = []
+        for number in range(0, TRANSFERS, 2):
+            outcomes += await fa.gather(self._pay(number), self._pay(number + 1))
+        with suppress(ConnectionError):
+            await remind_the_bank("reminder" if has_level(ONLY_FAILURES_COUNT) else OLDER)
+        return outcomes
+
+    async def _pay(self, number: int) -> str:
+        try:
+            return await transfer(number)
+        except fa.StepOutcomeUnknown:
+            return "unknown"
+        except ConnectionError:
+            return "refused"
+
+
+WORKFLOWS: Final = (Payout,)
+
+
+def check_at_most_once(world: World) -> None:
+    """No transfer is made twice, a known outcome is true, and only failures use up attempts."""
+    made = Counter(world.ledger("transfers").values)
+    for (name, number), times in made.items():
+        if times > 1:
+            raise CheckFailed("payouts", f"{name} made transfer {number} {times} times")
+    for name, outcomes in world.results.items():
+        if not name.startswith(PREFIX):
+            continue
+        if not isinstance(outcomes, list):
+            raise CheckFailed("payouts", f"{name} ended with {outcomes!r}")
+        for number, outcome in enumerate(outcomes):
+            expected = {REFUSED: "refused", TOO_SLOW: "unknown"}.get(number, "paid")
+            if outcome != "unknown" and (outcome != expected or not made[name, number]):
+                raise CheckFailed("payouts", f"transfer {number} of {name} is not {outcome}")
+        calls = world.ledger("calls").values
+        if (failures := calls.count((name, "reminder"))) < REMINDERS and (name, OLDER) not in calls:
+            raise CheckFailed("payouts", f"{name} gave up after {failures} failures")
+
+
+def with_at_most_once(scenario: Scenario, depth: Depth) -> Scenario:
+    """Add payouts, some of which are paused. At node depth groups split and slots move."""
+    random = Random(f"payouts {scenario.seed}")
+    acts: list[Act] = []
+    for number in range(random.randint(2, 4)):
+        name, begins = f"{PREFIX}{number}", random.uniform(0, scenario.seconds / 2)
+        acts.append(Start(round(begins, 3), "Payout", name))
+        for _ in range(random.choice((0, 3))):
+            at = begins + random.choice((0, 0.3, 0.6)) + random.uniform(0, 0.03)  # steps start
+            until = at + random.choice((0.002, 0.2, 1.5))
+            acts.append(Pause(round(min(at, scenario.seconds), 3), name, 2))
+            acts.append(Resume(round(min(until, scenario.seconds), 3), name, 2))
+    moves = moves_near(random, acts, scenario.seconds) if depth is Depth.NODE else []
+    return evolve(
+        scenario,
+        acts=tuple(sorted((*scenario.acts, *acts), key=lambda act: act.at)),
+        invariants=(*scenario.invariants, check_at_most_once),
+        changes=(*scenario.changes, *moves),
+    )

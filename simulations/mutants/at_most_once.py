@@ -1,0 +1,58 @@
+"""Mutants of at-most-once steps, and of how attempts are counted."""
+
+from random import Random
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.cluster.attempts.at_most_once import StartRecords
+from flowactor.concurrency import Promise
+from flowactor.machine.execution import steps
+from flowactor.machine.state import PendingStep
+from flowactor.simulation.faults import Crash
+from flowactor.simulation.scenario import Depth, Scenario
+from simulations import swarm
+from simulations.at_most_once import with_at_most_once
+from simulations.mutants.mutant import Original, mutant
+from simulations.mutants.workload import Workload
+from simulations.workflows import app
+
+
+def _only_payouts(scenario: Scenario, depth: Depth) -> Scenario:
+    return with_at_most_once(evolve(scenario, app=app, acts=(), old=(), invariants=()), depth)
+
+
+AT_MOST_ONCE: Final = Workload(lambda seed: _only_payouts(swarm.draw(seed), Depth.CORE))
+MOVING_AT_MOST_ONCE: Final = Workload(
+    lambda seed: _only_payouts(Scenario(app=app, nodes=3, seed=seed, seconds=6.0), Depth.NODE),
+    Depth.NODE,
+)
+
+
+def _one_crash(seed: int) -> Scenario:
+    at = round(Random(seed).uniform(2, 5), 3)
+    crash = Crash(1, at, at + 0.5)
+    return _only_payouts(
+        Scenario(app=app, nodes=1, seed=seed, seconds=6.0, faults=(crash,)), Depth.CORE
+    )
+
+
+@mutant(StartRecords.record, rule="at_most_one_start", workload=AT_MOST_ONCE)
+async def body_starts_without_a_record(
+    original: Original, starts: StartRecords, run: Any, step: PendingStep, progress: Any
+) -> None:
+    """The owner starts the body of an at-most-once step without telling the log."""
+    starts._unused[step.command.step] = Promise()
+
+
+@mutant(steps.restart_steps, rule="at_most_one_start", workload=AT_MOST_ONCE)
+def new_owner_forgets_the_start(original: Original, live: Any, run: Any) -> None:
+    """The record that a step has started is dropped when its run gets a new owner."""
+    for key in run.steps:
+        live.progress.drop(run.run_id, key)
+    original(live, run)
+
+
+@mutant(steps._leave_uncounted, rule="only_failures_count", workload=Workload(_one_crash))
+def crash_uses_up_an_attempt(original: Original, step: PendingStep) -> None:
+    """An attempt that a change of the owner cuts off counts towards the limit."""

@@ -1,0 +1,116 @@
+"""Mutants of the limits for keys, and of steps that wait in a queue."""
+
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.library import QueueActor
+from flowactor.machine.execution import holds, steps
+from flowactor.machine.queues.declarations import Declarations
+from flowactor.machine.queues.queued_steps import QueuedSteps, name_in_queue
+from flowactor.simulation.faults import Crash
+from flowactor.simulation.scenario import Depth, Pause, Scenario
+from simulations import swarm
+from simulations.key_limits import with_key_limits
+from simulations.mutants.mutant import Original, mutant
+from simulations.mutants.workload import Workload, scripted
+from simulations.scenarios import a_poison_job_in_a_queue, tasks_in_backoff
+
+KEY_LIMITS: Final = Workload(
+    lambda seed: with_key_limits(
+        evolve(swarm.draw(seed), acts=(), old=(), invariants=()), Depth.CORE
+    )
+)
+
+
+@mutant(QueueActor._return_at, rule="key_keeps_its_limits", workload=KEY_LIMITS)
+def token_returns_early(original: Original, queue: QueueActor, due_ns: int, window: Any) -> None:
+    """A run counts against the rate of its key for only half of the window."""
+    original(queue, due_ns - window[1] // 2, window)
+
+
+@mutant(QueueActor._suspend_key, rule="key_keeps_its_limits", workload=KEY_LIMITS)
+def retry_after_holds_no_key(original: Original, queue: QueueActor, key: str, until: int) -> None:
+    """The other calls of a tenant continue after a ``RetryAfter``."""
+
+
+@mutant(QueueActor._limits_of, rule="key_keeps_its_limits", workload=KEY_LIMITS)
+def plan_applies_to_all_keys(original: Original, queue: QueueActor, key: str) -> Any:
+    """Every key gets the limits that were set for one of them."""
+    return original(queue, next(iter(queue.own_limits), key))
+
+
+@mutant(steps.send_to_queue, rule="every_attempt_is_admitted", workload=KEY_LIMITS)
+def retry_skips_the_queue(original: Original, live: Any, run: Any, step: Any) -> None:
+    """Only the first attempt of a step waits in its queue."""
+    (steps._start_now if step.last_failure else original)(live, run, step)
+
+
+@mutant(QueuedSteps.drop, rule="every_attempt_is_admitted", workload=KEY_LIMITS)
+def ended_step_keeps_its_slot(original: Original, queued: QueuedSteps, run: Any, step: Any) -> None:
+    """A queue does not hear that a step has completed or was cancelled."""
+    queued._steps.delete(run.run_id, name_in_queue(step))
+
+
+def _restarted_in_a_pause(seed: int) -> Scenario:
+    scenario = with_key_limits(
+        evolve(swarm.draw(seed), acts=(), old=(), invariants=(), changes=()), Depth.CORE
+    )
+    at = next(act.at for act in scenario.acts if isinstance(act, Pause) and "upload" in act.id)
+    crashes = (Crash(node, at + 0.3, at + 0.6) for node in range(1, scenario.nodes + 1))
+    return evolve(scenario, faults=tuple(crashes))
+
+
+@mutant(
+    steps.release_slots, rule="every_attempt_is_admitted", workload=Workload(_restarted_in_a_pause)
+)
+def parked_run_keeps_its_slots(original: Original, live: Any, run: Any) -> None:
+    """The steps of a parked or paused run keep their slots although their node has lost them."""
+
+
+@mutant(
+    steps.return_slot,
+    rule="every_attempt_is_admitted",
+    test="tests/features/queues/test_idle_steps.py::test_an_attempt_that_has_not_begun",
+)
+def paused_attempt_keeps_its_slot(original: Original, live: Any, operation: Any) -> None:
+    """An attempt that cannot begin, because its run is paused, blocks its queue."""
+
+
+POISONED: Final = scripted(a_poison_job_in_a_queue.STORY)
+
+
+@mutant(holds.step_aside, rule="parked_job_frees_its_slot", workload=POISONED)
+def parked_job_blocks_its_queue(original: Original, live: Any, run: Any, queued: Any) -> None:
+    """A parked job keeps its slot until an operator comes."""
+
+
+@mutant(QueueActor._step_aside, rule="parked_job_frees_its_slot", workload=POISONED)
+def parked_job_is_overtaken(original: Original, queue: QueueActor, run_id: str) -> None:
+    """A parked job no longer counts for its key, so the next job of that key begins."""
+    original(queue, run_id)
+    queue._line_up(queue.aside.pop(run_id)[0], -1)
+
+
+RETRIED: Final = scripted(tasks_in_backoff.STORY)
+
+
+@mutant(holds.step_aside_for_backoff, rule="backoff_frees_the_slot", workload=RETRIED)
+def backoff_blocks_the_queue(original: Original, live: Any, run: Any) -> None:
+    """A task keeps its slot while it waits for a retry."""
+
+
+@mutant(holds.end_backoff, rule="backoff_frees_the_slot", workload=RETRIED)
+def task_is_retried_without_a_slot(original: Original, live: Any, run: Any, key: Any) -> None:
+    """The next attempt of a task is due although its queue has not admitted it."""
+    steps.retry(live, run, key)
+
+
+@mutant(
+    Declarations._is_revised,
+    rule="schedule_follows_deploys",
+    test="tests/features/queues/test_task_deploys.py::test_a_schedule_follows_rolling_deploys",
+)
+def edited_schedule_is_ignored(original: Original, declarations: Any, known: Any, new: Any) -> bool:
+    """A periodic task keeps its old times until the release is increased."""
+    return False
