@@ -29,7 +29,7 @@ from flowactor.steps.stopping import CUT_OFF_CHECK
 from flowactor.workflow.definition import as_job, definition_of
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.errors.failures import encode_failure
-from flowactor.workflow.engine.readings import MISSING_CODE, park
+from flowactor.workflow.engine.readings import park
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.starting.calls import Call, adapt_calls
 from flowactor.workflow.steps.calls import current_step, step_info
@@ -178,7 +178,7 @@ def require_code(find: Callable[[], T]) -> T | None:
     except LookupError as error:
         # ``recorded`` is None unless the run is being replayed.
         if scheduler.recorded is None or scheduler.level >= TASKS:
-            park(scheduler, f"{MISSING_CODE}: {error}")
+            park(scheduler, str(error), lacks_code=True)
         return None
 
 

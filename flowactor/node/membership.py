@@ -42,7 +42,15 @@ from flowactor.protocol.peer_messages import Marked
 from flowactor.protocol.views import ClusterView
 from flowactor.storage import OUTDATED, DirectoryVersion, remember
 from flowactor.transport.addresses import shifted
-from flowactor.transport.hello import OLD_COPY, PEER, Hello, facts_of, level_of, with_facts
+from flowactor.transport.hello import (
+    OLD_COPY,
+    PEER,
+    Hello,
+    facts_of,
+    level_of,
+    taken_out,
+    with_facts,
+)
 
 
 class Membership:
@@ -285,7 +293,7 @@ class Membership:
         if self.leaving is not None and self.gone is NodeState.LEFT:
             self.leaving.cancel()
             return
-        self._failure.fail(Refused(f"node {node} was taken out of the cluster: it is {how}"))
+        self._failure.fail(Refused(taken_out(node, how)))
 
     # -- the data directory -----------------------------------------------------------------------
 

@@ -23,8 +23,7 @@ from flowactor.client.connection.request_sender import expect
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.codec import records
 from flowactor.codec.changes.classes import (
-    ADVICE,
-    KEEP_OLD_CODE,
+    Doubt,
     collecting_doubts,
     with_alias_advice,
 )
@@ -213,10 +212,9 @@ async def check_deployment(
     variables = VariableFindings() if types else await check_variables(client)
     unreadable = _unreadable_schedules(app, schedules, notes)
     unreadable |= {f"variable {name}": text for name, text in variables.unreadable.items()}
-    # A doubt is a stored value that decodes, but may have changed its meaning. Those whose message
-    # has one of these two remedies make the deployment unsafe. The others are warnings.
-    suspected = [f"{where}: {text}" for text, where in (variables.doubts | notes.doubts).items()]
-    losses = tuple(text for text in suspected if ADVICE in text or KEEP_OLD_CODE in text)
+    doubts = variables.doubts | notes.doubts
+    suspected = {f"{where}: {doubt.text}": doubt for doubt, where in doubts.items()}
+    losses = tuple(text for text, doubt in suspected.items() if doubt.is_unsafe)
     unstable, warnings = notes.judged()
     return DeploymentReport(
         checked=checked,
@@ -237,7 +235,7 @@ class _Notes:
     """The findings that do not make a value unreadable, each with the first place that has it.
 
     Attributes:
-        doubts: messages about values that decode, but may have changed their meaning.
+        doubts: values that decode, but may have changed their meaning.
         replayed: the new (class, field) pairs that the stored values of runs lack. Each replay
             fills in their defaults again.
         filled: the fields that actors and schedules lack. They are filled in until they are
@@ -246,7 +244,7 @@ class _Notes:
         unnamed: by function, the warning about arguments that were stored without their names.
     """
 
-    doubts: dict[str, str] = field(factory=dict)
+    doubts: dict[Doubt, str] = field(factory=dict)
     replayed: dict[tuple[type, str], str] = field(factory=dict)
     filled: dict[tuple[type, str], str] = field(factory=dict)
     losses: dict[str, str] = field(factory=dict)
@@ -259,7 +257,7 @@ class _Notes:
             yield found
         # This is an alias, so ``|=`` below changes the attribute.
         filled = self.replayed if is_replayed else self.filled
-        self.doubts |= {text: where for text in doubts if text not in self.doubts}
+        self.doubts |= {doubt: where for doubt in doubts if doubt not in self.doubts}
         filled |= {each: where for each in found.filled if each not in filled}
         for arguments, names in found.unnamed.items():
             self.unnamed.setdefault(

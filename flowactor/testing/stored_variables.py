@@ -11,7 +11,7 @@ from attrs import define, field
 
 from flowactor.client import Client
 from flowactor.client.connection.request_sender import expect
-from flowactor.codec.changes.classes import ADVICE, collecting_doubts
+from flowactor.codec.changes.classes import Doubt, collecting_doubts, needs_declaration
 from flowactor.codec.changes.descriptions import StoredTypes, stored_types
 from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.changes.envelope import split_description
@@ -37,7 +37,7 @@ class VariableFindings:
     """
 
     unreadable: dict[str, str] = field(factory=dict)
-    doubts: dict[str, str] = field(factory=dict)
+    doubts: dict[Doubt, str] = field(factory=dict)
     warnings: dict[str, None] = field(factory=dict)
 
 
@@ -82,9 +82,9 @@ def _check(name: str, data: bytes, found: VariableFindings) -> None:
             # With ``keeps_type``, a value gets its stored class even where the hint is ``Any``.
             payloads.decode_payload(data, hint, "value", keeps_type=True)
         except InvalidInput as error:
-            # The error is certain if it reports an ambiguous change (such messages contain
-            # ``ADVICE``), or if all of the value's classes were found.
-            if ADVICE in str(error) or (tail and not unknown):
+            # The error is certain if it reports an ambiguous change, or if all of the value's
+            # classes were found.
+            if needs_declaration(error) or (tail and not unknown):
                 found.unreadable[name] = str(error)
             else:
                 what = escaped(f"of the class {unknown[0]}" if unknown else f"such as {name!r}")
@@ -95,8 +95,8 @@ def _check(name: str, data: bytes, found: VariableFindings) -> None:
         f"update() of a variable would be refused if it returned a copy: {kept.loss}": None
         for kept in differences.kept.by_class.values()
     }
-    for text in doubts:
-        found.doubts.setdefault(text, f"variable {name}")
+    for doubt in doubts:
+        found.doubts.setdefault(doubt, f"variable {name}")
 
 
 def _hint_for(stored: Any, types: StoredTypes) -> Any:

@@ -258,6 +258,12 @@ async def _exchange(
     return theirs
 
 
+def taken_out(node: int, state: str) -> str:
+    """The message for a node that is no longer a member. ``state`` is its final ``NodeState``."""
+    how = "it has left" if state == "left" else f"it is {state}"
+    return f"node {node} was taken out of the cluster: {how}"
+
+
 def outdated_hello(node: int, known_version: str) -> str:
     """The reason to refuse a hello whose disk mark is not the latest. It accuses nobody: the hello
     may have been delayed, and only its sender can tell.
@@ -311,7 +317,7 @@ def _judge(data: bytes, mine: Hello, accept: Accept, gone: Gone) -> tuple[Hello 
         raise MalformedDataError("the hello has fields of the wrong types")
     difference = _find_difference(mine, theirs)
     if difference is None and (state := gone(theirs)):
-        text = f"node {theirs.node} was taken out of the cluster: it is {state}"
+        text = taken_out(theirs.node, state)
         if state.startswith(OLD_COPY):
             text = outdated_hello(theirs.node, state.removeprefix(OLD_COPY))
         return theirs, HelloReply(text, gone=state)

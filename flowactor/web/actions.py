@@ -158,6 +158,7 @@ async def _fork(handle: WorkflowHandle[Any], form: Form) -> bool:
     before = form.get("before", "").strip() or None
     repair = form.get("repair", "").strip() or None
     fork = await with_matching(
+        handle,
         matching_in(form),
         lambda how: handle.fork(before, matching=how, repair=repair, keys=keys_in(form)),
     )

@@ -12,6 +12,7 @@ from attrs import define, frozen
 
 from flowactor.client import WorkflowHandle
 from flowactor.errors import FlowactorError, NotFound
+from flowactor.protocol.refusal_kinds import is_unknown_query
 from flowactor.protocol.run_views import RunView
 from flowactor.web.groups import Group, grouped
 from flowactor.web.visit import Site
@@ -65,8 +66,7 @@ async def graph_of(site: Site, handle: WorkflowHandle[Any], run: RunView) -> Gra
     try:
         nodes = await handle.query_json("progress", "[]")
     except NotFound as error:
-        # Only the message tells a missing query from a missing run, which must not be cached.
-        if "has no query" in str(error):
+        if is_unknown_query(error):  # a missing run says nothing about its type
             site.without_graph.add(key)
         return None
     except FlowactorError:  # its code cannot run at present, which the page says elsewhere

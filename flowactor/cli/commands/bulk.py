@@ -226,6 +226,7 @@ async def fork(
         return await act_on_all(client, output, "fork", where, yes, matching=matching, **given)
     run = client.get_handle(workflow_id, run_id)
     new = await with_matching(
+        run,
         matching,
         lambda how: run.fork(
             before, id=new_id, version=version, matching=how, repair=repair, keys=keys

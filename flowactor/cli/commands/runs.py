@@ -29,6 +29,7 @@ from flowactor.errors import InvalidInput, NotFound
 from flowactor.identity import ACTOR_VERSION, actor_of
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import DeleteRun, RunControl
+from flowactor.protocol.refusal_kinds import is_unknown_query
 from flowactor.protocol.requests import Ended, SignalJson
 from flowactor.workflow import Retention
 from flowactor.workflow.names import checked_signal_id
@@ -401,7 +402,7 @@ async def graph_of(handle: WorkflowHandle[object]) -> list[dict[str, Any]]:
     try:
         nodes: list[dict[str, Any]] = await handle.query_json("progress", "[]")
     except NotFound as error:
-        if "has no query" not in str(error):
+        if not is_unknown_query(error):
             raise
         raise NotFound(f"{handle.id} is not the run of a graph: {error}") from None
     return nodes

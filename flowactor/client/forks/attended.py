@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from attrs import frozen
 
 from flowactor.client.bulk import BulkOperation
+from flowactor.client.connection.request_sender import expect
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.finished_work import RunWork
 from flowactor.client.forks.keys import UnfinishedSteps
@@ -25,18 +26,25 @@ from flowactor.client.forks.planning import (
     unexplained_failures,
     with_cause,
 )
+from flowactor.client.handle import WorkflowHandle
 from flowactor.client.selection import Selection
 from flowactor.errors import Refused
 from flowactor.identity import StepKey
 from flowactor.levels import ACCOUNTED_RETRIES
 from flowactor.machine.events import CallRole, EarlierCall
+from flowactor.protocol.requests import DescribeCluster
+from flowactor.protocol.views import ClusterView
 
 T = TypeVar("T")
 
 
-async def with_matching(matching: Matching | None, retry: Callable[[Matching], Awaitable[T]]) -> T:
-    """Start a retry. Unless a ``matching`` was chosen, it is strict, because somebody is there to
-    answer its questions.
+async def with_matching(
+    target: WorkflowHandle[Any] | Selection,
+    matching: Matching | None,
+    retry: Callable[[Matching], Awaitable[T]],
+) -> T:
+    """Start a retry of ``target``. Unless a ``matching`` was chosen, it is strict, because somebody
+    is there to answer its questions.
 
     A cluster that has not finished its upgrade cannot ask. It gets an ordinary retry instead.
     """
@@ -44,8 +52,9 @@ async def with_matching(matching: Matching | None, retry: Callable[[Matching], A
         return await retry(matching)
     try:
         return await retry("strict")
-    except Refused as refusal:
-        if f"needs level {ACCOUNTED_RETRIES}" not in str(refusal):
+    except Refused:
+        answer = await target._sender.read(DescribeCluster())  # noqa: SLF001  # hidden only from users
+        if expect(answer, ClusterView).level >= ACCOUNTED_RETRIES:
             raise
     return await retry("checked")
 
@@ -55,6 +64,7 @@ async def begin_forks(
 ) -> BulkOperation:
     """Like ``with_matching``, for a bulk operation. ``given`` is for ``Selection.begin``."""
     return await with_matching(
+        selection,
         matching,
         lambda how: selection.begin("fork", option="" if how == "checked" else how, **given),
     )

@@ -275,7 +275,8 @@ def _with_own_run_id(body: Any) -> Any:
 
 def _actor_type(workflow_id: str, missing: Answer) -> str:
     """Return the type of keyed actors for which an unused id is reserved, or "" if any run may take
-    it. ``missing`` is the ``NotFound`` answer for the id. Its wording tells the two cases apart.
+    it. ``missing`` is the ``NotFound`` answer for the id. It may come from an older node, so only
+    its wording tells the two cases apart.
     """
     name, key = actor_of(workflow_id)
     assert isinstance(missing, Rejected)

@@ -114,7 +114,7 @@ def without_values(problem: object) -> str:
             Mismatch(mismatch.index, *sides, mismatch.python, mismatch.finding.without_values())
         )
     summary = f"the code does not match what is stored ({type(problem).__name__})"
-    if str(problem).startswith(MISSING_CODE):
+    if isinstance(problem, UnreadableValue) and problem.lacks_code:
         summary = MISSING_CODE
     return (
         f"{summary}. The details may contain values, so they are only in the log of the node that"
@@ -189,7 +189,7 @@ class HostedRun:
             self._diverged = str(doubt)
             return Diverged(str(doubt), doubt.without_values)
         except UnreadableValue as error:
-            verb = "call" if str(error).startswith(MISSING_CODE) else "read"
+            verb = "call" if error.lacks_code else "read"
             return self._diverge(
                 error, f".\nDeploy code that can {verb} it, and the run continues."
             )

@@ -26,6 +26,7 @@ from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.fields import field_names
 from flowactor.codec.payloads.types import (
     BUILTIN,
+    TypeMismatch,
     argument,
     bare,
     find_imported,
@@ -33,12 +34,10 @@ from flowactor.codec.payloads.types import (
     is_union,
     members_of,
 )
-from flowactor.errors import ConfigurationError
+from flowactor.errors import ConfigurationError, InvalidInput
 
 C = TypeVar("C", bound=Callable[..., Any])
 
-ADVICE: Final = "@fa.changed("
-"""Every message about an ambiguous change contains this."""
 KEEP_OLD_CODE: Final = "Keep the earlier declaration for as long as such values are stored"
 """The advice for a change that would alter a stored value, and that cannot be declared."""
 
@@ -188,6 +187,21 @@ def _aliases(info: Any) -> set[str]:
     return {path[0] for path in paths if len(path) == 1 and isinstance(path[0], str)}
 
 
+class UndeclaredChange(TypeMismatch):
+    """A class or a function has changed in a way that needs ``@fa.changed``."""
+
+
+def needs_declaration(error: BaseException | None) -> bool:
+    """Whether an ``InvalidInput`` reports an ``UndeclaredChange``.
+
+    Histories record the class and the attributes of that error, so it cannot carry the answer
+    itself. The mismatch that it was raised for does.
+    """
+    while isinstance(error, InvalidInput):
+        error = error.__context__
+    return isinstance(error, UndeclaredChange)
+
+
 def with_alias_advice(problem: str) -> str:
     """Add the fix to the message about a stored class that is gone. The decoder's own error cannot
     include it, because histories have recorded that message.
@@ -317,15 +331,25 @@ def with_current_names(value: Any, hint: Any) -> Any:
 # -- values without a description -----------------------------------------------------------------
 
 
-def doubt(text: str) -> None:
+@frozen
+class Doubt:
+    """A stored value that decodes, but may have changed its meaning. See ``doubt``."""
+
+    text: str
+    is_unsafe: bool
+
+
+def doubt(text: str, *, is_unsafe: bool = False) -> None:
     """Report a change that may be ambiguous, in a value that was stored without a description.
     A description lists the fields that a value's classes had when it was written. Without one, the
     value is read as it always was, so that working programs are not parked.
+
+    ``flowactor check`` fails for a doubt that ``is_unsafe``, and only warns about the others.
     """
     if CALL.doubts is None:
         _warn_once(text)
-    elif text not in CALL.doubts:
-        CALL.doubts.append(text)
+    elif Doubt(text, is_unsafe) not in CALL.doubts:
+        CALL.doubts.append(Doubt(text, is_unsafe))
 
 
 @functools.lru_cache(256)
@@ -334,9 +358,9 @@ def _warn_once(text: str) -> None:
 
 
 @contextmanager
-def collecting_doubts() -> Iterator[list[str]]:
+def collecting_doubts() -> Iterator[list[Doubt]]:
     """Inside the block, ``doubt`` adds to the list instead of logging."""
-    found: list[str] = []
+    found: list[Doubt] = []
     before = CALL.doubts
     CALL.doubts = found
     try:

@@ -23,8 +23,8 @@ from flowactor.codec.payloads.types import (
     TypeMismatch,
     argument,
     bare,
+    has_named_attributes,
     is_any,
-    is_fielded,
     is_mapping,
     is_model,
     is_named_tuple,
@@ -137,7 +137,7 @@ def _field_differences(
 
 
 def _has_fields(cls: Any) -> bool:
-    is_object = is_model(cls) or is_named_tuple(cls) or (is_fielded(cls) and not base_of(cls))
+    is_object = has_named_attributes(cls) and (is_named_tuple(cls) or not base_of(cls))
     return is_object and not has_converter(cls)
 
 

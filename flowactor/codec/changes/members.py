@@ -24,7 +24,7 @@ from typing import Any, Final
 import cbor2
 
 from flowactor.codec.cbor import load_one
-from flowactor.codec.changes.classes import Match, Names, match_names, names_of
+from flowactor.codec.changes.classes import Match, Names, UndeclaredChange, match_names, names_of
 from flowactor.codec.payloads.compact_form import comparable
 from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.encoder import to_wire
@@ -141,7 +141,7 @@ def _successor(cls: Any, token: Token, members: Mapping[str, Token], match: Matc
         if is_explicit is None:
             note = f". Without the source code, {same_value[0]} may have its number from auto()"
     new = next(iter(same_value or match.new), "NEW_NAME")
-    raise TypeMismatch(
+    raise UndeclaredChange(
         f"{cls.__qualname__}.{names[0]} was stored, but the enum no longer has this member{note}."
         f' If it was renamed, decorate the class with @fa.changed(renamed={{"{names[0]}":'
         f' "{new}"}}). Otherwise deploy code that has the member'

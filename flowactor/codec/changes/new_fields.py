@@ -6,16 +6,20 @@ This module removes such names from the list, so that only the values are compar
 """
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 import cbor2
 
 from flowactor.codec.cbor import load_one
 from flowactor.codec.changes.envelope import HEAD, split_description, without_description
-from flowactor.codec.payloads.forms import ARRAYS, DEPTH_MAX, NO_FIRST_FORM, annotated, is_annotated
-
-_MODEL_PARTS: Final = 4
-"""A stored model has its fields, the names of the set fields, extras and private attributes."""
+from flowactor.codec.payloads.forms import (
+    ARRAYS,
+    DEPTH_MAX,
+    MODEL_PARTS,
+    NO_FIRST_FORM,
+    annotated,
+    is_annotated,
+)
 
 
 def with_new_fields_unset(data: bytes, other: bytes) -> bytes:
@@ -53,5 +57,5 @@ def _is_model(plain: Any) -> bool:
     if not is_annotated(plain):
         return False
     _, first, parts = plain.value
-    has_parts = isinstance(parts, ARRAYS) and len(parts) == _MODEL_PARTS
+    has_parts = isinstance(parts, ARRAYS) and len(parts) == MODEL_PARTS
     return first is NO_FIRST_FORM and has_parts and isinstance(parts[0], Mapping)

@@ -18,7 +18,7 @@ import logging
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
-from flowactor.codec.changes.classes import Match, Names, match_names, names_of
+from flowactor.codec.changes.classes import Match, Names, UndeclaredChange, match_names, names_of
 from flowactor.codec.changes.descriptions import stored_types, tail_with_parameters
 from flowactor.codec.changes.envelope import HEAD, split_description
 from flowactor.codec.payloads.types import TypeMismatch
@@ -76,7 +76,7 @@ class Parameters:
         renamed = {**match.renamed, **self._replaced(stored, match)}
         if lost := [name for name in match.gone if name in given and name not in renamed]:
             new = next((name for name in match.new if name not in renamed.values()), "new_name")
-            raise TypeMismatch(
+            raise UndeclaredChange(
                 f"the call was made for the parameters ({', '.join(stored.current)}), but they are"
                 f" ({', '.join(self._current)}) now. If {lost[0]} was renamed, decorate the"
                 f' function with @fa.changed(renamed={{"{lost[0]}": "{new}"}}). To drop the'

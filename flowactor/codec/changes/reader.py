@@ -66,6 +66,7 @@ from flowactor.codec.changes.classes import (
     KEEP_OLD_CODE,
     Match,
     Names,
+    UndeclaredChange,
     doubt,
     match_names,
     moved_field,
@@ -97,6 +98,7 @@ from flowactor.codec.payloads.fields import cattrs_overrides
 from flowactor.codec.payloads.forms import (
     ARRAYS,
     LEFT_OUT_NAME,
+    MODEL_PARTS,
     NO_FIRST_FORM,
     OBJECT_TAG,
     UNDECLARED,
@@ -114,6 +116,7 @@ from flowactor.codec.payloads.types import (
     bare,
     describes,
     first_mismatch,
+    has_named_attributes,
     is_any,
     is_enum,
     is_fielded,
@@ -139,8 +142,6 @@ _ARRAY_CLASSES: Final[dict[str, type]] = {
     "frozenset": frozenset,
     "deque": collections.deque,
 }
-_MODEL_PARTS: Final = 4
-"""The length of ``rest`` that identifies a Pydantic model; see ``_Part._model``."""
 _PART_UNITS: Final = 10
 """The work that each part of a caller's value is charged (see ``payloads.input_work``)."""
 _PATH_CLASS: Final = type(pathlib.Path())
@@ -155,11 +156,13 @@ class Reading:
         problem: the first change that is ambiguous. A union must not get past it by trying another
             member.
         matches: caches the comparison of a stored class (by ``id``) with a current class.
+        kind: the class of error that reports ``problem``.
         lost, gained: by the name of a field, a class that has lost it or gained it.
     """
 
     types: StoredTypes | None
     problem: str = ""
+    kind: type[TypeMismatch] = TypeMismatch
     matches: dict[tuple[int, type], Match] = field(factory=dict)
     lost: dict[str, type] = field(factory=dict)
     gained: dict[str, type] = field(factory=dict)
@@ -175,19 +178,20 @@ class Reading:
                 self.gained[name] = cls
                 # The field may also have moved into an object that is new as a whole.
                 inner = bare(hints_by_field(hint).get(name))
-                if is_fielded(inner) or is_model(inner) or is_named_tuple(inner):
+                if has_named_attributes(inner):
                     self.gained |= dict.fromkeys(hints_by_field(inner), origin_of(inner))
         for name, target in self.gained.items():
             if (source := self.lost.get(name, target)) is not target:
-                self.refuse(moved_field(name, source, target))
+                self.refuse(moved_field(name, source, target), UndeclaredChange)
 
-    def refuse(self, text: str) -> None:
+    def refuse(self, text: str, kind: type[TypeMismatch] = TypeMismatch) -> None:
         """Reject an ambiguous change. For a value without a description, only warn and return."""
         if self.types is None:
-            doubt(text)
-        else:
-            self.problem = self.problem or text
-            raise TypeMismatch(text)
+            doubt(text, is_unsafe=kind is UndeclaredChange)
+            return
+        if not self.problem:
+            self.problem, self.kind = text, kind
+        raise TypeMismatch(text)
 
 
 @define
@@ -207,9 +211,9 @@ def read_changed(stored: Stored, hint: Any, strict: bool) -> Any:
         value = _reader(strict, tuple(CONVERTERS.values())).read(stored, bare(hint))
     except Exception as error:  # runs users' code
         found = first_mismatch(error)
-        raise TypeMismatch(stored.reading.problem or found.text, found.path) from error
+        raise stored.reading.kind(stored.reading.problem or found.text, found.path) from error
     if stored.reading.problem:
-        raise TypeMismatch(stored.reading.problem)
+        raise stored.reading.kind(stored.reading.problem)
     return value
 
 
@@ -305,7 +309,7 @@ class _ChangedReader(Reader):
             validated = self._decoded(part.rewritten(cls), cls)
             with suppress(TypeMismatch):
                 if problem := _conversion(self._decoded(part.as_model(cls), cls), validated):
-                    doubt(problem)
+                    doubt(problem, is_unsafe=True)
             return validated
         # Otherwise the stored fields are used as they are, since a validator might convert twice.
         exact = self._decoded(part.as_model(cls), cls)
@@ -517,7 +521,7 @@ class _Part:
                 f"the value was stored as {name}, which its type hint no longer names and which"
                 " this process cannot find: restore the hint"
             )
-        has_fields = is_fielded(cls) or is_model(cls) or is_enum(cls) or is_named_tuple(cls)
+        has_fields = has_named_attributes(cls) or is_enum(cls)
         if not has_fields or cls is origin_of(hint) or has_converter(cls):
             return hint
         is_class = is_any(hint) or isinstance(origin_of(hint), type)
@@ -549,7 +553,7 @@ class _Part:
         match rest:
             # A model or an object that has all its fields in the annotation.
             case [Mapping(), *_] if body is NO_FIRST_FORM:
-                was_model = len(rest) == _MODEL_PARTS
+                was_model = len(rest) == MODEL_PARTS
                 return self._model(hint, self.name, rest) if was_model else self._object(hint)
         if isinstance(body, Mapping) and (is_fielded(hint) or isinstance(rest, ARRAYS)):
             return self._object(hint)
@@ -629,7 +633,7 @@ class _Part:
         except TypeMismatch as error:
             if not is_number and is_left_to_enum(cls, token):
                 return self.plain
-            self._reading.refuse(error.text)
+            self._reading.refuse(error.text, type(error))
             raise
         except ValueError:  # it never was a member, or only its value tells which one it is
             return self.plain
@@ -731,7 +735,7 @@ class _Part:
             is_gone=lambda name: not stored or name not in stored.names.removed, is_new=bool
         )
         if unknown.is_ambiguous and not is_view:
-            self._reading.refuse(unknown.question(cls.__qualname__))
+            self._reading.refuse(unknown.question(cls.__qualname__), UndeclaredChange)
         elif (unknown.gone or unknown.new) and not is_view:
             self._reading.refuse_moves(hint, unknown)
         if match.gone and not keeps_gone:

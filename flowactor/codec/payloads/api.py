@@ -54,7 +54,7 @@ import cbor2
 
 from flowactor.codec.blob_ids import BLOB_KEY_PREFIX, without_blob_keys
 from flowactor.codec.cbor import ARRAY, count_opening_bytes, head, load_one
-from flowactor.codec.changes.classes import ADVICE, Names
+from flowactor.codec.changes.classes import Names, needs_declaration
 from flowactor.codec.changes.descriptions import (
     StoredTypes,
     description_of,
@@ -566,8 +566,8 @@ def _decode_arguments(
     except InvalidInput as error:
         is_input = parameters is not None and parameters.is_input
         # Park the run until a deploy fixes it, if the arguments have described types, are the run's
-        # input, or need a declaration. Errors that ask for ``@fa.changed`` contain ``ADVICE``.
-        if tail or is_input or ADVICE in str(error):
+        # input, or need a declaration.
+        if tail or is_input or needs_declaration(error):
             raise _unreadable(error, "cbor" if strict else "") from error.__cause__
         raise  # a message with plain values that no longer fit is refused, as if it were new
 

@@ -55,7 +55,7 @@ class _Call(threading.local):
     elements = 0
     work: Any = None
     named: frozenset[Any] = frozenset()
-    doubts: list[str] | None = None
+    doubts: list[Any] | None = None
     differences: Any = None
     kept: Any = None
     in_attributes = False

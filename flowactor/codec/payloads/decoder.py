@@ -86,6 +86,7 @@ from flowactor.codec.payloads.fields import (
 )
 from flowactor.codec.payloads.forms import (
     ARRAYS,
+    MODEL_PARTS,
     NO_FIRST_FORM,
     OBJECT_TAG,
     is_annotated,
@@ -799,7 +800,7 @@ class Reader:
         announce(cls)
         target = hint if origin_of(hint) is cls else cls  # the hint may have type arguments
         if is_model(cls):
-            if first is NO_FIRST_FORM and len(rest) == _MODEL_PARTS:
+            if first is NO_FIRST_FORM and len(rest) == MODEL_PARTS:
                 return model_from_parts(cls, rest, self.decoder_of)
             return self.hook(cls)(first, cls)  # it was a dataclass
         if is_fielded(cls):
@@ -840,7 +841,7 @@ class Reader:
         initialize = False
         if rest is not None:
             others, initialize = rest[:2]
-        if rest is not None and len(rest) == _MODEL_PARTS:
+        if rest is not None and len(rest) == MODEL_PARTS:
             initialize = False  # it was a model
         plain: Any = {} if first is NO_FIRST_FORM else untagged(first, name)
         cls = origin_of(hint)
@@ -934,8 +935,6 @@ def _check_content(base: type, content: Any) -> None:
             check_hashing(item)
 
 
-_MODEL_PARTS: Final = 4
-"""The length of ``rest`` that identifies a Pydantic model."""
 _WITH_ATTRIBUTES: Final = 3
 """The parts of an object that is rebuilt from its attributes, without its constructor. With more
 parts, the constructor runs first. See ``payloads.encoder._all_fields``.

@@ -49,6 +49,11 @@ DEPTH_MAX: Final = 100
 NO_FIRST_FORM: Final = cbor2.undefined
 """In place of the first form of a value that the first release could not store."""
 
+MODEL_PARTS: Final = 4
+"""The length that identifies a stored Pydantic model. It has its fields, the names of the set
+fields, its extra fields and its private attributes.
+"""
+
 UNDECLARED: Final = "typing.Any"
 """Marks a field of a model whose value does not have its declared type. Pydantic does not validate
 defaults, and types such as ``PastDate`` exist only for validation.

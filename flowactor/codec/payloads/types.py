@@ -253,6 +253,11 @@ def is_fielded(hint: Any) -> bool:
     return isinstance(origin, type) and (attrs.has(origin) or dataclasses.is_dataclass(origin))
 
 
+def has_named_attributes(hint: Any) -> bool:
+    """True for a dataclass, an attrs class, a Pydantic model or a named tuple."""
+    return is_fielded(hint) or is_model(hint) or is_named_tuple(hint)
+
+
 def is_model(hint: Any) -> bool:
     """True for a Pydantic model. If Pydantic has not been imported, no class can be a model."""
     base = getattr(sys.modules.get("pydantic"), "BaseModel", None)

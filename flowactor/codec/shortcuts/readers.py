@@ -36,6 +36,7 @@ from flowactor.codec.payloads.decoder import decoder_of
 from flowactor.codec.payloads.fields import field_hints, layout_of
 from flowactor.codec.payloads.forms import (
     ARRAYS,
+    MODEL_PARTS,
     NO_FIRST_FORM,
     OBJECT_TAG,
     UNDECLARED,
@@ -76,7 +77,6 @@ from flowactor.codec.shortcuts.common import (
 )
 
 _MAPS: Final = (dict, FrozenMap)
-_MODEL_PARTS: Final = 4
 _OTHER: Final = "return other(plain)"
 """The statement with which generated code falls back to the reference decoder."""
 
@@ -103,7 +103,7 @@ def _model_name(plain: Any) -> Any:
         return label[0] if type(label) in ARRAYS else label
     if is_annotated(plain):
         name, first, rest = plain.value
-        if first is NO_FIRST_FORM and type(rest) is tuple and len(rest) == _MODEL_PARTS:
+        if first is NO_FIRST_FORM and type(rest) is tuple and len(rest) == MODEL_PARTS:
             return name
     return None
 

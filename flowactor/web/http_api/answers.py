@@ -24,10 +24,10 @@ from flowactor.client.views import runs as views
 from flowactor.codec.json.api import result_to_api_json
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput, NotFound, Refused, UnencodableValue
-from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import RunControl
+from flowactor.protocol.refusal_kinds import is_endless_actor
 from flowactor.protocol.run_views import RunView
 from flowactor.protocol.selection import ListPlace
 from flowactor.web.http_api import parameters
@@ -144,7 +144,7 @@ async def control(kind: type[RunControl], exchange: Exchange) -> Response:
     try:
         changed = await handle.control(kind, **defaults | given)
     except InvalidInput as error:
-        if str(error) == NEVER_ENDS.format(handle.id):  # the request itself is valid
+        if is_endless_actor(error, handle.id):  # the request itself is valid
             raise Refused(str(error)) from None
         raise
     return json_response({"id": handle.id, "changed": changed})

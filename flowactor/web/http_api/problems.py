@@ -10,7 +10,7 @@ from starlette.responses import Response
 from flowactor import errors
 from flowactor.codec.cbor import may_have_long_integer
 from flowactor.codec.json.api import to_api_json, with_finite_numbers
-from flowactor.machine.values.fingerprints import KEY_REUSED
+from flowactor.protocol.refusal_kinds import is_reused_key
 
 PROBLEM_TYPE: Final = "application/problem+json"
 JSON_TYPE: Final = "application/json"
@@ -64,7 +64,7 @@ _STATUSES: Final[Mapping[type, HTTPStatus]] = {
 def problem_of(error: errors.FlowactorError) -> dict[str, Any]:
     """The JSON of an error."""
     status = next(_STATUSES[cls] for cls in type(error).__mro__ if cls in _STATUSES)
-    if isinstance(error, errors.AlreadyExists) and str(error) == KEY_REUSED.message:
+    if is_reused_key(error):
         status = HTTPStatus.UNPROCESSABLE_ENTITY  # as the IETF's draft for Idempotency-Key says
     return {
         "type": type(error).__name__,

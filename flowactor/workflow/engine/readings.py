@@ -33,7 +33,13 @@ from hashlib import blake2b
 from importlib.util import find_spec
 from typing import Any, Final
 
-from flowactor.codec.changes.classes import KEEP_OLD_CODE, Names, doubt, match_names
+from flowactor.codec.changes.classes import (
+    KEEP_OLD_CODE,
+    Names,
+    doubt,
+    match_names,
+    needs_declaration,
+)
 from flowactor.codec.changes.envelope import HEAD
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import CALL
@@ -47,7 +53,7 @@ from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature
 
 MISSING_CODE: Final = "this code cannot call the task"
-"""Begins a problem for ``park`` that is not about a recorded value."""
+"""Begins the reason of a run that is parked with ``lacks_code``."""
 _ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 
 
@@ -77,9 +83,11 @@ def mark(scheduler: Scheduler, reading: MarkReading) -> None:
         scheduler.marks += (reading,)
 
 
-def park(scheduler: Scheduler, problem: str) -> None:
+def park(scheduler: Scheduler, problem: str, *, lacks_code: bool = False) -> None:
     """Discard the current activation, whatever its code does next."""
-    scheduler.unreadable = scheduler.unreadable or problem
+    if not scheduler.unreadable:
+        scheduler.unreadable = problem
+        scheduler.lacks_code = lacks_code
 
 
 # -- outcomes -------------------------------------------------------------------------------------
@@ -106,7 +114,10 @@ def recorded_result(
             park(scheduler, str(error))
         elif scheduler is not None and scheduler.recorded is not None and not scheduler.unreadable:
             # An older run is being replayed. It may have seen the same error, so only report it.
-            doubt(f"{error}. {KEEP_OLD_CODE}" if keeps_type else str(error))
+            doubt(
+                f"{error}. {KEEP_OLD_CODE}" if keeps_type else str(error),
+                is_unsafe=keeps_type or needs_declaration(error),
+            )
         raise
     finally:
         CALL.is_result = False

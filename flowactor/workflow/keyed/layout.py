@@ -103,7 +103,7 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
         if row:
             raise InvalidInput(match.question(cls.__qualname__, "attribute"))
         # Without a layout row, the old names were inferred from the keys, so only report it.
-        doubt(match.question(cls.__qualname__, "attribute"))
+        doubt(match.question(cls.__qualname__, "attribute"), is_unsafe=True)
     stored_names = {name: name for name, _ in keys} | {
         new: old for old, new in match.renamed.items()
     }

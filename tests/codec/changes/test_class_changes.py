@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 
 import flowactor as fa
-from flowactor.codec.changes.classes import collecting_doubts
+from flowactor.codec.changes.classes import collecting_doubts, needs_declaration
 from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.changes.envelope import HEAD, tail_of, without_descriptions
 from flowactor.codec.json.api import result_to_api_json
@@ -175,7 +175,17 @@ def test_an_older_value_opens_as_before_with_a_warning(migrate, caplog):
     assert '{"cents": "euros"}' in caplog.text
     with collecting_doubts() as doubts:
         migrate(WALLET, "Thing(cents=5000)", WALLET.replace("cents", "euros"), level=6)
-    assert len(doubts) == 1
+    assert [doubt.is_unsafe for doubt in doubts] == [True]
+
+
+def test_only_a_real_change_needs_a_declaration(migrate):
+    """A value that merely quotes the advice in its error message does not count."""
+    with pytest.raises(fa.InvalidInput) as renamed:
+        migrate(WALLET, "Thing(cents=5000)", WALLET.replace("cents", "euros"))
+    assert needs_declaration(renamed.value)
+    with pytest.raises(fa.InvalidInput, match=r"@fa\.changed\(") as quoted:
+        payloads.decode_payload(payloads.encode_exact("@fa.changed(", str, "note"), int, "note")
+    assert not needs_declaration(quoted.value)
 
 
 def test_renames_form_chains(migrate):

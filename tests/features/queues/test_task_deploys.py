@@ -132,6 +132,6 @@ async def test_a_schedule_follows_deploys_while_its_slot_moves(tmp_path, autojum
 
 def test_the_reason_in_an_encrypted_cluster_says_that_code_is_missing():
     """It still leaves out the details, which may contain values."""
-    reason = without_values(UnreadableValue(f"{MISSING_CODE}: secret"))
+    reason = without_values(UnreadableValue("secret", lacks_code=True))
     assert reason.startswith(MISSING_CODE)
     assert "secret" not in reason

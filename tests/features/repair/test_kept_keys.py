@@ -189,7 +189,7 @@ async def test_an_older_cluster_refuses_to_keep_keys(tmp_path, autojump_clock, l
         run = await failed(client.start(payments, "single"))
         refusal = rf'keys="new"\) needs level {KEPT_KEYS}'
         with pytest.raises(fa.Refused, match=refusal):
-            await with_matching(None, lambda how: run.fork(matching=how, keys="keep"))
+            await with_matching(run, None, lambda how: run.fork(matching=how, keys="keep"))
         with pytest.raises(fa.Refused, match=refusal):
             await begin_forks(client.select(), None, keys="keep")
         assert await client.select().fork(keys="new") == 1

@@ -166,7 +166,7 @@ async def test_a_strict_retry_needs_its_level(node, autojump_clock, then):
         with pytest.raises(fa.Refused, match='matching="strict" needs level 10'):
             await run.fork(matching="strict")
         if then == "one":
-            await with_matching(None, lambda how: run.fork(matching=how))
+            await with_matching(run, None, lambda how: run.fork(matching=how))
         if then == "bulk":
             await (await begin_forks(client.select(), None)).wait()
         if then != "upgrade":

@@ -53,7 +53,7 @@ def test_an_older_run_replays_as_before_and_its_losses_are_reported():
     with collecting_doubts() as doubts:
         driver.fail_over()
     assert driver.query(old.look) == "InvalidInput"
-    assert [KEEP_OLD_CODE in text for text in doubts] == [True, True]
+    assert [KEEP_OLD_CODE in each.text and each.is_unsafe for each in doubts] == [True, True]
 
 
 def provide_error(monkeypatch, name):
