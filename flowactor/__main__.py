@@ -1,4 +1,4 @@
-"""``python -m flowactor``."""
+"""Runs the command line as ``python -m flowactor``."""
 
 from flowactor.cli import main
 

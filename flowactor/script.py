@@ -11,9 +11,9 @@ call has delivered, and only that run is replaced by a new one. Another variable
 await delivery. If a call's own id is not among them, it tries to start under each of these ids, so
 the node decides whether the input is the same.
 
-The *journal* (``script_journal``) is a file that remembers the outcomes of the calls that have
-finished, and which interrupted run belongs to which *context*, the values of ``fa.context``. Calls
-that differ only in their context then get different ids.
+The script's journal (``script_journal``) remembers the outcomes of the calls that have finished,
+and which interrupted run belongs to which context. Calls that differ only in their context then get
+different ids.
 
 **Why.** After a crash, a script must find its unfinished run without being given an id. With one
 directory for all scripts, two workflows named ``main`` would collide. With one for each call,

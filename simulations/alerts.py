@@ -1,4 +1,4 @@
-"""A workload whose runs fail, time out, retry and are parked, in an app with a failure handler."""
+"""Tests the failure handler, with runs that fail, time out, retry and are parked."""
 
 from collections import Counter
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Workloads of runs that start children and send messages, and how the swarm draws them."""
+"""Tests child runs and the messages between runs."""
 
 from contextlib import suppress
 from functools import partial

@@ -1,4 +1,4 @@
-"""A run that continues as new again and again, while its child sends it numbered messages.
+"""Tests continue-as-new, with a run that restarts often while its child sends numbered messages.
 
 Some of these runs move to a second version of their workflow halfway through.
 """

@@ -1,6 +1,7 @@
-"""A workload of steps that wait in a queue under the limits of their tenants.
+"""Tests the limits of a queue's keys, with steps that wait under the limits of their tenants.
 
-The checker in ``admissions`` verifies the limits and the holds, and that every attempt is admitted.
+The checker in ``admissions`` verifies the limits and the suspensions of keys, and that every
+attempt is admitted.
 """
 
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""A workload of a queue, a debounce and a schedule, and how the swarm draws it."""
+"""Tests a queue, a debounce and a schedule."""
 
 import datetime as dt
 import operator

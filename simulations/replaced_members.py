@@ -1,4 +1,4 @@
-"""Clusters whose app changes together with their members and groups.
+"""Tests that a cluster whose members and app were replaced behaves like a fresh one.
 
 The nodes that leave run another release, with a short retention, a higher version of a workflow, an
 actor type, a failure handler, a queue and a schedule. Afterwards, some *inspections* find out what

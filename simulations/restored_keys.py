@@ -1,5 +1,5 @@
-"""Runs pay through one actor while backups are made. The restored cluster repeats the payments in
-another order, and each must keep its idempotency key.
+"""Tests that calls keep their idempotency keys after a restore. Runs pay through one actor while
+backups are made, and the restored cluster repeats the payments in another order.
 """
 
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Backups under faults, while runs in different groups send messages to each other."""
+"""Tests backups and restores under faults, while runs in different groups exchange messages."""
 
 from itertools import count
 from random import Random

@@ -5,9 +5,9 @@
     python -m simulations.swarm --minutes 3 --jobs 2              as many seeds as fit
 
 All checkers watch every run, and ``simulations.workloads`` checks the results of the workflows. The
-first failure is shrunk, and told as a script for ``simulations/regressions``. Code 1 if
-anything failed; with ``--marks`` also if a rare state was never reached. Ctrl-C ends the campaign
-early, and reports the seeds so far.
+first failure is shrunk, and printed as a script for ``simulations/regressions``. Code 1 if anything
+failed; with ``--marks`` also if a rare state was never reached. Ctrl-C ends the campaign early, and
+reports the seeds so far.
 """
 
 import argparse
@@ -479,7 +479,7 @@ def main() -> int:
     parser.add_argument("--shrink", type=int, default=300, help="most runs for shrinking a failure")
     parser.add_argument("--keep-going", action="store_true", help="continue after a failure")
     parser.add_argument(
-        "--marks", action="store_true", help="fail if a coverage mark was never reached"
+        "--marks", action="store_true", help="fail if a rare state was never reached"
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     options = parser.parse_args()

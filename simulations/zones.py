@@ -1,4 +1,4 @@
-"""Clusters that grow by machines and by processes, while whole machines and zones fail."""
+"""Tests clusters that grow by machines and by processes, while whole machines and zones fail."""
 
 from random import Random
 from typing import Final

@@ -1,4 +1,4 @@
-"""``@fast_frozen``: ``attrs.frozen`` for internal classes that are created for each operation.
+"""Makes the engine's immutable objects cheap to create, with a faster form of ``attrs.frozen``.
 
 Only the type checker enforces that their fields do not change. Enforcing it at run time makes the
 constructor three times as slow. Classes that users see stay ``frozen``.

@@ -1,9 +1,7 @@
 """Deletes the blobs that no kept backup refers to. In any doubt, it deletes nothing and says why.
 
-A *blob* is a large value in an external store, of which the cluster keeps only a reference. A
-backup's *cut* is the instant that it captures. A restore gives a cluster a new id but keeps its
-*origin*, and the clusters that it was restored from are its *ancestors*. A blob that a node writes
-has a *tag* in its id, which is a digest of the cluster's origin and id.
+The clusters that a cluster was restored from are its *ancestors*. A blob that a node writes has an
+*author tag* in its id, which is a digest of the cluster origin and the cluster id.
 
 Next to the blobs, a store has these objects::
 

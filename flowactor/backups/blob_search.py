@@ -1,9 +1,8 @@
 """Finds the blobs that a backup refers to. All functions block.
 
-A blob is a large value that is stored outside the cluster, under an id with a fixed prefix. For
-each Raft group, a backup has a SQLite state file and the log entries after it, both split into
-*parts*. This module searches the entries and the file's table cells for such ids. Encrypted and
-compressed values list their ids in the clear, so the search needs no keys.
+For each Raft group, a backup has a SQLite state file and the log entries after it. This module
+searches the entries and the file's table cells for such ids. Encrypted and compressed values list
+their ids in the clear, so the search needs no keys.
 """
 
 from collections.abc import Sequence

@@ -11,8 +11,6 @@ has its own cluster id.
 - A folder without a manifest is deleted once nothing has been written to it for an hour, by the
   store's clock. A writer checks that all its parts still exist before it writes the manifest.
 
-A backup's *origin* is a random id that tells apart clusters with the same cluster id.
-
 ``tests/backups/test_writer.py`` checks the deletions.
 """
 

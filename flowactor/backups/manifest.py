@@ -1,7 +1,7 @@
-"""The manifest of a backup, and the names of its objects.
+"""Defines the format of a backup: its manifest, and the names of its objects.
 
-A backup captures all Raft groups at one instant, its *cut*. For each group it has a copy of the
-state file, and the log entries that bring this copy up to the cut.
+For each group, a backup has a copy of the state file, and the log entries that bring this copy up
+to the cut.
 
 ::
 
@@ -14,10 +14,10 @@ format version, the cluster and its origin, the time, the level, each group's lo
 size and SHA-256 digest of every part. It also has a digest of itself.
 
 The id of a cluster with several founders is derived from their addresses, so an empty cluster that
-replaces a lost one has the same id. The *origin* tells them apart: it is the random id of the first
-node's data directory. Backups belong to the same cluster only if both the id and the origin match.
-A restore never chooses between clusters, since nothing in a store tells a rehearsal from a real
-recovery.
+replaces a lost one has the same id. The cluster origin tells them apart. It is taken from the id of
+the first node's data directory. Backups belong to the same cluster only if both the id and the
+origin match. A restore never chooses between clusters, since nothing in a store tells a rehearsal
+from a real recovery.
 """
 
 import datetime as dt

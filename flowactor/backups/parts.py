@@ -1,5 +1,5 @@
-"""The objects that hold the data of a backup. Each fits into memory and has its own digest, so
-nothing is used before it has been checked.
+"""Splits the data of a backup into parts, and reads them back. Each fits into memory and has its
+own digest, so nothing is used before it has been checked.
 
 Parts also avoid multipart uploads, whose remains are invisible in a bucket after a crash.
 """

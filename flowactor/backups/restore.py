@@ -5,7 +5,7 @@ which applies them in slices and rewrites the membership, with the same code as 
 restore``. It all goes through ``ports.Disk``, so it also runs on the simulator's disks.
 
 The first write creates an identity that is marked as ``RESTORING``, and the last write removes that
-mark. A node refuses such a directory, so a crash at any point leaves either an unused directory, a
+flag. A node refuses such a directory, so a crash at any point leaves either an unused directory, a
 refused one, or the complete result. After an ordinary error, the restore deletes its files again.
 """
 

@@ -164,8 +164,8 @@ def check_keys(store: Store, backups: Iterable[Backup], ring: KeyRing) -> None:
 
 
 def _stored_data(store: Store, backup: Backup) -> Iterator[bytes]:
-    """Yield the data that may contain *envelopes*, which are sealed values that begin with
-    ``HEAD``: all log entries, and the SQLite values that have these bytes.
+    """Yield the data that may contain sealed values, which begin with ``HEAD``: all log entries,
+    and the SQLite values that have these bytes.
     """
     if backup.keys == ():  # it needs no keys, whereas None means that they are unknown
         return

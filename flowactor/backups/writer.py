@@ -1,11 +1,10 @@
 """Writes one backup to a store, without blocking the event loop.
 
 A backup is a folder. For each group, it has a copy of the state file and the log entries from that
-copy to the *cut*, the instant that the backup captures. Both are split into objects called *parts*.
-The *manifest* lists the parts. It is written last, and makes the backup complete.
+copy to the cut. The manifest is written last, and makes the backup complete.
 
 The manifest also lists the encryption keys that the backup needs. They are found by searching for
-*envelopes*: sealed values, which begin with the bytes ``HEAD`` and name their key.
+sealed values, which begin with the bytes ``HEAD`` and name their key.
 """
 
 import threading

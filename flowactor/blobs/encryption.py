@@ -1,4 +1,4 @@
-"""The stored form of a blob: a header, followed by chunks that are encrypted with AES-256-GCM.
+"""Encrypts and decrypts blobs, as a header followed by chunks in AES-256-GCM.
 
 The nonce of a chunk is its number and a flag for the last chunk, and every blob has its own key. So
 a chunk that is changed, moved, repeated or missing is detected, and so is a truncated object. The

@@ -2,8 +2,8 @@
 
 The first process of a container ignores signals for which it has no handler, so a request to stop
 the container would have no effect. During startup, these signals therefore either have a handler or
-are *held*: blocked, so that they stay pending. Held signals also survive the ``exec`` with which
-the process restarts itself to fix its hash seed.
+are blocked, so that they stay pending. Pending signals also survive the ``exec`` with which the
+process restarts itself to fix its hash seed.
 """
 
 import os

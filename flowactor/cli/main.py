@@ -1,4 +1,4 @@
-"""The top-level command group."""
+"""The entry point of the command line, which finds each command and imports it on first use."""
 
 import gc
 import os

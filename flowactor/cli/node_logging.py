@@ -1,8 +1,8 @@
-"""The log of the node command: events of the node and records of users' code on stderr.
+"""Sets up the logging of ``flowactor node``, for the node's events and for users' code.
 
-An *event* is an attrs object that the engine attaches to a log record as ``record.event``. A
-*worker process* here is a child process that executes steps. It finds the function that sets up its
-logging in the environment variable ``WORKER_SETUP``.
+The engine attaches each of its events to a log record, as ``record.event``. A child process that
+executes steps finds the function that sets up its logging in the environment variable
+``WORKER_SETUP``.
 """
 
 import json

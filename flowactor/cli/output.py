@@ -1,4 +1,4 @@
-"""Output of commands: JSON, tables on a terminal, or aligned text.
+"""Prints the results of commands as JSON, as tables on a terminal, or as aligned text.
 
 Control characters are escaped here, so a command can print ids and errors as they are.
 

@@ -1,10 +1,4 @@
-"""Lines and tables of runs, steps and events.
-
-The functions format *views*, which are a node's answers about runs. In a ``RunView``, ``repair``
-says what delays the run and where it was forked from, ``filing`` has its search attributes, and
-``family`` its relations to other runs. ``task`` is set if the run is a Django task.
-``sequel(view)`` is "retried", "repaired", "replaced" or empty.
-"""
+"""Formats a node's views of runs, steps and events as the lines and tables that commands print."""
 
 import shlex
 from collections.abc import Iterator, Mapping, Sequence

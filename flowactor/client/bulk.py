@@ -66,8 +66,7 @@ class BulkOperation:
 async def outbox_warning(cluster: Cluster, action: str) -> str:
     """A warning if an outbox may have starts that the action would miss, or an empty string.
 
-    An outbox is a table in the application's database, whose rows a *relay* delivers to the
-    cluster. Until then, their runs do not exist.
+    Their runs do not exist until the relay has delivered them.
 
     Ask before the action, because rows that are delivered meanwhile are missed too. Ask again
     afterwards, because the relay may only just have found them.

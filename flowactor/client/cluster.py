@@ -1,4 +1,4 @@
-"""Changes of the cluster itself: its nodes and groups."""
+"""``client.cluster``: lets an operator change the nodes and groups of the cluster."""
 
 from collections.abc import Iterable
 from datetime import datetime, timedelta

@@ -1,4 +1,4 @@
-"""Replicated variables of the cluster, which do not belong to a run."""
+"""Lets clients read, write and watch the replicated variables that do not belong to a run."""
 
 from collections.abc import Callable
 from functools import partial

@@ -1,4 +1,4 @@
-"""Exported histories of runs, and their file format.
+"""Writes the histories of runs to export files, and reads them back.
 
 A file consists of lines of JSON. Each history is a block: a header, one line for each history row,
 and a last line with a digest of all lines before it. Files can be concatenated. A row is written as

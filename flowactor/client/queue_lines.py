@@ -1,7 +1,6 @@
 """Reads the backlog of a queue and the limits that cause it, for the dashboard and the CLI.
 
-A *line* is the work with one key, such as a customer's id. A queue is run by one or more built-in
-actors, its *shards*. Each shard is asked separately, and their answers are merged.
+Each shard of the queue is asked separately, and their answers are merged.
 """
 
 import shlex

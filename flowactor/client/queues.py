@@ -1,7 +1,7 @@
 """``client.queues``: inspects and changes queues at run time.
 
-A queue is run by one or more built-in keyed actors, its *shards*, and ``QueueView.actors`` is their
-number. The first shard's actor key is the queue's name, and the other keys contain a slash.
+Each shard of a queue is a keyed actor. The first shard's actor key is the queue's name, and the
+other keys contain a slash.
 """
 
 from types import EllipsisType

@@ -1,4 +1,4 @@
-"""Search criteria for runs.
+"""Parses and validates the criteria by which users search for runs.
 
 ``parse_terms`` converts a search string, such as ``type=ProcessOrder status=failed since=2h``, to
 the arguments of ``Client.select``. ``type_names``, ``status_names`` and ``moment_ns`` convert those

@@ -1,4 +1,4 @@
-"""Bootstrap: the identity of a node, and the founding of a cluster.
+"""Founds a cluster: lets its first nodes agree on their ids and on the id of the cluster.
 
 All founders of a cluster are given the same list of addresses. The node ids and the cluster id are
 derived from the sorted list, so the founders agree without any messages. A single founder also

@@ -1,16 +1,14 @@
-"""The node controller: carries out the steps that the reconciler (``flowactor.placement``) finds
-for this node. A *step* here is an action such as opening a replica, not a workflow's step.
+"""Opens, closes and reconfigures this node's replicas until they match the topology. The reconciler
+(``flowactor.placement``) chooses these actions, and calls them steps.
 
-The *topology* says which nodes exist, and which of them should hold a replica of each Raft group.
-It is the state of the *management group*, which every node follows. For example, when the topology
-adds node 4 to group 2, the controller on node 4 opens an empty replica. The controller on the
-leader of group 2 changes the group's Raft membership, and reports the result to the management
-group. The two controllers never talk to each other.
+For example, when the topology adds node 4 to group 2, the controller on node 4 opens an empty
+replica. The controller on the leader of group 2 changes the group's Raft membership, and reports
+the result to the management group. The two controllers never talk to each other.
 
 Each tick of the management group checks which replicas to open or close, and which nodes to declare
 lost. Each tick of a group that this node leads checks its next configuration and its report. Every
 change of the topology checks everything. A group with work to do keeps getting ticks, whereas an
-idle group *rests*.
+idle group rests.
 
 All decisions follow from the current state. The controller itself remembers only when it last
 proposed an operation and how long a group has had its number of runs. So after a crash or a change
@@ -250,8 +248,7 @@ class NodeController:
         record = topology.nodes.get(self._node)
         if record is None or record.disk != self._disk or record.state.is_gone:
             return
-        # ``feature_level`` is the version of the rules in force. ``common_level`` is the highest
-        # one that all nodes have announced.
+        # ``common_level`` is the highest one that all nodes have announced.
         may_rise = topology.common_level > topology.feature_level
         level, level_hold_labels = to_announce(topology, self._level)
         # Keep the labels that this process got when it was admitted.

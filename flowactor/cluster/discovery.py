@@ -1,11 +1,12 @@
-"""Peer discovery. A node that hears no leader asks its known peers for the nodes of the cluster.
+"""Lets a node find the current members of its cluster after a long absence. A node that hears no
+leader asks its known peers for the nodes of the cluster.
 
 A node that was down knows only the nodes of that time, and the current leader may have joined
 later. The node with the lower id always connects. So a new node cannot connect to this one, and
 this one does not know that it should connect.
 
-The answers also help a *founder*, one of the nodes that create a cluster together. If it can no
-longer meet all other founders, it learns the ids of their data directories from the answers.
+The answers also help a founder. If it can no longer meet all other founders, it learns the ids of
+their data directories from the answers.
 """
 
 from collections.abc import Callable, Iterable

@@ -7,9 +7,8 @@ member, so that the group can continue. The other nodes delete their replicas of
 new ones from the source, like nodes that join.
 
 The nodes whose directories are missing are removed from the topology. The cluster gets a new id, so
-such a directory cannot come back and vote. All *versions*, the counters by which peers recognize an
-old copy of a directory, are deleted. The first term is higher than any in which a node may have
-voted.
+such a directory cannot come back and vote. All directory versions are deleted. The first term is
+higher than any in which a node may have voted.
 
 ::
 
@@ -215,11 +214,7 @@ def _new_addresses(directories: Sequence[Directory], given: Sequence[str]) -> di
 
 
 def old_copies(directories: Sequence[Directory]) -> list[Directory]:
-    """Return the directories whose node is known to have kept running after they were copied.
-
-    A running node keeps raising a counter in its directory, its *version*, and its peers store the
-    latest value (``peers.directory_versions``).
-    """
+    """Return the directories whose node is known to have kept running after they were copied."""
 
     def is_old(directory: Directory) -> bool:
         own = directory.versions.own
@@ -329,9 +324,7 @@ def _replica(store: LogStore, group: GroupId) -> StoredReplica:
 
 
 def _versions(disk: Disk) -> KnownVersions:
-    """Read the versions of a directory. A damaged file does not matter, as the restore deletes
-    it.
-    """
+    """Read the versions of a directory. A damaged file is harmless: the restore deletes it."""
     if disk.exists(VERSIONS_FILE):
         with suppress(StorageCorrupt), closing(VersionsFile(disk)) as file:
             return file.versions

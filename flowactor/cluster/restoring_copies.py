@@ -45,8 +45,8 @@ def begin_directory(disk: Disk, now_ns: int) -> None:
     """
     if read_identity(disk) is not None:
         raise ConfigurationError(f"{disk.describe()} is not empty: restore into a new directory")
-    # A placeholder identity. The *facts* are the key-value entries of the identity file, and the
-    # entry ``RESTORING`` keeps nodes from starting with this directory.
+    # A placeholder identity. The entry ``RESTORING`` in the identity file keeps nodes from starting
+    # with this directory.
     nobody = NodeIdentity(ClusterId(""), NOBODY, "", {})
     facts = {**identity_facts(nobody), RESTORING: FROM_BACKUP}
     open_identity(disk, nobody.cluster, nobody.node, now_ns, facts)
@@ -130,7 +130,7 @@ def finish_directory(
                 stored.save()
     identity = NodeIdentity(cluster, node, disk_id, {node: address}, disks={node: disk_id})
     remember(disk, identity_facts(identity))
-    # This atomically removes the ``RESTORING`` mark, so it must be the last write.
+    # This atomically removes the ``RESTORING`` flag, so it must be the last write.
     change_cluster(disk, cluster, node, (RESTORING,))
     return node
 

@@ -1,4 +1,4 @@
-"""Graceful shutdown, and transfers of leadership on request.
+"""Stops a node gracefully, and transfers the leadership of groups on request.
 
 A node stops in these stages:
 

@@ -1,8 +1,8 @@
 """Moves hash slots between execution groups. This is the work of the two leaders in a move.
 
-Each workflow id hashes to a *slot*, and one group serves each slot. In a *move*, the source group
-freezes some slots, their rows are copied in *pages*, the target group activates the slots, and the
-source deletes its rows. ``machine.migration`` has the rules, and this module drives them.
+In a move, the source group freezes some slots, their rows are copied in pages, the target group
+activates the slots, and the source deletes its rows. ``machine.migration`` has the rules, and this
+module drives them.
 
 Every stage except sending pages is an entry in the group's own log, and is idempotent. To send a
 page, the source's leader asks a replica of the target for its progress, reads the next page, and

@@ -7,19 +7,18 @@ the layout of a payload.
 
 **From a value to the disk.** Suppose that a step returns ``Price(amount=Decimal("9.50"))``.
 
-1. ``payloads.encoder`` follows the step's type annotation (the *hint*), and converts the value to
-   its *wire form*, a tree of objects that CBOR can express: ``{"amount": "9.50"}``. Variables that
-   hold a wire form are usually called ``plain``.
-2. The wire form is serialized as CBOR. Those bytes are the *payload*. For ordinary values,
+1. ``payloads.encoder`` follows the step's type hint, and converts the value to
+   its wire form, ``{"amount": "9.50"}``.
+2. The wire form is serialized as CBOR. Those bytes are the payload. For ordinary values,
    ``shortcuts`` does the first two steps at once with generated code.
-3. ``changes`` attaches a *description* of the types, which says that ``amount`` was a ``Decimal``.
+3. ``changes`` attaches a description of the types, which says that ``amount`` was a ``Decimal``.
    It lets a later deploy read the value correctly even if ``Price`` has changed.
-4. If the node compresses or encrypts values, ``sealing`` wraps the payload in an *envelope*.
+4. If the node compresses or encrypts values, ``sealing`` wraps the payload in an envelope.
 5. The payload becomes a ``bytes`` field of a record, such as an event in the run's history.
 
 ``json`` converts between payloads and the JSON of the HTTP API and the command line.
 
-Many functions depend on a *level*, the version number of the formats and rules that a group uses
+Many functions depend on a level
 (``machine.level``). A run encodes values at the level at which it started, so that its replays
 produce the same bytes after an upgrade.
 

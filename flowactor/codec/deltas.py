@@ -1,4 +1,4 @@
-"""Stores a value as its difference from an earlier value, the *base*, with Zstandard.
+"""Stores a value as its difference from an earlier value, with Zstandard.
 
 The versions of a value are numbered from 0, which is stored whole. Most versions have the previous
 one as their base. Every 8th has the version 8 before it, every 64th the version 64 before it, and

@@ -1,4 +1,4 @@
-"""The stored names of flowactor's own classes that have moved to another module.
+"""Lets flowactor's own classes keep their stored names when they move to another module.
 
 A value without a type hint is stored with the module and name of its class. Programs pass our
 classes around like any other value, for example ``await audit(fa.workflow_info())``. Histories and

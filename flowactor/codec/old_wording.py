@@ -1,8 +1,7 @@
-"""The earlier wording of messages that nodes and replays compare.
+"""Preserves the earlier wording of messages that nodes and replays compare.
 
 A ``Rejected`` reply is part of the replicated state, and workflow code can record the message of an
-error that it has caught. So a phrase in such a message may change only with a new *level*, the
-version of the rules that all replicas of a group adopt together.
+error that it has caught. So a phrase in such a message may change only with a new level.
 
 The reason from ``level.awaits_level`` never changes: it is written for nodes below a level to
 parse.

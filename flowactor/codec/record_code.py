@@ -1,8 +1,6 @@
 """Generates the functions that encode the records of one class, and build them from tuples.
 
-A *record* is one of the engine's own attrs classes that is stored or sent. Its *plain* form is a
-tuple of the class's number (its *tag*) and its fields. A field declared with ``since`` was appended
-in a later version.
+The plain form of a record is a tuple of its tag and its fields.
 
 The functions do what ``record_layouts`` does, with each field written out. For invalid input they
 raise one of ``MISFITS``, and the caller asks ``record_layouts`` for the reason.

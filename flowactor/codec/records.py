@@ -1,4 +1,4 @@
-"""The codec of the engine's own records: frozen attrs classes as compact, canonical CBOR arrays.
+"""Encodes and decodes the engine's own records, as compact, canonical CBOR arrays.
 
 A class marked ``@record(tag)`` is encoded as ``[tag, field, field, ...]`` in the order of its
 definition, so equal records have equal bytes on every node (rule *canonical_bytes*). A record may

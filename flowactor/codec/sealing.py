@@ -15,9 +15,9 @@ and the AES-256-GCM ciphertext of the contents. Each value has its own AES key, 
 derives from the salt. So the nonce can be constant, and a key can encrypt any number of values. The
 GCM tag also authenticates everything before the ciphertext.
 
-**Deltas** (since level 8). A value that resembles an earlier one, its *base*, can be stored as
-their difference (``codec.deltas``). The format byte is then followed by a version number of two
-bytes, and the envelope is followed by its base. Three versions of a growing list look like this::
+**Deltas** (since level 8). A value that resembles an earlier one can be stored as a delta
+(``codec.deltas``). The format byte is then followed by a version number of two bytes, and the
+envelope is followed by its base. Three versions of a growing list look like this::
 
     version 0:                     [whole value]
     version 1:           [delta 1] [whole value]

@@ -1,4 +1,4 @@
-"""Text from outside, in the encodings in which editors, shells and spreadsheets save it."""
+"""Decodes text files in the encodings in which editors, shells and spreadsheets save them."""
 
 import json
 from collections.abc import Iterator

@@ -132,8 +132,8 @@ class Mailbox(Generic[M]):
     def _wake_reader(self) -> None:
         """Wake the blocked reader, or arrange to handle its messages without a task switch.
 
-        A *turn* is a ``with TURN`` block, which runs deferred calls before it ends. Within a turn,
-        the first message for an open mailbox in ``serve`` defers one call for the whole batch.
+        Within a turn, the first message for an open mailbox in ``serve`` defers one call for the
+        whole batch.
         """
         # ``TURN.depth`` is 0 outside a turn.
         if self._handle is None or not TURN.depth or not self._room:

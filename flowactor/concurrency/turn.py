@@ -1,7 +1,7 @@
 """Runs the work that follows from an input at once, without returning to the event loop.
 
-A *turn* is a ``with TURN:`` block. Code inside it schedules callbacks with ``TURN.then``, and they
-run when the outermost block exits. They may schedule further callbacks, which form the next
+The block ``with TURN:`` opens a turn. Code inside it schedules callbacks with ``TURN.then``, and
+they run when the outermost block exits. They may schedule further callbacks, which form the next
 *round*.
 
 An incoming frame is handled by a Raft group, which in turn notifies runs and peers. If each of them

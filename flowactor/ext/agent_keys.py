@@ -1,10 +1,10 @@
 """Gives each tool call of a pydantic-ai agent an idempotency key that survives a restore.
 
 A checkpoint's own key would not do, because its name contains the random id that the model has
-given to the call. So a call gets its key when the model asks for it. The key derives from the run's
-*base*, the tool, its arguments, the data in ``deps``, and the number of equal calls before it. It
-is recorded in the answer's metadata, and so reaches later attempts, forks, and the step after an
-approval.
+given to the call. So a call gets its key when the model asks for it. The key derives from a
+``base`` that identifies the agent's run, the tool, its arguments, the data in ``deps``, and the
+number of equal calls before it. It is recorded in the answer's metadata, and so reaches later
+attempts, forks, and the step after an approval.
 
 Equal calls are counted from the answers. The order in which tools start is random, and the list of
 messages may have been compacted.

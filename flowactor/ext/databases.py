@@ -1,8 +1,7 @@
 """What both integrations must know about each kind of database.
 
-The integrations are Django and SQLAlchemy. The *outbox* holds starts and messages in the
-application's database, and the *relay* delivers them to the cluster. A ``once`` step commits its
-writes and its result in one transaction.
+The integrations are Django and SQLAlchemy. A ``once`` step commits its writes and its result in one
+transaction.
 
 **MySQL and MariaDB.** InnoDB locks every row that an UPDATE or a DELETE looks at, and scans a small
 table even if it is given primary keys. It would then wait for the uncommitted rows of other

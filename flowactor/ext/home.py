@@ -1,4 +1,4 @@
-"""Finds the PostgreSQL schema that holds flowactor's tables, which is called their *home*.
+"""Finds the home of flowactor's tables among the schemas of a PostgreSQL database.
 
 An application with tenants changes the ``search_path`` of its connections, and each tenant's schema
 may have a copy of the tables that no relay reads. So every query names the home explicitly. It is

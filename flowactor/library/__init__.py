@@ -16,6 +16,11 @@ library uses only names that users can import, and a test checks this. These are
   versions.
 - Flows share the cron implementation of ``fa.Schedule``.
 - Error messages keep their earlier wording in older runs (``worded``).
+
+In a *graph*, functions get the results of earlier functions as their arguments. In a *flow*, values
+travel along explicit edges, which may form cycles, between async functions of ``(context, value)``.
+In the modules of both, "node" means such a function. ``isolated`` gives each node a deep copy of
+its input, and ``Branches`` is a nursery that raises its first error instead of an exception group.
 """
 
 from typing import TYPE_CHECKING

@@ -2,8 +2,6 @@
 
 These checks help users who do not run a type checker. They reject only connections that certainly
 cannot work, such as passing a ``str`` to a function that takes an ``int``.
-
-Error messages can be part of a history, so ``worded`` gives older runs a phrase's old wording.
 """
 
 import collections.abc

@@ -1,7 +1,4 @@
-"""Retries by rules that steps do not have: linear waits, random additions, conditions.
-
-Error messages can be part of a history, so ``worded`` gives older runs a phrase's old wording.
-"""
+"""Retries a function by rules that steps do not have: linear waits, jitter and conditions."""
 
 import datetime as dt
 import functools

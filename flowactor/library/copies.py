@@ -5,8 +5,7 @@ object. ``copy.deepcopy`` alone is not enough, because *shared* parts, such as a
 must keep their identity. Its ``memo`` maps the ``id`` of each original to its copy, so entering a
 part there as its own copy makes ``deepcopy`` leave that part alone.
 
-``ISOLATED_NODES`` is the feature level that introduced these copies. A run keeps the level at which
-it started, so that its replays behave the same after an upgrade.
+``ISOLATED_NODES`` is the feature level that introduced these copies.
 """
 
 import copy

@@ -1,9 +1,8 @@
-"""The context that the nodes of a flow share, and the rules by which their updates are merged.
+"""Merges the updates that the nodes of a flow make to their shared context, in a fixed order.
 
-A *flow* passes values between functions, its *nodes*, and its branches run concurrently. A node can
-update fields of the context, and a field's *rule*, such as ``operator.add``, combines the old value
-with the update. If branch 1 adds ``["b"]`` before branch 0 adds ``["a"]``, the field still ends up
-as ``["a", "b"]``. Replays repeat these merges, so their order must not change.
+A node can update fields of the context, and a field's *rule*, such as ``operator.add``, combines
+the old value with the update. If branch 1 adds ``["b"]`` before branch 0 adds ``["a"]``, the field
+still ends up as ``["a", "b"]``. Replays repeat these merges, so their order must not change.
 
 A context field keeps the updates that an earlier branch may still precede, and merges them again if
 one does. An update becomes permanent when no work before it is left.
@@ -72,8 +71,7 @@ class Positions:
         return (*parent[:-1], parent[-1] + self.joins + 1)
 
     def after_all(self, positions: Iterable[Position], join: int = 0) -> Position:
-        """Return the position of the join with the number ``join``, given the positions of its
-        values.
+        """Return the position of join number ``join``, given the positions of its values.
 
         Only the lowest and the highest position matter, because all others share their common
         prefix.

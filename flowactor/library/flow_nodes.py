@@ -1,8 +1,7 @@
-"""Nodes made of functions that know nothing of the flow, and those that wait for something.
+"""Builds the nodes of a flow from ordinary functions, and provides nodes that wait for something.
 
-A *flow* is a workflow in which values travel along edges between async functions, its *nodes*. A
-node returns a ``Transition``: ``Next`` passes on one value, ``NextAll`` several, and ``Hold`` none.
-With ``pass_on``, a node passes on a value and keeps running.
+A node returns a ``Transition``: ``Next`` passes on one value, ``NextAll`` several, and ``Hold``
+none. With ``pass_on``, a node passes on a value and keeps running.
 """
 
 import datetime as dt

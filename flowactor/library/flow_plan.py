@@ -1,10 +1,9 @@
-"""The nodes and edges of a flow, checked when its module is imported.
+"""Collects and validates the nodes and edges of a flow when its module is imported.
 
-A *flow* is a workflow in which values travel between *nodes*, which are async functions of
-``(context, value)``. Besides plain edges, there are three kinds. A ``JOIN`` collects all values
-into one list for its target, which is called a *join*. A ``FALLBACK`` passes on the input and the
-error of a node that raised. A ``BACK`` edge closes a cycle, and the flow must be acyclic without
-those. In this module, a ``way`` is one ``PlannedEdge``.
+Besides plain edges, there are three kinds. A ``JOIN`` collects all values into one list for its
+target, which is called a *join*. A ``FALLBACK`` passes on the input and the error of a node that
+raised. A ``BACK`` edge closes a cycle, and the flow must be acyclic without those. In this module,
+a ``way`` is one ``PlannedEdge``.
 """
 
 import typing

@@ -5,8 +5,8 @@ becomes a *piece of work*, and the three run concurrently. Their results wait at
 ``busy`` count falls as they end. At zero, ``merge`` gets all three results in the order of the
 pages.
 
-``FlowRun`` moves pieces of work along the edges. Each piece has a node, a value, and a *position*:
-the position that it would have if everything ran sequentially. Joined values, outputs and context
+``FlowRun`` moves pieces of work along the edges. Each piece has a node, a value, and the
+``Position`` that it would have if everything ran sequentially. Joined values, outputs and context
 updates are sorted by position, so their order does not depend on which branch was faster.
 
 A join runs when no remaining work could bring it another value. Values that wait at one join can
@@ -16,9 +16,6 @@ other.
 A flow ends when no work is left. A value that no edge takes raises ``FlowStalled``, so nothing is
 lost silently. Joins do not count in the context, because two steps that finish together would both
 see one value missing.
-
-``isolated`` makes a deep copy, so that nodes cannot change each other's values. ``Branches`` is a
-nursery that raises its first error instead of an exception group.
 
 **What a change must preserve.** The successors of a piece of work must be registered before
 ``_end`` releases its joins, or a join would run with values missing. The order in which branches

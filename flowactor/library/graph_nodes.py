@@ -8,9 +8,6 @@ A graph is built once, at import, and all its runs share it::
 Each line adds a ``GraphNode``, and returns a ``NodeValue`` as a placeholder for its result. A run
 keeps the real results in a list, by node number. Once ``reserve`` has finished, ``fill`` replaces
 the placeholder in ``[stock]``, and the run awaits the second node's ``call``.
-
-Error messages can be part of a history, so ``worded`` gives older runs a phrase's old wording.
-``isolated`` makes a deep copy, so that functions cannot change each other's values.
 """
 
 import copy

@@ -6,9 +6,7 @@ branches. A chain of 10,000 nodes is therefore one loop, without recursion or po
 branch, and so the key of a step, depends on which argument arrived last. That is safe, because a
 replay gets the results in the recorded order.
 
-``Branches`` is a nursery that raises its first error, and ``isolated`` makes a deep copy. The
-function ``notify`` calls the user's ``on_node``. It is unrelated to ``ReportProgress``, the
-callback for progress notes, which a node gets if it ``reports_progress``.
+The function ``notify`` calls the user's ``on_node``.
 
 **Rejected alternatives.**
 

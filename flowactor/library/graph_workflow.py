@@ -1,4 +1,4 @@
-"""The workflow class that a graph or a flow becomes."""
+"""Builds the workflow class that runs a graph or a flow."""
 
 import contextvars
 import sys

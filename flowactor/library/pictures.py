@@ -1,4 +1,4 @@
-"""Pictures of graphs and flows, as Mermaid and Graphviz text."""
+"""Draws graphs and flows as Mermaid and Graphviz text."""
 
 import enum
 from collections.abc import Iterator

@@ -1,15 +1,14 @@
 """The actor of a schedule, which starts a run for each time in its calendar.
 
-A *time* is one occurrence in the calendar, and a *reminder* is a durable timer that sends the actor
-a message. ``_plan`` sets the reminder for ``go_on``, so it must follow every change to the waiting
-times. ``go_on`` takes a due time, and ``_keep`` starts, buffers or skips it. The run's workflow id
-contains the time.
+A *time* is one occurrence in the calendar. ``_plan`` sets the reminder for ``go_on``, so it must
+follow every change to the waiting times. ``go_on`` takes a due time, and ``_keep`` starts, buffers
+or skips it. The run's workflow id contains the time.
 
 A schedule has one reminder, and handles one scheduled time per message. When it is changed or
 paused, it first handles the times that were already due under the old calendar.
 
-The signals from ``declare`` to ``retire`` follow the app's code, whose version number is its
-*release*. The updates come from operators.
+The signals from ``declare`` to ``retire`` follow the app's releases, and the updates come from
+operators.
 """
 
 import datetime as dt

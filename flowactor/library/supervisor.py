@@ -1,7 +1,7 @@
 """Supervisors: children that are started again when they fail, as in Erlang/OTP.
 
 This is workflow code, so open runs must still replay after a change: keep the order of starts,
-cancellations and timers. ``worded`` gives older runs the earlier wording of an error message.
+cancellations and timers.
 """
 
 import datetime as dt

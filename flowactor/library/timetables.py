@@ -1,8 +1,7 @@
-"""The times at which a timer fires: once, at intervals, or by the calendar of a time zone.
+"""Computes when the timer of a flow fires: once, at intervals, or by a calendar.
 
 Workflow code computes these times, so a replay must get the same times and errors as the first
-execution. ``has_level`` is false for a run that follows the rules from before the named change, and
-``worded`` gives such a run the earlier wording of a message.
+execution.
 """
 
 import datetime as dt

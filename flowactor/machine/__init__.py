@@ -4,16 +4,6 @@ Raft orders log entries, and ``Machine.apply`` defines their effect. A log entry
 leader's timestamp and a list of operations. Client operations are answered through sessions.
 Internal operations carry the state they were based on, and are refused if that state is stale.
 
-Some terms recur throughout the package:
-
-- An *activation* runs a workflow's code on the events in its *inbox* until the code waits again.
-  It is recorded as an ``Advance``, and a run's *position* counts its activations.
-- A run's *owner* is the node that executes it. Its *epoch* rises with each change of owner.
-- A *parked* run has no owner, because it cannot continue, for example until its code is deployed.
-- A *level* is a version of these rules. Nodes of different releases must compute the same state,
-  so a changed rule applies only once the group has reached its level.
-- Each workflow id hashes to a *slot*, and slots can move between groups.
-
 The modules at the top are the machine itself and the records that enter and leave it:
 
 - ``machine``, ``live_state``, ``level``: the entry point, the state in memory, and the level.

@@ -1,12 +1,6 @@
-"""The commands that workflow code issued in one activation: part of an ``Advance``.
+"""The commands with which workflow code asks for steps, timers, messages and its own end.
 
-An *activation* runs the code with new events until it waits again, and an ``Advance`` is its record
-in the log. A replay must issue matching commands. A *fork* is a run that continues a copy of the
-history of another run, its *origin*. A *retry* is a fork that reuses the calls which had finished.
-
-These classes are a stored format. Never change the tag in ``@record`` or the order of fields. Add a
-field at the end with ``since(level, ...)``, where the *level* is the feature level that all nodes
-must support before it is used.
+An ``Advance`` records them, and a replay must issue matching commands.
 
 A command's ``level`` is the lowest level at which a group may record it, and is 1 if the class has
 no such attribute. An ``identity`` is the source of idempotency keys that stay the same after a

@@ -3,12 +3,6 @@
 An event waits in the run's inbox until the code consumes it, and then becomes part of the history.
 For example, a workflow that calls one step and then sleeps consumes ``RunStarted``,
 ``StepCompleted`` and ``TimerFired``. A replay feeds it the same events in the same order.
-
-Several records concern forks. A fork is a new run that keeps the history of another run, its
-origin, up to the fork point. A retry is a fork that continues an unsuccessful run.
-
-These records are stored and replicated, so their format must stay compatible. ``@record`` gives the
-tag that identifies a record, and ``since(n)`` marks a field that was added at feature level n.
 """
 
 import enum
@@ -83,6 +77,7 @@ class EarlierCall:
         context, is_handling: see ``CallNote``. They count only if ``is_known``.
         is_unique: the origin has made no equal call, also before the fork point.
         is_kept: it was made before the fork point, and the fork executes it again.
+        role: whether it was another item's work or a closing call, if it followed an error.
         has_checkpoints: it is an unfinished step that has recorded results.
         needs_decision: a strict retry asks before it reuses this closing call, or puts the items
             of this cleanup into another batch.

@@ -1,4 +1,4 @@
-"""Exceptions as records."""
+"""Represents exceptions as records, so that they can be stored and sent."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""The history of runs: enough to replay a run and to follow its events.
+"""Records the history of runs, with enough detail to replay a run and to follow its events.
 
 ``HistoryJournal`` numbers each row within its run, and by (log index, ordinal) within the group. A
 row with several events takes an ordinal for each of them. An activation is such a row: its

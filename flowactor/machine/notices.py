@@ -2,14 +2,11 @@
 
 The state machine cannot start a step or wake a task itself. Instead, applying an entry returns
 notices, and the node's actors react to them. For example, a signal produces ``InboxGrew``, which
-prompts the run's owner (the node that executes the run) to read the inbox.
+prompts the run's owner to read the inbox.
 
 Notices are only hints: actors read the state itself from the machine, by position (rule
 *one_delivery_path*). The exception is ``Advanced``, which carries the events it consumed, because
 they are no longer in the state.
-
-Several notices carry an ``epoch``. This number rises when a run's ownership changes, so that late
-proposals from a previous owner can be refused.
 """
 
 from attrs import frozen
@@ -35,7 +32,7 @@ class RunOpened:
 
 @fast_frozen
 class Advanced:
-    """An activation, which is one round of running the workflow's code, has been committed.
+    """An activation has been committed.
 
     The run is now at ``position``. ``events`` are the events that ``advance`` consumed, in order,
     and ``row`` is its row number in the history. Within a run, ``advance.now_ns`` never decreases.

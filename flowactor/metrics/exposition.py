@@ -1,4 +1,4 @@
-"""Families of metrics, and their text format for Prometheus (version 0.0.4).
+"""Collects the values of metrics, and renders them in Prometheus' text format (version 0.0.4).
 
 A node counts steps, entries and syncs thousands of times a second. An addition here takes 0.2 µs, a
 tenth of the time in the library ``prometheus_client``, whose import would also cost each node 50 ms

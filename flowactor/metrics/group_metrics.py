@@ -1,8 +1,8 @@
 """Counts what happens in one group: it watches the Raft core and the state machine as a probe.
 
-The group calls a *probe* after each step of Raft and each applied entry. Every replica applies
-every entry, but sums across nodes must count an event once. So only the leader or the run's owner
-counts it, and entries that are applied again after a restart do not count.
+Every replica applies every entry, but sums across nodes must count an event once. So only the
+leader or the run's owner counts it, and entries that are applied again after a restart do not
+count.
 """
 
 from collections import deque

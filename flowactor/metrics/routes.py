@@ -1,4 +1,6 @@
-"""``/metrics``, ``/health``, ``/ready`` and ``/safe-to-stop``. No answer has values of users."""
+"""Serves ``/metrics``, ``/health``, ``/ready`` and ``/safe-to-stop``. No answer has values of
+users.
+"""
 
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol

@@ -8,9 +8,9 @@
 - ``sharing``: one node for several processes, such as the workers of a web server.
 - ``redirection``: lets a test give the program's node another data directory and clock.
 
-A ``World`` is a node's clock, randomness, network and disk, which simulations replace. A *portal*
-lets other threads call into the node's event loop. The *holder* of a shared node is the process
-that currently runs it. To *wind down* is to drain and to leave the cluster, as configured.
+A ``World`` is a node's clock, randomness, network and disk, which simulations replace. A new node
+joins through a *seed node*, which is a member that ``--join`` names. To *wind down* is to drain and
+to leave the cluster, as configured.
 """
 
 import logging
@@ -338,7 +338,7 @@ class Node:
     def _serving(self) -> Iterator[None]:
         """Apply a test's redirection while the node runs, and close the event sink afterwards.
 
-        A *redirection* gives the node another data directory and clock. A node that was created at
+        A redirection gives the node another data directory and clock. A node that was created at
         import time may be started by a test, so it is configured again if the active redirection
         has changed since then.
         """

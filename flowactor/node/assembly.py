@@ -12,10 +12,6 @@ All tasks of a node run in one nursery, which ends with the node. The stages are
 Any part can stop the node by failing the promise ``Assembly.failure``. The node's block then raises
 that error. After a failure, no rows are written, because the state in memory may be wrong. The next
 start recovers them from the log.
-
-With ``--cores``, each process of a machine is a node. ``config.core`` then describes this process,
-and its ``index`` is 0 for the first one. Otherwise it is None. The *sealer* compresses and encrypts
-values.
 """
 
 import math
@@ -655,7 +651,7 @@ class Assembly:
         """Called while a large message from a node is arriving.
 
         Heartbeats may be stuck behind that message, so Raft is told that the sender is alive. A
-        *quiet* group has stopped its ticks, and does not need to know.
+        quiet group has stopped its ticks, and does not need to know.
         """
         for replica in self.replicas.replicas.values():
             if not replica.group.status.quiet:

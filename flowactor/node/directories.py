@@ -1,13 +1,11 @@
-"""The subdirectories in which the further processes of ``--cores`` keep their data.
+"""Checks and removes the subdirectories in which the further processes of ``--cores`` keep data.
 
 Operators move these directories by hand, and may put them in the wrong place. So a start checks
 them all before it changes any, and a process deletes only its own files, one by one, once its
 identity says that the cluster has removed it.
 
-With ``--cores``, each process of a machine is a node of its own. The first one (index 0) uses the
-data directory itself, and the *further* ones use ``core-2``, ``core-3`` and so on. In a stored
-identity, ``addresses`` has all members of the cluster, and ``cores`` has the index of each node of
-this machine.
+The first process uses the data directory itself, and the further ones use ``core-2``, ``core-3``
+and so on.
 """
 
 import os

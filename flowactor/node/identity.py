@@ -1,8 +1,7 @@
 """Identifies a node: from its data directory or, at first, by creating or joining a cluster.
 
-A *seed* is a member that ``--join`` names. The *disk id* is the random id of a data directory,
-which always gets the same node id. With ``--cores``, each process of a machine is a node. They have
-consecutive ports (``shifted``), and the further ones join through the first.
+A data directory always gets the same node id. The processes of ``--cores`` have consecutive ports
+(``shifted``), and the further ones join through the first.
 """
 
 from collections.abc import AsyncIterator, Mapping

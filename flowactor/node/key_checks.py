@@ -1,9 +1,8 @@
 """Keeps a node that would store plain values out of a cluster that encrypts.
 
-A *hello* is the first message on a connection, and *facts* are its optional fields. A ``KeyRing``
-is the content of a key file. Its *family* is a fingerprint that all copies of that file share. A
-node that encrypts sends ``keys=FAMILY`` and ``key=ID``. Any other node passes on what it has heard,
-as ``seen=FAMILY:NODE:ID:NODE:ID...``. The ``Sealer`` encrypts the node's values.
+The *family* of a key ring is a digest that all copies of its file share. In its hello, a node that
+encrypts sends ``keys=FAMILY`` and ``key=ID``. Any other node passes on what it has heard, as
+``seen=FAMILY:NODE:ID:NODE:ID...``.
 
 A node that has encrypted remembers that in its data directory. A new node, and a process that
 shares a node, compare their keys with the hello of a node that is already running. Running members

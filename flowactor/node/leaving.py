@@ -4,9 +4,7 @@ If all nodes leave at once, the management group refuses the last one, which kee
 others have left. A leaving node gives up after 10 seconds without a leader, without a running node
 that stays, or while a group of its machine cannot change its members.
 
-With ``--cores``, each process of a machine is a node, and the first one leaves for all. A group's
-``members`` are the *planned* members, which may differ from its actual voters. The setting
-``replace_after_seconds`` says when a silent node is declared dead, and 0 means never.
+With ``--cores``, the first process leaves for the whole machine.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,6 @@
 """The background task of a node that has keys or compresses values.
 
-To *seal* a value is to compress or encrypt it before it is stored. That needs a minimum *level*,
-the version of the replicated formats that all nodes of the cluster support.
+Values can be sealed only once the cluster has reached a minimum level.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,9 +1,9 @@
-"""One node for several processes of a machine, such as the workers of a web server.
+"""Shares one node among several processes of a machine, such as the workers of a web server.
 
-Every process competes for a file lock. The *holder* of the lock runs the node and listens on a Unix
-socket in the data directory. Every process, including the holder, is a client of that socket. When
-the holder exits or dies, another process gets the lock, and the clients reconnect with the same
-sessions, so a request that they send again is still applied only once.
+Every process competes for a file lock. The process that has the lock runs the node and listens on a
+Unix socket in the data directory. Every process, including the holder, is a client of that socket.
+When the holder exits or dies, another process gets the lock, and the clients reconnect with the
+same sessions, so a request that they send again is still applied only once.
 
 These rules hold:
 

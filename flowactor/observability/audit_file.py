@@ -1,4 +1,4 @@
-"""The audit log as a file of JSON lines, whatever the configuration of ``logging``."""
+"""Writes the audit log to a file of JSON lines, whatever the configuration of ``logging``."""
 
 import json
 import logging

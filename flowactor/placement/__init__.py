@@ -15,6 +15,11 @@ The reconciler returns the steps that bring the running cluster to that state.
 - ``reconciler``: the next steps of a node, and of the leader of a group.
 - ``tables``: the rows, for the store and for SQL queries.
 
+The topology has each group's desired members, and the group's leader *reports* the actual ones. A
+*seat* is a node's membership in a group, and a node's *load* is the number of its seats in active
+groups. Draining a group moves all its hash slots away, so that it can end. A machine is identified
+by the node id of its first process.
+
 The reconciler's loop, on each node, at each notice and each tick:
 
 1. ``steps_for_node``: open and close replicas.

@@ -1,15 +1,7 @@
-"""Execution groups: commands of operators, steps of the planner, reports of leaders.
-
-An *execution group* is a Raft group that holds runs. Workflow ids hash to *slots*, and each slot
-belongs to one group. The ``Topology`` has each group's desired members, and its leader *reports*
-the actual ones. To *drain* a group is to move its slots away and end it. The planner does not drain
-a group that is ``kept``, and leaves the healthy members of a ``placed`` group alone.
+"""Creates, changes and ends execution groups, as operators, the planner and leaders ask.
 
 There are two planners: ``MemberLayout`` knows about machines and zones, and the older ``planner``
 does not. ``plans_by_machines`` chooses between them.
-
-Every replica of the management group runs these functions, and must get the same result. That
-includes the texts of replies, so ``worded`` keeps their old wording at old feature levels.
 """
 
 from collections.abc import Callable, Iterable

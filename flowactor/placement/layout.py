@@ -1,8 +1,6 @@
 """Places groups on machines and zones, from level ``MACHINES`` on. Pure and deterministic.
 
-Each process of a machine is a node, and a machine is identified by the id of its first node. A
-group is *merged* by draining it: its hash slots move to the other groups, and it then ends. An
-operator's ``kept`` groups are never merged.
+A group is *merged* into the others by draining it. An operator's ``kept`` groups are never merged.
 
 The layout has these properties, as far as the machines allow:
 

@@ -1,13 +1,13 @@
-"""An operator's hold on the level of the cluster, which keeps a rollback of flowactor possible.
+"""Lets an operator keep the cluster at its level, so that a rollback of flowactor stays possible.
 
 The level rises when all nodes have announced a higher one. While it is held, nodes announce the
 current level instead of the highest one that they support.
 
-The hold is set while older versions still run, so it is stored in a form that they know: as
+The *level hold* is set while older versions still run, so it is stored in a form that they know: as
 metadata of every execution group. Groups can end, so nodes repeat the hold in a label.
 
-The *level* is the version of the replicated rules and formats. An older release cannot run at a
-level that it does not know, which is why a rise prevents a rollback.
+An older release cannot run at a level that it does not know, which is why a rise prevents a
+rollback.
 """
 
 from typing import TYPE_CHECKING, Final

@@ -1,10 +1,10 @@
 """The state machine of the management group. It applies the committed log, and returns replies and
 notices.
 
-The management group (group 0) stores no runs. Its state is the ``Topology``: the nodes, the
-execution groups, and the group of each hash slot. The rules in ``nodes``, ``groups`` and ``slots``
-change that object directly. It is small, so this module finds out what has changed by comparing it
-with an earlier copy, both for notices and for rows.
+Its state is the ``Topology``: the nodes, the execution groups, and the group of each hash slot. The
+rules in ``nodes``, ``groups`` and ``slots`` change that object directly. It is small, so this
+module finds out what has changed by comparing it with an earlier copy, both for notices and for
+rows.
 """
 
 from hashlib import blake2b

@@ -1,15 +1,9 @@
-"""Nodes: admission, announcement, liveness and removal.
+"""Admits nodes to the cluster, tracks whether they are alive, and removes them.
 
 A node is ``JOINING`` after ``admit``, and a ``MEMBER`` after ``announce``. It is *gone* once it has
 ``LEFT`` (after ``LEAVING``), was ``REMOVED`` while silent, or was ``LOST`` because a new data
 directory took its address. Separately, a silent node goes from ``ALIVE`` to ``SUSPECT`` to
 ``DEAD``, and may come back.
-
-With ``--cores``, each process of a machine is a node. ``core`` is its index, so it is nonzero for a
-*further* process, and ``machine`` is the node id of the first process.
-
-Every replica of the management group (group 0) runs these functions, and must get the same result.
-That includes the texts of replies, so ``worded`` keeps their old wording at old feature levels.
 """
 
 from typing import Final

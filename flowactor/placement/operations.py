@@ -4,13 +4,7 @@ Requests of operators and of joining nodes are wrapped in ``ManagementRequest``,
 once by session and sequence, and answered. Internal operations carry the values that they were
 based on (term, epoch, version, phase), so a late or repeated one changes nothing.
 
-The management group is Raft group 0. It records the nodes, the members of the groups that store
-runs, and which group serves each hash slot of workflow ids. Its *planner* chooses that layout
-automatically.
-
-``needs`` is the role that a request's caller must have. ``disk`` is the id of a node's data
-directory, ``incarnation`` changes when the node restarts, and ``feature_level`` is the version of
-the replicated rules that the node offers.
+``needs`` is the role that a request's caller must have.
 """
 
 import enum

@@ -1,9 +1,6 @@
 """Decides which nodes belong to which groups. Pure and deterministic; ties go to the lowest id.
 
-A *group* is a Raft group that stores runs. Workflow ids are hashed to *slots*, and each slot
-belongs to one group. A *seat* is a node's membership in a group, and a node's *load* is the number
-of its seats in active groups. To *drain* a group is to move all its slots away, so that it can
-end. The minimum, target and maximum sizes of a group are settings.
+The minimum, target and maximum sizes of a group are settings.
 
 This is the older planner, which ignores machines and zones. ``tolerance.plans_by_machines`` says
 when ``layout`` replaces it. Old logs must still give the same plans. With the setting ``shared``, a

@@ -1,11 +1,4 @@
-"""The pure part of the reconciler. It decides the next steps of a node, or of the leader of a
-group.
-
-Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
-that stores runs. The *management group* (group 0) records the nodes, the desired members of each
-group, and the owner of each slot. The reconciler makes the real groups match that ``Topology``.
-Leaders *report* their actual members back to it. A group's *founders* are the voters with which it
-was created.
+"""Decides what a node or the leader of a group must do next, so that groups match the topology.
 
 Each function compares the management state, as applied on this node, with what the node itself
 knows, and returns the next steps. Nothing is remembered between calls, so after a crash, a lost

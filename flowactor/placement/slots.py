@@ -1,8 +1,4 @@
-"""The slot table and its moves. A move takes slots to another group in fixed phases.
-
-Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
-that stores runs. The *management group* (group 0) records the nodes, the desired members of each
-group, and the owner of each slot.
+"""Assigns hash slots to groups, and takes each move through its phases.
 
 A move has four phases: the source stops serving the slots (``FREEZE``), their rows go to the target
 (``COPY``), the target begins to serve them (``ACTIVATE``), and the source deletes its rows

@@ -1,13 +1,5 @@
 """The state of the management group: nodes, execution groups, the slot table and current moves.
 
-Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
-that stores runs. The *management group* (group 0) records the nodes, the desired members of each
-group, and the owner of each slot.
-
-A node is one process. A *machine* that runs ``flowactor node --cores`` has several nodes. A
-*feature level* is a version number of the replicated rules, and each node *announces* the highest
-level that it supports. *Log time* is the clock in the replicated log.
-
 All records are frozen and replaced as a whole; ``Topology`` holds them. Only the management
 group's state machine changes it. The order of its mappings differs between a replica that applied
 the log and one that was restored from rows, so sort them wherever the order affects a result.
@@ -91,8 +83,8 @@ class NodeRecord:
     """A node that was admitted. Its data directory ``disk`` identifies it forever.
 
     ``liveness_epoch`` counts the changes of liveness, ``announcements`` the announcements of the
-    node itself. ``suspected_ns`` is log time. ``voter`` is True if the node should vote in the
-    management group.
+    node itself. ``suspected_ns`` is log time. ``feature_level`` is the highest level that it has
+    announced. ``voter`` is True if the node should vote in the management group.
     """
 
     id: NodeId

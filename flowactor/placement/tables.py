@@ -1,11 +1,7 @@
-"""The rows of the management group, for the store and for SQL queries.
+"""Converts the topology to and from rows, for the store and for SQL queries.
 
 The state is small, so all rows are generated each time, and those that differ from the last write
 are stored. Lists of ids are stored as text such as ``1-3 7``.
-
-Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
-that stores runs. The *management group* (group 0) records the nodes, the desired members of each
-group, and the owner of each slot.
 
 The rows are a stored format, and their values are positional: ``TABLES``, each ``_..._values``
 function and its ``_..._from_row`` must agree on the order of the columns.

@@ -8,7 +8,7 @@ from attrs import frozen
 from flowactor.codec.record_layouts import record
 
 MoveId = NewType("MoveId", int)
-"""Identifies a *move*: the transfer of hash slots, with their runs, from one group to another.
+"""Identifies a move of hash slots.
 
 It counts from 1 and is never reused, so a late message about an earlier move can be recognized.
 """

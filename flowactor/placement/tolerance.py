@@ -1,11 +1,10 @@
-"""Fault tolerance: how many machines the cluster should be able to lose, and how many it can.
+"""Computes how many machines the cluster should be able to lose, and how many it can.
 
-A *machine* is one ``flowactor node`` command, with all of its processes. Its first process
-identifies it. Silent machines still count, so a failure does not lower the aim.
+Silent machines still count, so a failure does not lower the aim.
 
 A group needs a majority of its voters, so surviving f failures takes 2f + 1 voters on different
-machines. A *zone* is a set of machines that may fail together. For example, five voters spread
-2, 2 and 1 over three zones survive the loss of any two machines, or of any one zone.
+machines. For example, five voters spread 2, 2 and 1 over three zones survive the loss of any two
+machines, or of any one zone.
 """
 
 from collections import Counter

@@ -5,8 +5,8 @@ changes the replicated state, and all can be repeated. ``backup`` is a random st
 the copies of one backup. The procedure is in ``client.backups.taking``.
 
 A backup first copies the state of each Raft group. The copies are made at different times, so it
-then makes a *cut*: all leaders briefly hold their writes and report their last log index. Each
-copy, together with its log entries up to that index, gives the group's state at the same instant.
+then makes a cut: all leaders briefly pause their writes and report their last log index. Each copy,
+together with its log entries up to that index, gives the group's state at the same instant.
 """
 
 from attrs import frozen
@@ -139,8 +139,8 @@ class Held:
 @record(1190)
 @frozen
 class ReleaseWrites(_BackupRequest):
-    """Ends a hold, and asks the leader to confirm the ``term`` and ``index`` that it reported. The
-    answer is ``Held`` again once the leader has applied that index, or else ``NoCut``.
+    """Ends the pause, and asks the leader to confirm the ``term`` and ``index`` that it reported.
+    The answer is ``Held`` again once the leader has applied that index, or else ``NoCut``.
     """
 
     needs = Role.NODE

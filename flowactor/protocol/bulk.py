@@ -1,7 +1,6 @@
 """The request for an action on all runs of a selection.
 
-A *bulk operation* applies one action, such as cancel or fork, to every run that matches some
-criteria. It is itself a run of a built-in workflow, so it continues after a crash.
+A bulk operation is itself a run of a built-in workflow, so it continues after a crash.
 """
 
 from typing import Final
@@ -29,7 +28,7 @@ BULK_TYPE: Final = "flowactor.Bulk"
 BULK_SESSION: Final = "bulk "
 """A bulk operation sends its requests in a session named by this prefix and its run id."""
 _ACTIONS: Final = ("fork", "signal", "update", *(control.command for control in CONTROLS))
-# The answers to a *doubtful call*, which a retry has made and which may repeat finished work.
+# The answers to a doubtful call.
 _DECISIONS: Final = (ReuseCall.command, RerunCall.command)
 # The valid pairs of action and option. A fork's option says how it matches earlier calls.
 _OPTIONS: Final = (

@@ -1,14 +1,6 @@
 """Requests and answers about updates, promises and streams that do not enter the log.
 
-``@record(n)`` gives a class its permanent tag on the wire. Fields are encoded by position, so they
-may only be appended.
-
-In a request, ``needs`` is the role that the caller must have, and ``level`` is the lowest protocol
-version that understands it. Neither is sent.
-
-An *update* is a call to a run that returns an answer. A *promise* is a value that a run awaits from
-outside, and a *stream* is a sequence of values that it publishes. A ``Payload`` is an encoded value
-of the user. A request that ends in ``Json`` has its arguments as JSON text instead.
+A request that ends in ``Json`` has its arguments as JSON text instead.
 """
 
 from typing import Any

@@ -1,4 +1,4 @@
-"""When a node's disk counts as low or full, and what operators are told about it."""
+"""Decides when a node's disk counts as low or full, and words the warning for operators."""
 
 from typing import Final
 

@@ -1,8 +1,8 @@
 """Translates histories and fork requests for clients of older releases.
 
-A client's *level* says which record fields and payload formats it can decode. When an old
-client exports a history, the node removes or converts everything newer. If the history would
-lose its meaning that way, the request is refused with the advice to upgrade.
+A client can decode only the record fields and payload formats of its level. When an old client
+exports a history, the node removes or converts everything newer. If the history would lose its
+meaning that way, the request is refused with the advice to upgrade.
 
 Clients plan forks from exported histories. So when a client of level 6 or below sends a fork,
 ``_fork`` reads the original history and restores fields that the client never saw.

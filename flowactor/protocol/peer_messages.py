@@ -142,8 +142,8 @@ class Marked:
     """The latest versions of data directories that the sender knows, including its own. Only for
     peers of ``DIRECTORY_VERSIONS`` or later.
 
-    A *version* is a counter in a data directory. Peers remember it, so they can detect a node that
-    was started from an old copy of its directory.
+    Peers remember them, so they can detect a node that was started from an old copy of its
+    directory.
     """
 
     marks: tuple[tuple[NodeId, str], ...]

@@ -1,11 +1,10 @@
-"""The problems of a cluster, each with what to do about it.
+"""Describes the problems of a cluster, each with what to do about it.
 
 This is the list that ``flowactor status`` and ``client.status().problems`` show.
 
 These pure functions turn a ``ClusterView``, the status that the nodes have reported, into messages.
-A *group* is a Raft group, and a ``Finding`` is a problem that a group has found among its own runs.
-A *parked* run is suspended because it cannot continue, for example after an incompatible deploy.
-``Problem.kind`` is public, so its values must stay the same.
+A ``Finding`` is a problem that a group has found among its own runs. ``Problem.kind`` is public, so
+its values must stay the same.
 """
 
 import shlex

@@ -6,14 +6,6 @@ sequence number, so it can be sent again, to any node, and still takes effect at
 Payload fields hold bytes of ``flowactor.codec.payloads``. The ``...Json`` requests are for callers
 without the Python types, such as the command line and other languages: their ``arguments`` are
 JSON, which the node validates and converts.
-
-``@record(n)`` gives a class its permanent tag on the wire. Fields are encoded by position, so they
-may only be appended. ``since(level, ...)`` marks a field that was added at that *level*, a version
-number of the protocol. An empty ``run_id`` selects the current run of a workflow id.
-
-Class attributes without an annotation are not sent. ``needs`` is the role that the caller must
-have, and ``span`` is a template for the name of the request's tracing span. ``level`` is the lowest
-level that understands the request, and ``feature`` names it in the error if a node is too old.
 """
 
 from collections.abc import Callable

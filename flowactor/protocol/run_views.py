@@ -69,6 +69,9 @@ class RunView:
         reason: why the run is parked, cancelled or terminated.
         large: variables whose values do not fit into this answer, with their sizes in bytes. Each
             can be read on its own.
+        family: its relations to other runs.
+        repair: what delays the run, and where it was forked from.
+        filing: its search attributes and its retention.
         replayed, replay_total: history rows, while the run is being replayed.
         failed_messages: how many failed messages a keyed actor has.
         fork_status: the status of the fork that has taken over the workflow id of a run that did

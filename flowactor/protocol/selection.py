@@ -1,12 +1,4 @@
-"""The criteria that select runs for a list, a count or an action.
-
-``@record(n)`` gives a class its permanent tag on the wire. Fields are encoded by position, so they
-may only be appended. ``since(level, ...)`` marks a field that was added at that *level*, a version
-number of the protocol.
-
-In a request, ``needs`` is the role that the caller must have, and ``level`` is the lowest protocol
-version that understands it. Neither is sent.
-"""
+"""The criteria that select runs for a list, a count or an action."""
 
 from typing import Final, Protocol
 

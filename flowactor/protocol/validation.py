@@ -1,11 +1,6 @@
-"""Validation at the boundary. A client's request must respect the limits and match the workflow's
-code before it enters the log. Every request gets an answer that fits a message, even after an
-error.
-
-A *level* is a version number of the protocol and the replicated rules. ``LEVEL`` is the newest, and
-constants such as ``CONTEXTS`` and ``DESCRIBED_VALUES`` name the level that introduced a feature. A
-*payload* is an encoded value of the user, which may carry a *description* of its types. A
-``Filing`` holds a run's search attributes and retention.
+"""Validates the requests that reach a node, and makes its answers readable for their receivers. A
+client's request must respect the limits and match the workflow's code before it enters the log.
+Every request gets an answer that fits a message, even after an error.
 
 A request passes these functions in order. Its sender calls ``check_level``. The node calls
 ``check_limits``, and then a ``checked_...`` function, which compares the arguments with the

@@ -1,13 +1,5 @@
 """The messages between a worker and a node.
 
-A *worker* is a separate program that executes steps for the nodes. A *body* is one execution of a
-step's function, and occupies some of the worker's *slots*. If a run moves to another node, that
-node can *adopt* a body that is still running, instead of starting it again.
-
-``@record(n)`` gives a class its permanent tag on the wire. Fields are encoded by position, so they
-may only be appended. ``since(level, ...)`` marks a field that was added at that *level*, a version
-number of the protocol.
-
 A worker connects like a client, with the entry ``worker=1`` in its hello. Each frame is then an
 array of the records below. Workers in other languages depend on them, so fields are only appended.
 

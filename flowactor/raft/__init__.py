@@ -12,6 +12,10 @@ assertions, which stay enabled in production. The simulator's consensus checker 
 and also observes the random faults in ``tests/raft``. That folder has readable transcripts of each
 protocol as well; ``pytest --rewrite-transcripts`` regenerates them.
 
+The leader numbers its heartbeats in *rounds*, and each reply names the latest round that the
+follower has received. Raising the round sends a message to every follower, and tells fresh answers
+from delayed ones. A follower's *window* is the limit on its unanswered appends.
+
 The roles::
 
                 election timeout       pre-vote won           vote won

@@ -1,16 +1,4 @@
-"""Changes of a group's members, on its leader (thesis 4.1, 4.2.1, 4.3).
-
-A *configuration* lists the voters and the learners, which receive entries but do not vote. In a
-*joint* configuration, a decision needs a majority of both the new and the old (``outgoing``)
-voters. ``membership.current`` is the newest configuration in the log, at ``membership.index``.
-``role.first_index`` is the first entry of the leader's term.
-
-The leader numbers its heartbeats in *rounds*, and each reply names the latest round that the
-follower has received. Raising the round sends a message to every follower, and tells fresh answers
-from delayed ones.
-
-A peer's ``ticks_silent`` counts from its last message of any kind, and ``ticks_unanswered`` from
-its last reply to an append.
+"""Lets a leader change the members of its group safely (thesis 4.1, 4.2.1, 4.3).
 
 ``ChangeConfiguration`` names the complete target. The leader refuses it while another change or a
 transfer is in progress, and before an entry of its own term is committed. Without that entry, two

@@ -1,9 +1,7 @@
 """The entry point of the Raft core: ``Raft.step`` takes a batch of events and returns their
 effects.
 
-The *driver* is the code that calls ``step`` and performs the effects: it writes the log, sends
-messages and applies entries. A follower's *window* is the limit on its unanswered appends. The
-rules that docstrings name are in ``docs/internals/rules.md``.
+The rules that docstrings name are in ``docs/internals/rules.md``.
 
 A proposal passes through these stages:
 

@@ -1,9 +1,9 @@
-"""The durable part of this node's Raft state, and the writes in flight.
+"""Tracks which part of this node's Raft state is on disk, and which writes are in flight.
 
-The *hard state* is the term, the vote and the commit index. ``flush`` hands out a numbered write,
-and ``persisted`` reports that it is on disk. For example, write 7 carries the entries up to 10.
-Before it completes, a new leader replaces the entries from 9 on. ``persisted(7)`` then raises
-``index`` only to 8, because entries 9 and 10 on disk are no longer the entries in memory.
+``flush`` hands out a numbered write, and ``persisted`` reports that it is on disk. For example,
+write 7 carries the entries up to 10. Before it completes, a new leader replaces the entries from 9
+on. ``persisted(7)`` then raises ``index`` only to 8, because entries 9 and 10 on disk are no longer
+the entries in memory.
 """
 
 from collections import deque

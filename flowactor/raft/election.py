@@ -1,4 +1,4 @@
-"""Elections and pre-votes, which spare a live leader (paper 5.2, 5.4.1; thesis 4.2.3, 9.6).
+"""Elects a leader, without disturbing one that is alive (paper 5.2, 5.4.1; thesis 4.2.3, 9.6).
 
 An election has two stages. After a timeout in term 4, a node becomes a ``PreCandidate`` and asks
 whether the voters would elect it in term 5. Only if a majority agrees does it enter term 5 as a
@@ -6,11 +6,8 @@ whether the voters would elect it in term 5. Only if a majority agrees does it e
 for term 6, but keeps its ``Candidate`` in ``PreCandidate.candidacy``. Two *ballots* are then open
 at once, and late votes can still make the node the leader of term 5.
 
-``state.send`` sends a message in this step. ``state.send_when_durable`` sends it once the node's
-term and vote are on disk. Real vote requests and their replies must use ``send_when_durable``, or a
-node could vote twice in a term after a crash. ``state.adopt`` enters a later term as a follower.
-``state.in_lease`` means that the node leads, or has heard its leader within the shortest election
-timeout.
+Real vote requests and their replies must use ``send_when_durable``, or a node could vote twice in a
+term after a crash.
 
 A node may campaign if it is a voter in any configuration that could still prevail. It does not
 request votes from learners: if one of them has since become a voter, a majority has a longer log

@@ -1,8 +1,7 @@
 """The input of the Raft core: the events for ``Raft.step(events)``.
 
 The core does no I/O. It asks its driver for I/O through ``Effects``, and learns the results from
-these events. A ``token`` is a number that the caller chooses to recognize its answer. A *quiet*
-core belongs to an idle group, and needs no ticks until it is woken.
+these events. A ``token`` is a number that the caller chooses to recognize its answer.
 """
 
 from attrs import frozen

@@ -8,9 +8,6 @@ A follower whose log already contains the snapshot's last entry keeps its log. O
 its log and configuration in one write, and acknowledges nothing until that write is durable.
 
 The handlers only update the ``Follower`` role, and ``answer`` replies at the end of the step.
-``role.matched`` is how far the log in memory matches the leader's log. ``role.round`` is the latest
-heartbeat number, which replies repeat to prove that they are fresh. ``state.send_when_durable``
-sends a message once the term is on disk. A *quiet* node is idle and expects no heartbeats.
 
 A change must never acknowledge an entry that is not durable, or truncate without a conflict: a
 delayed append may be shorter than the log. See ``tests/raft/test_replication.py``.
@@ -126,7 +123,7 @@ def _append_new(state: RaftState, entries: tuple[Entry, ...]) -> bool:
 
 
 def _refusal(state: RaftState, append: Append) -> AppendReply:
-    """A refusal with a *hint*, the highest index at which the logs may still match. The hint skips
+    """A refusal with a hint, the highest index at which the logs may still match. The hint skips
     all terms that the leader's log cannot contain there (paper 5.3).
     """
     log = state.log

@@ -1,10 +1,9 @@
 """Leadership transfer: on request (thesis 3.10), or because the leader was removed (4.2.2).
 
 The leader refuses proposals until the target has the whole log, and then sends it ``TimeoutNow``.
-The target's vote requests are marked as a transfer, so voters ignore the old leader's *lease*, the
-time after its last message in which they would otherwise refuse to vote. The leader gives up after
-an election timeout, or after three times the duration of a recent commit if that is longer. Reads
-continue during a transfer.
+The target's vote requests are marked as a transfer, so voters grant them even if they have just
+heard from the old leader. The leader gives up after an election timeout, or after three times the
+duration of a recent commit if that is longer. Reads continue during a transfer.
 
 A leader whose own removal is committed stops accepting proposals. It hands over to the first voter
 that has its whole log, and steps down after an election timeout in any case.

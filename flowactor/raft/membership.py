@@ -1,9 +1,8 @@
 """The configurations in a log, and the steps from one to the next (thesis 4).
 
 A configuration takes effect when it is appended to the log, committed or not, and is reverted when
-it is truncated. A change by one voter takes one step. Any other change goes through a *joint*
-configuration, in which a decision needs a majority of both the old and the new voters. The leader
-leaves it as soon as it is committed.
+it is truncated. A change by one voter takes one step. Any other change goes through a joint
+configuration. The leader leaves it as soon as it is committed.
 
 **Why both kinds of change.** With single steps only, replacing one of 3 voters would pass through 2
 voters, where any failure stops the group, or through 4, where the loss of a zone may stop it. With

@@ -1,8 +1,4 @@
-"""The messages between Raft nodes, and the records that they store.
-
-"Paper" is Ongaro and Ousterhout 2014, and "thesis" is Ongaro 2014. A *quiet* group is idle and has
-stopped its heartbeats and election timers (see ``quiescence``).
-"""
+"""The messages between Raft nodes, and the records that they store."""
 
 from attrs import frozen
 

@@ -1,9 +1,5 @@
 """A leader's view of one follower: where the logs match, and what may be sent next.
 
-The leader numbers its heartbeats in *rounds*, and each reply names the latest round that the
-follower has received. Raising the round sends a message to every follower, and tells fresh answers
-from delayed ones.
-
 For example, a leader probes a follower with ``next_index`` 11. The follower lacks entry 10, and
 rejects the append with the hint 7. The leader probes again from 8. When the follower accepts, the
 mode becomes ``REPLICATE``. ``match_index`` never decreases: if a follower has lost its log, the

@@ -1,10 +1,5 @@
 """Quiescence: an idle group stops its heartbeats, and wakes when needed (rule *quiet_group_wakes*).
 
-The leader numbers its heartbeats in *rounds*, and each reply names the latest round that the
-follower has received. Raising the round sends a message to every follower, and tells fresh answers
-from delayed ones. The leader's ``quiet_round`` is the first round that asks for quiescence, or 0. A
-member's ``quiet_round`` is the round of its last answer if it was quiet then, or 0.
-
 After ``RaftConfig.quiet_ticks`` without work, the leader's heartbeats ask the followers to go
 quiet. The leader goes quiet only after every member has answered that it is quiet, so no member is
 left waiting for heartbeats. Members that have been silent for longer than an election takes are

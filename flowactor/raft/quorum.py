@@ -1,4 +1,6 @@
-"""Majorities, as pure functions. A joint configuration needs one in each of its two sets."""
+"""Computes what a majority of the voters has agreed to. A joint configuration needs a majority in
+each of its two sets.
+"""
 
 import enum
 from collections.abc import Mapping, Sequence

@@ -1,13 +1,8 @@
 """The leader: appends, sends and commits entries (paper 5.3, 5.4; thesis 10.2).
 
-The leader numbers its heartbeats in *rounds*, and each reply names the latest round that the
-follower has received. Raising the round sends a message to every follower, and tells fresh answers
-from delayed ones.
-
-``role.first_index`` is the first entry of the leader's term. ``state.log`` has only the recent
-entries, which are in memory. Older ones are requested from the *driver*, the code that performs the
-core's effects, and if they are deleted, the follower gets a snapshot. ``reached`` returns the
-highest value that a majority of the voters has reached.
+``state.log`` has only the recent entries, which are in memory. Older ones are requested from the
+driver, and if they are deleted, the follower gets a snapshot. ``reached`` returns the highest value
+that a majority of the voters has reached.
 
 No rule assumes that a write takes less than an election timeout: if all disks are slow, the group
 commits at their speed. But a leader steps down if a quorum has entries on disk that it lacks, and
@@ -322,9 +317,8 @@ def _advance_commit(state: RaftState, role: Leader) -> None:
 
 
 def send_appends(state: RaftState, role: Leader) -> None:
-    """Send each follower as many entries as its *window*, the limit on unanswered appends, allows.
-    Without entries, send a heartbeat if a new round has begun or clients there wait for the commit
-    index.
+    """Send each follower as many entries as its window allows. Without entries, send a heartbeat if
+    a new round has begun or clients there wait for the commit index.
     """
     built: dict[tuple[int, int], Batch] = {}  # by first index and size limit
     last = state.log.last_index

@@ -1,9 +1,6 @@
 """The records of a script's journal, and the file that holds them.
 
-The journal lets an interrupted script skip the ``fa.run`` calls that it has already finished. An
-*execution* is one invocation of the script, and a call is identified by the number of its execution
-and its own number within it. A *job* is an interrupted execution together with those that continue
-it.
+The journal lets an interrupted script skip the ``fa.run`` calls that it has already finished.
 
 An ordinary call appends ``CallBegun``, then ``CallClaimed`` with its workflow id, and then
 ``FinishedCall`` with its outcome. Most other records control which outcomes can be reused.

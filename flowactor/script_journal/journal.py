@@ -1,18 +1,16 @@
-"""What one execution of a script records about its calls, and what its end deletes.
+"""Records the calls of one execution of a script, and deletes the outcomes when its job ends.
 
-The *journal* is a file with the outcomes of a script's ``fa.run`` calls. An *execution* is one
-process of the script. A *job* is an interrupted execution together with those that continue it. For
-example, a script finishes calls A and B and is killed during C. Its next execution gets the
+For example, a script finishes calls A and B and is killed during C. Its next execution gets the
 outcomes of A and B from the journal, and continues C. When it ends normally, the job's outcomes are
 deleted, so a third execution starts over.
 
 A new call passes through ``begin``, ``claimed``, ``finished`` and ``delivered``, in that order.
 ``JournaledCalls`` matches it with the calls of earlier executions. A ``Loop`` has the calls from
-one place in the code and detects polling, which needs new outcomes. A ``Sealer`` encrypts and
-compresses values.
+one call site and detects polling, which needs new outcomes. A ``Sealer`` encrypts and compresses
+values.
 
 After a failed call, the script may take another path, and it can be unclear whether a call repeats
-finished work. Such a *doubt* stops the script with a *question*. The user answers with a *choice*,
+finished work. Such a doubt stops the script with a question. The user answers with a *choice*,
 reuse or rerun, in ``FLOWACTOR_RETRY`` for the next execution. While a question is open, the journal
 must not be deleted.
 

@@ -1,9 +1,7 @@
 """Finds the call of an interrupted execution that a call repeats.
 
-An *execution* is one invocation of a script, and a *job* is an interrupted execution together with
-those that continue it. Suppose that a script finishes ``pay("ann")`` and is killed during
-``pay("bob")``. In the next execution, ``take`` returns the stored outcome for Ann, and the id of
-the interrupted run for Bob. A call's *context* is the names and values set with ``fa.context``.
+Suppose that a script finishes ``pay("ann")`` and is killed during ``pay("bob")``. In the next
+execution, ``take`` returns the stored outcome for Ann, and the id of the interrupted run for Bob.
 
 The command line and the input must be the same, and equal calls are matched in order. The context
 may hold both a tenant and a request id that is new in each execution. So a call gets an outcome
@@ -14,9 +12,9 @@ matters. It shows that in two ways:
 - Only their contexts told the calls of a workflow apart, and this call has none of their values.
 
 Once a call of a job has failed, order is not enough, because the script may take another path when
-that call succeeds. The next execution is then a *retry*, and uses ``take_in_retry``, which lets
+that call succeeds. The next execution is then a retry, and uses ``take_in_retry``, which lets
 ``ScriptRetry`` decide. The journal identifies a call by (execution, number in that execution),
-whereas ``ScriptRetry`` identifies it by its *position* in ``JournaledCalls._order``.
+whereas ``ScriptRetry`` identifies it by its index in ``JournaledCalls._order``.
 
 **What a change must preserve.**
 
@@ -395,7 +393,7 @@ class JournaledCalls:
             # The new call runs in place of the earlier call, without its outcome or its run.
             match = evolve(match, finished=None, workflow_id="", other_values=())
         is_undecided = likeness is Likeness.EQUAL and not declared
-        # An execution that is still *in step*, with the same calls and outcomes so far, has
+        # An execution that is still in step, with the same calls and outcomes so far, has
         # completed no work that a closing call could lack.
         may_lack_work = earlier.role is CallRole.CLOSING and not retry.is_in_step
         return evolve(
@@ -452,7 +450,7 @@ class JournaledCalls:
 
     def has_advanced(self) -> None:
         """Note that a run of this execution has completed. Its new result may change the script's
-        path, so the retry is no longer *in step*: order alone no longer identifies its calls.
+        path, so the retry is no longer in step: order alone no longer identifies its calls.
         """
         if self._retry is not None:
             self._retry.is_in_step = False

@@ -6,8 +6,8 @@ polls needs fresh outcomes instead. Suppose that one line of a script makes the 
 1. At the second A, the *period* becomes 2, the distance to the previous equal call.
 2. When the second B finishes, a whole round has been repeated. All four runs are marked as polling,
    so a restarted script would run them again.
-3. If the script then moves on to C, the marks are removed. The loop was only a list with equal
-   rows, or a wait that has ended, so its outcomes are valid again.
+3. If the script then moves on to C, they no longer count as polling. The loop was only a list with
+   equal rows, or a wait that has ended, so its outcomes are valid again.
 """
 
 import hashlib
@@ -27,8 +27,8 @@ not recorded, so that the journal of an endless loop stays small.
 
 
 class Loop:
-    """The calls that this execution has made from one place in the code. The methods return the
-    entries to add to the journal.
+    """The calls that this execution has made from one call site. The methods return the entries to
+    add to the journal.
 
     Attributes:
         period: the number of calls since the same call as the latest one, or 0 if that one is new.

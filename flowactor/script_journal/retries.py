@@ -1,9 +1,6 @@
 """Decides which stored outcomes a script can reuse when it is run again after a failed call.
 
-An *execution* is one start of the script. This module uses ``Matching``, which implements the same
-rule for the retry of a workflow. A *repair* is the work that follows from a failed call that now
-succeeds. A *doubt* means that the rule cannot tell whether a call is new work or repeats a finished
-call, which is the doubt's *rival*.
+This module uses ``Matching``, which implements the same rule for the retry of a workflow.
 
 A script has no branches, and this process has the stack of each call. So it knows two things that a
 workflow does not: that it has made exactly the earlier calls so far, and whether a call is in the
@@ -15,15 +12,13 @@ second is *in step* with it while it makes the same calls with the same outcomes
 its stored outcome without further checks. Once Bob's payment has succeeded, the script may take
 another path, and ``Matching`` judges each call.
 
-**The state that this file shares with** ``Matching``. A call is *finished* if it has an
-``outcome``. ``is_reused`` is also true for an interrupted run, which can be continued. ``kind`` is
-equal for all calls of one workflow. ``Matching.take`` maintains these fields, and ``_follow``
-corrects them for repairs that a previous retry has begun:
+**The state that this file shares with** ``Matching``. ``Matching.take`` maintains these fields, and
+``_follow`` corrects them for repairs that a previous retry has begun:
 
-- ``_place.failed`` is the call with which the current repair began, or None. In a script,
-  ``_place.is_repairing`` is true exactly when it is set, so change both together. During a repair,
+- ``_cursor.failed`` is the call with which the current repair began, or None. In a script,
+  ``_cursor.is_repairing`` is true exactly when it is set, so change both together. During a repair,
   a call that names the failed call's item may run as new work.
-- ``_place.made`` counts the calls since that call. ``Matching`` uses it to find the corresponding
+- ``_cursor.made`` counts the calls since that call. ``Matching`` uses it to find the corresponding
   call in another turn of a loop.
 - ``_matching.repeated`` lists the failed calls that were tried again. Their workflows count as used
   when ``left_out`` looks for finished work that is missing.
@@ -99,7 +94,7 @@ class CallProgress:
         is_latest: the latest execution that made progress has made it.
         is_new: it was run by an execution that followed a failure.
         is_repeated: it was run because an earlier attempt had failed.
-        is_chosen: a person has decided to reuse it at this place.
+        is_chosen: a person has decided to reuse it for this call.
         is_rerun: it was run although it may have stood for a finished call.
     """
 
@@ -362,7 +357,7 @@ def _with_roles(
     calls: Sequence[EarlierCall], progress: Sequence[CallProgress], *, is_strict: bool
 ) -> list[EarlierCall]:
     """Return the calls with their roles (see ``call_roles``). A role says whether a call after an
-    error was another item's work, or a *closing call* such as a final report.
+    error was another item's work, or a closing call.
 
     A call that an earlier execution has repaired still counts as failed, because that execution may
     have ended before it reached the closing calls.

@@ -1,4 +1,4 @@
-"""Roles and accounts.
+"""Defines the roles and accounts that decide what a caller may do.
 
 Each request class states the role that it needs, as ``needs``. An account has a role, and may be
 restricted to some workflow types::

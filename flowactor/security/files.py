@@ -1,4 +1,4 @@
-"""Files of keys, certificates and tokens: written atomically, and watched for changes."""
+"""Writes the files of keys, certificates and tokens atomically, and watches them for changes."""
 
 import json
 import os

@@ -1,12 +1,11 @@
-"""The file that holds a key ring.
+"""Reads and writes the file that contains a key ring.
 
 It is JSON, with each key as 64 hexadecimal digits::
 
     {"format": 1, "hmac": "5f0c...", "use": "k2", "keys": {"k1": "9a41...", "k2": "07be..."}}
 
-A *key ring* has the keys that encrypt stored values, by id. ``use`` (``KeyRing.active``) names the
-key for new values, and the others only decrypt. The ``hmac`` key never changes, so it also shows
-whether two files have the same origin.
+``use`` (``KeyRing.active``) names the key for new values, and the others only decrypt. The ``hmac``
+key never changes, so it also shows whether two files have the same origin.
 """
 
 import fcntl

@@ -1,4 +1,4 @@
-"""Tokens: secrets that stand for an account.
+"""Creates and verifies tokens, the secrets with which callers prove their account.
 
 A file of tokens has a line of JSON for each::
 

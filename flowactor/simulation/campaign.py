@@ -1,12 +1,7 @@
-"""Campaigns: run many seeds and summarise the outcomes.
+"""Runs a campaign of many seeds, and summarizes the outcomes.
 
 The runs are independent, so they may execute anywhere, in parallel. If their outcomes are passed in
 the order of the seeds, the summary is always the same.
-
-A *scenario* describes one simulation: its nodes, client requests (*acts*), faults and seed. To
-*shrink* a failing scenario is to search for a smaller one that fails in the same way. An *escape*
-is a call that leaves the simulation, such as reading the real clock. A run's *digest* is a hash of
-its trace.
 """
 
 from collections import Counter

@@ -1,9 +1,6 @@
 """Changes of the cluster during a run: nodes join, leave, restart or are replaced. Changes of its
 groups are in ``orders``.
 
-The simulator has two *depths*: core depth runs Raft, the state machine and the workflows from an
-event queue, and node depth runs whole nodes on simulated disks and networks.
-
 Changes are records with a time, like faults. They work at node depth only. Core depth has no
 management group and a fixed set of nodes; there only the set of voters can change (``Reshape``).
 

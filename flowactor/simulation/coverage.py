@@ -1,9 +1,7 @@
-"""Coverage counters: rare states that a campaign should reach, and how often it did.
+"""Counts the rare states that simulations reach, to show what a campaign has really tested.
 
 A checker that never fires may never have seen the state it guards against. So rare and important
 states are counted by name, and a campaign reports the names it never reached.
-
-A *campaign* is a series of simulations with different seeds.
 """
 
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Faults: frozen records with a time, a target and, for most, an end.
+"""The faults that a scenario can inject, each with a time, a target and, for most, an end.
 
 Times are seconds of virtual time since the start of the run; nodes count from 1. A failing run is
 reported as a list of these records, written as Python.
@@ -59,9 +59,6 @@ __all__ = [
     "unknown_worker",
 ]
 
-# The *marks* that ``OldCopy`` mentions are counters that a node regularly stores in its data
-# directory. Its peers remember them, and so recognize an old copy.
-
 # -- processes --------------------------------------------------------------------------------
 
 
@@ -108,8 +105,8 @@ class OldCopy:
     """The data directory of ``node`` is copied at ``at``. At ``until`` the node is killed and
     restarted with that copy. The cluster must refuse it.
 
-    Seeds never draw this fault: a copy that is not missing any mark is accepted, and does harm.
-    Core depth has no marks, so there it acts as a ``Wipe`` at ``until``.
+    Seeds never draw this fault: a copy that is not missing any directory version is accepted, and
+    does harm. Core depth has no directory versions, so there it acts as a ``Wipe`` at ``until``.
     """
 
     node: int

@@ -1,12 +1,9 @@
-"""The machines of a cluster and the effect of faults on them, common to both depths.
-
-The simulator has two *depths*: core depth runs Raft, the state machine and the workflows from an
-event queue, and node depth runs whole nodes on simulated disks and networks.
+"""Applies faults to the machines of a simulated cluster, at both depths.
 
 The simulator calls ``begin`` and ``end`` for each fault. Faults can overlap, so ending one must
 leave the others in effect: ``held`` counts the reasons why a process is down, and ``_broken`` lists
 the active faults of each disk. After the fault phase, ``heal`` names the machines that must work
-again. Those that are not permanently lost are *sound*.
+again.
 """
 
 from abc import ABC, abstractmethod

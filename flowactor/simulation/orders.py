@@ -1,4 +1,4 @@
-"""Orders: an operator's commands about the groups of a running cluster, as records with a time.
+"""The orders with which a simulated operator changes the groups of a running cluster.
 
 The groups of that moment are not known in advance. So an order selects a group by its position
 among the active ones, modulo their number. An order that cannot be carried out yet is retried until

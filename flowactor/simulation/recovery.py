@@ -1,26 +1,20 @@
-"""Liveness after the faults are over (I32 to I36), in bounded virtual time, and the final
-consistency checks. Common to both depths.
+"""Checks that a cluster recovers in bounded time once its faults are over (I32 to I36). It then
+runs the final consistency checks, at both depths.
 
 ``wait_until_idle`` is the entry point. It polls ``Recovery.is_over`` until ``missing`` finds no
 unfinished work, and then calls ``Recovery.check``. A ``CheckFailed`` that is returned only means
-"not yet", and is raised when the deadline has passed. The numbered invariants are listed in
-``docs/internals/packages/simulation.md``.
+"not yet", and is raised when the deadline has passed.
 
-A *machine* is a simulated computer. A ``node`` of type ``int`` is a machine's number, which
-``Checkers.node_of`` converts to a ``NodeId``. The two differ after a disk is replaced.
+A ``node`` of type ``int`` is a machine's number, which ``Checkers.node_of`` converts to a
+``NodeId``. The two differ after a disk is replaced.
 
-A machine is *sound* if it must work again. Progress is *promised* only if the sound
-machines can decide in every group. ``replica.machine`` is not a computer but a group's replicated
-state, and its ``elsewhere(name)`` is None if that group serves the name. A *book* is the checkers'
-own record of a run. A *level* is a version number of the replicated rules.
+Progress is *promised* only if the sound machines can decide in every group. ``replica.machine`` is
+not a computer but a group's replicated state, and its ``elsewhere(name)`` is None if that group
+serves the name.
 
 Recovery does not simulate the wait for distant timers. When all other work is done, it skips to
 just before the next timer, as if all machines had been suspended. So a run that sleeps for a month
 still finishes.
-
-``run.reason`` says why a run is *parked*, that is, suspended until a problem is fixed.
-``level_awaited`` and ``doubtful_call`` read from it whether the run needs an upgrade or an
-operator's decision.
 """
 
 from collections import defaultdict

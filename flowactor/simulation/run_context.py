@@ -1,14 +1,10 @@
 """The state of a run that both depths share: checkers, world, and scheduled faults.
 
-The simulator has two *depths*: core depth runs Raft, the state machine and the workflows from an
-event queue, and node depth runs whole nodes on simulated disks and networks.
-
 The simulator calls ``enter`` to schedule the faults, ``heal`` to end them, and ``leave`` after the
-cluster has recovered. A *point* is a numbered moment in a simulation, such as the start of a step,
-and a *strike* is a fault injected at one point.
+cluster has recovered.
 
 ``checkers.write`` adds a line to the trace. Its first argument is the node, or 0 for the whole
-cluster. If ``scenario.core`` is not empty, only the majority that it lists is healed.
+cluster.
 """
 
 from collections.abc import Collection, Mapping

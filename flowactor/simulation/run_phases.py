@@ -1,9 +1,4 @@
-"""The phases of a run, common to both depths: faults, recovery, final checks, outcome.
-
-A *scenario* describes one simulation: its nodes, client requests (*acts*), faults and seed. The
-simulator has two *depths*: core depth runs Raft, the state machine and the workflows from an event
-queue, and node depth runs whole nodes on simulated disks and networks.
-"""
+"""Takes a simulation through its phases: faults, recovery, final checks and outcome."""
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence

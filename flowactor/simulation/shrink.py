@@ -1,8 +1,6 @@
-"""Shrinking: reduce a failing scenario to the smallest one that fails in the same way.
+"""Reduces a failing scenario to the smallest one that fails in the same way.
 
-A *scenario* describes one simulation: its nodes, client requests (*acts*), faults and seed. Its
-``deviations`` are the batches of ready Trio tasks whose order is shuffled. A field that a pass
-changes must be part of ``_key``, or the candidate is skipped as already tried.
+A field that a pass changes must be part of ``_key``, or the candidate is skipped as already tried.
 
 Uses delta debugging (Zeller and Hildebrandt 2002) in rounds of passes. Each pass tries simpler
 scenarios and keeps those that still violate the same checker::
@@ -26,9 +24,6 @@ detail can be removed. Each new candidate costs one run. When the budget is spen
 so far is returned.
 
 Every step is simpler in a well-founded order, so shrinking terminates. It uses no randomness.
-
-A scenario's ``core`` is the majority whose faults end, and ``old`` lists the nodes that start with
-an older version. Both are simplest when empty.
 """
 
 import re

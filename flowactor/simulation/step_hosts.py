@@ -1,8 +1,7 @@
 """Connects step bodies to the simulated process in which they run.
 
 A step body uses its ``StepHost`` to read the time, to pause, and to mark the points at which a
-fault may be injected (see ``strike``). This implementation serves workers, and nodes at *node
-depth*, where the simulator runs the complete node rather than only its core.
+fault may be injected (see ``strike``). This implementation serves workers, and nodes at node depth.
 """
 
 from collections.abc import Callable

@@ -1,8 +1,8 @@
-"""A strike: one extra fault at one exact point of a run. Exhaustive search is built from these.
+"""Injects one extra fault at one exact point of a simulation. Exhaustive search is built from these
+strikes.
 
-A *point* is a moment at which a fault on a run's owner could have a different effect than at the
-neighbouring moments. A simulated run numbers its points from 1 in order of occurrence, over all
-workflow runs together, and reports the total in ``Outcome.points``. Points are:
+A simulated run numbers its points from 1 in order of occurrence, over all workflow runs together,
+and reports the total in ``Outcome.points``. Points are:
 
 - at the owner: just before and just after it applies a committed entry that concerns the run;
 - at the node that executes a step: just before the step's body begins, at each ``await`` that

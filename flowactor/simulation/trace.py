@@ -1,4 +1,4 @@
-"""The trace of a run: every event in order, as plain tuples, and their digest.
+"""Records every event of a simulation in order, and computes the digest of that trace.
 
 Two runs are identical exactly if their digests are equal. So a trace must not contain anything that
 may differ between processes: no ``id``, no ``repr`` of an object, no set, no computed float.

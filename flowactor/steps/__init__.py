@@ -1,4 +1,4 @@
-"""Runs step bodies in places where none of them can stop the node.
+"""Runs step bodies so that none of them can stop the node.
 
 - ``StepExecutor``: the port. It runs one attempt and returns its outcome.
 - ``InlineSteps``: in the event loop of the node, for simulations and mock clocks.
@@ -7,6 +7,13 @@
 
 An attempt that does not end when it is cancelled is *abandoned*: the run continues immediately, and
 the end of the node does not wait for it. It keeps its slots until it really ends.
+
+A ``Job`` is one attempt, and a *runner* (``BodyRunner``) runs jobs, for example in threads. The
+node may give a job up at any time, so only the caller for which ``job.take`` returns True may run
+the body. ``job.settle`` delivers the outcome, and must be called in the node's event loop.
+
+A step with ``process=True`` runs in a *worker process*. Its parent is the *guard*, which kills
+whatever an interrupted attempt has started.
 
 Invariants:
 

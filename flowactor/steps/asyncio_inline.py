@@ -4,7 +4,7 @@ where all code shares one thread and time is virtual.
 The loop has timers, tasks, and callbacks from threads. It has no sockets, subprocesses or signals:
 there is no real world for them either.
 
-The *body* is the coroutine that is passed to ``run_asyncio``. Each body gets a new loop.
+Each call of ``run_asyncio`` gets a new loop.
 """
 
 import asyncio

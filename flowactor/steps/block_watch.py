@@ -1,11 +1,9 @@
 """Finds async steps that block their event loop, as ``time.sleep`` does, and reports the line.
 
 A blocked loop cannot report anything itself. So a separate thread samples it four times a second
-while steps run, without changing it. Each sample is called a *look*. It reads the loop's current
-*turn*: the number of the loop's iteration, and the running task. If successive looks find the same
-turn, that task has not yielded in between.
-
-A *pass* is one iteration of a loop, and a *body* is one execution of a step's function.
+while steps run, without changing it. Each sample is called a *look*. It reads the number of the
+loop's current pass, and the running task, which the code together calls the turn. If successive
+looks find the same turn, that task has not yielded in between.
 """
 
 import asyncio

@@ -7,9 +7,6 @@
 - A step whose label is in ``App(executors=)`` runs on that executor.
 - In simulations and under mock clocks, all bodies run in the node's event loop (``inline``).
 
-A *body* is one execution of a step's function, and a *runner* (``BodyRunner``) is something that
-runs bodies. *Slots* limit how many run at once.
-
 The body travels as a ``Job``, and its outcome comes back as bytes or as a ``Failure``, so users'
 objects stay in the body's thread. Threads share only queues, and each event loop flushes its queues
 after it has run all its tasks. With 32 concurrent runs, that multiplies the engine's CPU time by

@@ -3,12 +3,6 @@
 An executor's methods may block, so each executor has a thread that creates it and calls them. As
 with worker processes, the other side imports the step's function by name, and only bytes and
 failures come back.
-
-A ``Job`` is one attempt of a step, and its *body* is the step's function. Only the caller for which
-``job.take`` returns True may run the body, since the node may give the job up at any time.
-``job.settle`` delivers the outcome, and must be called in the node's event loop.
-
-A step chooses its executor by a *label*, which is its option ``on=``.
 """
 
 import pickle

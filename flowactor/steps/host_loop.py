@@ -1,16 +1,9 @@
-"""The event loop of the program that the node is embedded in, for async bodies.
-
-A ``Job`` is one attempt of a step, and its *body* is the step's function. Only the caller for which
-``job.take`` returns True may run the body, since the node may give the job up at any time.
-``job.settle`` delivers the outcome, and must be called in the node's event loop.
+"""Runs async step bodies in the event loop of the program that the node is embedded in.
 
 The node has its own loop (``_here``), beside the program's (``_host``). ``a.call(b, function)`` is
 called in loop ``a``, and runs the function in loop ``b``. So a job goes from ``begin`` to
 ``_begin`` in the program's loop, and its outcome returns through ``_end`` to ``_settle``.
 ``BlockWatch`` detects bodies that block a loop.
-
-``job.running`` is the body's cancel scope or asyncio task. It must be set after ``job.take``
-without an ``await`` in between, because ``_cancel`` may run as soon as the job is taken.
 """
 
 import asyncio
@@ -262,8 +255,7 @@ def _cut_off(job: Job, error: Failure | None = None) -> Failure:
     """The program cancelled the body or closed its event loop, as it does when it shuts down. The
     attempt does not count. ``error`` is what the body raised in response.
     """
-    # A level is a version of the replicated rules. Every attempt counts if the group is at an
-    # older level, or if the run started at one.
+    # Every attempt counts if the group is at an older level, or if the run started at one.
     if min(job.info.level, job.call.run_level) < ONLY_FAILURES_COUNT:
         return error or _lost_its_task(job)
     return evolve(_lost_its_task(job), cause=error, was_cut_off=True)

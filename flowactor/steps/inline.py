@@ -2,9 +2,6 @@
 
 A simulation needs all code in one thread, and a mock clock would jump ahead of other threads. Only
 the runner of a body differs from production: it is started, timed out and cancelled as a ``Job``.
-
-A *body* is one execution of a step's function, and a *plain* function is not async. The app's
-*lifespan* is a context manager that yields the resources that its steps share.
 """
 
 import asyncio

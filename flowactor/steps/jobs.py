@@ -1,7 +1,6 @@
 """Hands an attempt of a step to the code that runs it, and enforces its time limit.
 
-A ``Job`` is one attempt, and its *body* is the user's function. A *runner* is a ``BodyRunner``,
-such as the worker threads. A job normally passes through three stages:
+A job normally passes through three stages:
 
 1. In the node's event loop, ``attend`` passes the job to ``runner.begin``.
 2. A thread or an event loop calls ``job.take``, which makes it the *taker*, and runs the body.
@@ -39,7 +38,9 @@ class Job:
         waited: the seconds for which the body has been held back since it began. They do not
             count toward its time limit.
         outcome: settled in the node's event loop, with None if the body was cancelled.
-        running: what the runner needs to cancel the body. Only the runner uses it.
+        running: what the runner needs to cancel the body. Only the runner uses it. Set it after
+            ``take`` without an ``await`` in between, because the job may be cancelled as soon as it
+            is taken.
     """
 
     call: StepCall

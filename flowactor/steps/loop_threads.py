@@ -1,16 +1,9 @@
-"""Event loops of Trio and of asyncio, each in a daemon thread of the node.
-
-A ``Job`` is one attempt of a step, and its *body* is the step's function. Only the caller for which
-``job.take`` returns True may run the body, since the node may give the job up at any time.
-``job.settle`` delivers the outcome, and must be called in the node's event loop.
+"""Runs a Trio or asyncio event loop for step bodies, in a daemon thread of the node.
 
 Threads communicate through a ``Crossing``, a queue of calls: ``inbox`` leads to this loop, and
-``back`` to the node's loop. ``back`` is flushed after each *pass*, in which the loop runs all its
-ready tasks. Before a loop takes jobs, it enters the app's *lifespan*, a context manager that yields
-shared *resources* such as clients. ``BlockWatch`` detects bodies that block a loop.
+``back`` to the node's loop. ``back`` is flushed after each pass of the loop. Before a loop takes
+jobs, it enters the app's lifespan. ``BlockWatch`` detects bodies that block a loop.
 
-``job.running`` is the body's cancel scope or asyncio task. It must be set after ``job.take``
-without an ``await`` in between, because ``cancel`` may run as soon as the job is taken.
 ``Resources.share`` sets context variables, so each body's task calls it.
 """
 

@@ -1,4 +1,4 @@
-"""Event loops for async bodies, in threads of the node.
+"""Distributes async step bodies over event loops in the node's own threads.
 
 **All asyncio bodies share one loop,** because their clients and locks work only in the loop that
 first used them. A body that blocks this loop delays only other asyncio bodies, and ``block_watch``
@@ -10,10 +10,9 @@ are offered one job each. After another 100 ms sixteen are, and so on, because t
 too. The first loop that turns out to be free takes the rest. Bodies that have already started
 cannot move, so a step that has once blocked for half a second gets a separate loop for each body.
 
-A ``Job`` is one attempt of a step, and its *body* is the step's function. The classes here run in
-the node's event loop. ``loop.inbox.put(function, *args)`` queues a call in a loop's thread, and
-``back`` leads the other way. Queued calls need a flush, which ``PassEnd`` does for its
-``crossings`` whenever the node's loop has run its ready tasks.
+The classes here run in the node's event loop. ``loop.inbox.put(function, *args)`` queues a call in
+a loop's thread, and ``back`` leads the other way. Queued calls need a flush, which ``PassEnd`` does
+for its ``crossings`` whenever the node's loop has run its ready tasks.
 """
 
 from collections.abc import Callable
@@ -34,8 +33,7 @@ from flowactor.workflow import Lifespan, Resources
 class OwnLoops:
     """Event loops in threads of the node, for the bodies that are written for Trio.
 
-    One loop gets all bodies until it is blocked. Each loop enters the app's *lifespan*, a context
-    manager that yields the *resources* that its bodies share, such as clients.
+    One loop gets all bodies until it is blocked. Each loop enters the app's lifespan.
 
     To learn when a loop is free, this class queues ``loop.answer`` behind the loop's jobs. When
     those have ended, ``answered`` is called here. Offering a job to several loops is safe,

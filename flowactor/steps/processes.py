@@ -1,11 +1,11 @@
-"""Worker processes for plain functions that compute for a long time. They run in parallel, and are
-killed with everything that they have started when they are cancelled.
+"""Runs the steps with ``process=True`` in child processes. They run in parallel, and are killed
+with everything that they have started when they are cancelled.
 
-The node starts a small *guard* process (``worker_guard``), which forks the worker and cleans up
-after it. There are three channels. ``_jobs`` carries pickled attempts to the worker, and
-``_reports`` brings back logs, heartbeats and outcomes.
-``_lifeline`` leads to the guard: when the node shuts it or dies, the guard kills the worker, and
-answers with its exit code. Programs that finished attempts have left running are *spared*.
+The node starts a guard (``worker_guard``), which forks the worker and cleans up after it. There are
+three channels. ``_jobs`` carries pickled attempts to the worker, and ``_reports`` brings back logs,
+heartbeats and outcomes. ``_lifeline`` leads to the guard: when the node shuts it or dies, the guard
+kills the worker, and answers with its exit code. Programs that finished attempts have left running
+are *spared*.
 
 A worker imports the function by name, and exchanges only bytes and log records with the node. The
 timeout starts after the import. A worker exits after 10 idle minutes.

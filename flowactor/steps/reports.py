@@ -1,14 +1,13 @@
 """Collects what one attempt of a step reports, until the node's event loop takes it.
 
-The step's function (its *body*) produces three kinds of data: *values* for streams, the *details*
-of its last heartbeat, and *checkpoints*, which are the results of ``fa.compute``. A later attempt
-continues from the details and checkpoints, so neither may be recorded before the values that were
-sent earlier.
+A body produces three kinds of data: values for streams, the details of its last heartbeat, and
+checkpoints. A later attempt continues from the details and checkpoints, so neither may be recorded
+before the values that were sent earlier.
 
-A *report* is one batch of this data for the replicated log. The body buffers data, which triggers
-``on_news``. The node calls ``take`` and then ``take_checkpoints`` to build a report, and
-``confirm`` once it is applied. Only then does ``save_checkpoint`` return. ``_lock`` guards the
-values and details. The list of checkpoints belongs to the node's event loop.
+The body buffers data, which triggers ``on_news``. The node calls ``take`` and then
+``take_checkpoints`` to build a report, and ``confirm`` once it is applied. Only then does
+``save_checkpoint`` return. ``_lock`` guards the values and details. The list of checkpoints belongs
+to the node's event loop.
 
 A body is *held back* while flowactor makes it wait for CPU time or for a database connection. That
 time does not count towards its heartbeat timeout.
@@ -84,7 +83,7 @@ class AttemptReports:
         is_plain: nothing but an error from here can stop the body.
 
     Attributes:
-        is_recorded: False if the group's level (its version of the rules) has no reports yet.
+        is_recorded: False if the group's level has no reports yet.
         reports_begin: a queue wants to know when the body begins. ``begin`` clears it.
         body_end: set when the body has really ended. None unless it has begun, and its run waits
             for its cleanup.

@@ -1,4 +1,4 @@
-"""Slots that the processes of ``flowactor node --cores`` share, so that they limit the machine.
+"""Shares the step slots of a machine among the processes of ``flowactor node --cores``.
 
 Each process has a row in a table in shared memory, and writes only that row: the slots that it has
 taken, whether it is starving, and a heartbeat by which the supervisor notices a hang. To take
@@ -11,10 +11,8 @@ process that returns slots can reuse them at once, unless another one is starvin
 A process is *starving* once it has polled ``_STARVING_POLLS`` times without getting a slot. The
 others then take no slots until the process that has starved longest has had its turn.
 
-A *body* is one execution of a step's function. The base class counts only this process: ``taken``
-is its number of slots, whereas ``_taken`` is the shared column. ``_waiting`` is its queue of
-bodies, and ``_changed`` admits them through ``_claim``. At shutdown it is *draining*: it admits no
-more bodies, and waits for all that were not *abandoned*, for example after a timeout.
+The base class counts only this process: ``taken`` is its number of slots, whereas ``_taken`` is the
+shared column. ``_waiting`` is its queue of bodies, and ``_changed`` admits them through ``_claim``.
 """
 
 import mmap

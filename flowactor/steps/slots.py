@@ -1,8 +1,7 @@
 """Bounds the number of step bodies that run at once on a node.
 
-A step's *body* is the user's function. ``Slots`` is a fair semaphore for bodies, with support for
-shutdown: *draining* admits no more bodies and waits for those that are running. It does not wait
-for an *abandoned* body, such as a thread that has timed out but cannot be stopped.
+``Slots`` is a fair semaphore for bodies. During a drain, it admits no more bodies and waits for
+those that are running. It does not wait for an abandoned body.
 
 ``SharedSlots`` overrides ``_claim``, ``_returned``, ``_changed`` and ``_wait`` to share the limit
 between processes. So ``_free`` must change only in the first two.

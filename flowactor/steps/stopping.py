@@ -5,9 +5,9 @@ the service, including an executor's pool and the programs that a step runs. And
 while Python exits has lost its thread pools. The resulting errors can have any type and message.
 
 So an attempt counts as *disturbed* if its process or a child process has ended, or if Python is
-exiting. If a disturbed attempt fails while its node or worker is stopping, it is *cut off*: it
-runs again, and does not count. The children may get their signal first, so a disturbed attempt's
-final failure waits a few seconds for a stop. Without a stop, it is an ordinary failure.
+exiting. If a disturbed attempt fails while its node or worker is stopping, it counts as cut off.
+The children may get their signal first, so a disturbed attempt's final failure waits a few seconds
+for a stop. Without a stop, it is an ordinary failure.
 
 **Why not every failure during a drain.** A task with an ordinary bug would run twice.
 

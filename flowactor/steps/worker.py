@@ -1,10 +1,8 @@
 """The code of a worker process: it takes jobs from the node and runs one at a time.
 
-A *job* is one attempt of a step with ``process=True``, and its *body* is the step's function. The
-node sends ``preparation()`` and then one pickled ``WorkerJob`` at a time. The worker reports
-``READY`` after the imports, which starts the timeout, and ends with its memory ``SIZE`` and the
-``OUTCOME``. The *guard* is the worker's parent process, which kills whatever an interrupted attempt
-has started.
+It serves the steps with ``process=True``. The node sends ``preparation()`` and then one pickled
+``WorkerJob`` at a time. The worker reports ``READY`` after the imports, which starts the timeout,
+and ends with its memory ``SIZE`` and the ``OUTCOME``.
 """
 
 import asyncio
@@ -62,7 +60,7 @@ class WorkerJob:
         module, name: where the worker finds the function.
         last_details: the last heartbeat of earlier attempts. None if the attempt has no reporter.
         levels: the node's log levels.
-        run_level: the version of the replicated rules at which the run started.
+        run_level: the level at which the run started.
         context: the ``fa.context`` of the code that called the step.
         hooks: the result of ``pickled_hooks``.
         shares_task_module: the sender has imported the module of the Django task too.

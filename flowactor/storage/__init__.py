@@ -12,6 +12,10 @@
     copy-<group>-<generation>-<n>.db  SnapshotFile: a copy to send to other nodes
     lock              locked while a process has the directory open
 
+A *group commit* writes the pending log changes of all groups in one transaction. The *generation*
+numbers a group's state files, and rises with each installed snapshot. The *WAL* is SQLite's
+write-ahead log, and a *VFS* is its replaceable layer for file access.
+
 To start:
 
 1. ``DirectoryDisk`` locks the directory.

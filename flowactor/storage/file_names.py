@@ -1,9 +1,8 @@
 """The names of the files in a data directory, and the deletion of files that are not needed.
 
 When a snapshot replaces a group's state, the new state is another file; no file is renamed. The
-current file is the one of the group's *generation*, a number that ``log.db`` changes in the same
-transaction as the log. So log and state never disagree, and files of other generations can be
-deleted.
+current file is the one of the group's generation, which ``log.db`` changes in the same transaction
+as the log. So log and state never disagree, and files of other generations can be deleted.
 
 Renaming a new file over the old one would be simpler. But a VFS cannot rename, so the simulated
 disk could not run the same code.

@@ -1,4 +1,5 @@
-"""The identity of a data directory. It is read before anything else.
+"""Stores which node and cluster a data directory belongs to. This identity is read before anything
+else.
 
 It tells a restarted node its cluster, its node id and the addresses of its peers. The directory of
 another node, another cluster or a newer flowactor is refused: a node that uses the log of another
@@ -26,8 +27,8 @@ from flowactor.storage.open_database import open_database, transaction
 
 IDENTITY_FILE: Final = "identity.db"
 OUTDATED: Final = "outdated"
-"""The entry that marks a directory as an old copy. Its value is the latest *mark* (a version
-stamp of this directory) that other nodes know.
+"""The entry that marks a directory as an old copy. Its value is the latest directory version that
+other nodes know.
 """
 RESTORING: Final = "restoring"
 """The entry that says that a restore of the cluster is in progress. Its value is the plan."""

@@ -61,7 +61,7 @@ def check_rows(connection: apsw.Connection, where: str) -> dict[GroupId, int]:
     indexed: dict[Any, Any] = dict(_ask(connection, _CONFIGURATIONS_INDEXED))
     sizes = {}
     for group, count, lowest, highest, size, configurations in _ask(connection, _ROWS):
-        # A group has its hard state at index 0, and its log from ``start + 1`` on. The *doomed*
+        # A group has its hard state at index 0, and its log from ``start + 1`` on. The doomed
         # rows ``first`` to ``last`` have left the log, but are not deleted yet.
         start, first, last = starts.pop(group, (0, 1, 0))
         doomed = max(0, last - first + 1)

@@ -1,7 +1,7 @@
-"""The plan of one group commit, checked against the durable state before anything is written.
+"""Plans one group commit, and checks it against the durable state before anything is written.
 
-A *group commit* writes the pending log changes of several Raft groups in one transaction.
-``WritePlan`` reduces those changes to the rows to delete and insert, without touching the disk.
+``WritePlan`` reduces the pending changes to the rows to delete and insert, without touching the
+disk.
 
 For example, a stored log ends at index 10. One write appends 11 and 12, and the next truncates
 from 10 and appends a new entry 10. The plan deletes from index 10 on and inserts only the new
@@ -86,7 +86,7 @@ class WritePlan:
         """Restart the log after ``snapshot``.
 
         Deleting all rows that the snapshot covers could take long, so they are only marked as
-        *doomed*, and deleted later. A log has a single range of doomed rows. That range is
+        doomed, and deleted later. A log has a single range of doomed rows. That range is
         extended if it is empty or ends right before the live entries. Rows beyond it are
         deleted in this commit. An empty range is stored with ``doomed_first > doomed_last``.
 

@@ -1,9 +1,8 @@
 """The log of all groups in SQLite: its tables, rows and checksums.
 
-A *group* is one Raft group. The table ``entry`` has its log entries, and at index 0 its hard state
-(term, vote and commit index). ``start`` says where its log begins after compaction, and ``dropped``
-remembers deleted groups. The *generation* numbers a group's state files, and rises with each
-installed snapshot. Field order and checksums are a stored format.
+The table ``entry`` has each group's log entries, and at index 0 its hard state. ``start`` says
+where its log begins after compaction, and ``dropped`` remembers deleted groups. Field order and
+checksums are a stored format.
 """
 
 from functools import lru_cache

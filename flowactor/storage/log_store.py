@@ -4,12 +4,11 @@ Each ``persist`` is a group commit: one transaction and one fsync for all its wr
 block; ``LogWriter`` runs them in a worker.
 
 The table ``entry`` has the entries by group and index. The table ``start`` has each group's
-``LogStart``: the index, term and configuration just before its first entry, and its *generation*,
-the number in the name of its state file. Each installed snapshot increases that number.
+``LogStart``.
 
-Row 0 of a group is its hard state: Raft's term, vote and commit index. So the common write (some
-entries and a new commit index) is a single statement. Each further statement would release the GIL
-and wait until a busy event loop returns it.
+Row 0 of a group is its hard state. So the common write (some entries and a new commit index) is a
+single statement. Each further statement would release the GIL and wait until a busy event loop
+returns it.
 
 Rows that a snapshot or a compaction makes superfluous are marked as *doomed* in one small
 transaction, and deleted in slices, so that commits never wait for long.

@@ -4,9 +4,9 @@ A VFS allows the same code to use a simulated or faulty disk. It is not suitable
 ``apsw`` holds the GIL while a VFS syncs, which blocks the event loop (for 76 of
 85 ms in a measurement, compared with 20 ms without a VFS on a loaded machine).
 
-A *VFS* is SQLite's replaceable layer for file access. In both classes, opening creates a missing
-file, ``read`` returns fewer bytes only at the end of the file, and a write is durable only after
-``sync``. A write can be repeated after ``StorageFull``, but not after ``StoragePoisoned``.
+In both classes, opening creates a missing file, ``read`` returns fewer bytes only at the end of the
+file, and a write is durable only after ``sync``. A write can be repeated after ``StorageFull``, but
+not after ``StoragePoisoned``.
 """
 
 import errno

@@ -10,8 +10,8 @@ writes there. One transaction then exchanges the tables, and ``TABLE_old`` is em
 next one starts by deleting what it left behind.
 
 Released versions cannot open a converted log, so a new log starts in the old form too, and the
-conversion waits until a group has reached level 6 (a version of the replicated rules). A rollback
-to those versions is impossible by then anyway.
+conversion waits until a group has reached level 6. A rollback to those versions is impossible by
+then anyway.
 
 Converting at startup would keep a node with a long history down for minutes. A conversion needs
 space for a second copy of its table. If the disk fills up, the copy is deleted, and the node uses

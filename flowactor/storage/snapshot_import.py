@@ -14,8 +14,8 @@ A power cut costs at most 8 MiB of a transfer. Another leader's copy may order i
 differently, so its transfer starts from the beginning. No error in a transfer affects the log or
 the current state.
 
-A *generation* is the number in the name of a state file. The log says which one is current, so the
-received file is not used until the log has recorded the snapshot.
+The log says which generation is current, so the received file is not used until the log has
+recorded the snapshot.
 """
 
 from collections.abc import Callable, Iterator

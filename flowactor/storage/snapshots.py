@@ -1,4 +1,4 @@
-"""Copies of a group's state, which other nodes read in chunks.
+"""Copies a group's state while it is in use, so that other nodes can read it in chunks.
 
 SQLite's online backup copies some pages at a time, on the connection that also writes the state. A
 flush between two steps also updates the pages that are copied already. So the complete copy is the
@@ -12,8 +12,7 @@ A copy is useless after a crash, but it is still written and deleted in synced s
 kernel would write or discard hundreds of megabytes at once, and syncs of the log would wait for
 that: half a second with a state of 1 GB.
 
-A *flush* writes changed rows and their log index to the state file in one transaction. A ``Work``
-is a generator that runs in the same worker, and lets flushes run whenever it yields.
+A ``Work`` is a generator that runs in the same worker, and lets flushes run whenever it yields.
 """
 
 from collections.abc import Callable

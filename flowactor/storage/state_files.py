@@ -2,7 +2,7 @@
 
 Copies are Raft snapshots. The sender calls ``copy``, transfers the file, and calls
 ``drop_copy``. The receiver writes it through ``incoming``, and calls ``replace`` once its log
-has durably recorded the snapshot. Each replacement has the next *generation* number, so the
+has durably recorded the snapshot. Each replacement has the next generation number, so the
 received file never overwrites the file in use.
 """
 

@@ -1,4 +1,4 @@
-"""The applied state of one group, as rows of a SQLite file with write-behind.
+"""Stores the applied state of one group as rows of a SQLite file, with write-behind.
 
 ``write`` only changes an overlay in memory, which every read checks first. ``flush`` passes the
 overlay to the worker, which writes it with the applied index in one transaction (rule

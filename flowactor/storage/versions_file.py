@@ -1,8 +1,7 @@
-"""The file with the versions of this data directory and, as far as known, of the other nodes'.
+"""Stores the version of this data directory, and the latest known versions of the other nodes.
 
-A version is a version of a directory: a count that only grows, and a random word. It shows whether
-a directory is an old copy (``cluster/peers/directory_versions.py``). The versions are written
-alternately to two blocks in the file, so a torn write leaves the previous ones intact::
+They show whether a directory is an old copy (``cluster/peers/directory_versions.py``). The versions
+are written alternately to two blocks in the file, so a torn write leaves the previous ones intact::
 
     marks    <checksum> <JSON>     ...     | <checksum> <JSON>     ...
              0                               PLACE_BYTES

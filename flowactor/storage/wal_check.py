@@ -8,7 +8,7 @@ damaged, SQLite silently drops acknowledged transactions. So the dropped frames 
                             ^ SQLite stopped here      ^ but this follows a commit: damage
 
 The checksum of each frame continues the previous frame's checksum, and a transaction is written
-only after the previous one was synced. So a frame that continues a *commit* frame after the stop
+only after the previous one was synced. So a frame that continues a commit frame after the stop
 proves that the dropped transaction was durable. This does not detect damage to the very last
 transaction. Its loss is noticed only if the commit index in the hard state, or the applied index of
 the state, is beyond the end of the log.

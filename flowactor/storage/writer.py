@@ -1,4 +1,4 @@
-"""Group commit: all writes that arrive during one sync share the next one.
+"""Writes the log in a thread, so that all writes that arrive during one sync share the next one.
 
 The actors of all groups call ``LogWriter.submit`` in the event loop. A worker thread takes
 everything that is waiting, and writes it with one transaction and one sync (``log_store``). The

@@ -1,4 +1,4 @@
-"""``client.schedules``: schedules at run time.
+"""``client.schedules``: creates, inspects and changes schedules at run time.
 
 Each schedule is a built-in keyed actor, whose key is the schedule's name. These methods call its
 updates and queries by name. Its query ``view`` returns None if the schedule does not exist.

@@ -5,7 +5,7 @@ A stored value may still decode after its class has changed, and yet cause troub
 - A new field has an *unstable default*, such as ``default_factory=uuid.uuid4``. Old values lack the
   field, so every replay would fill in something different.
 - The new class lacks a stored field. Passing the value to ``continue_as_new`` could lose that data,
-  so the run would be *parked* (suspended until its code is fixed).
+  so the run would be parked.
 """
 
 import inspect

@@ -3,9 +3,6 @@
 A change of workflow code is safe for open runs if all of their histories still replay: in each
 activation the code must issue the same commands as before. ``docs/guides/changing_code.md``
 explains how to export histories and where to keep them.
-
-An *activation* gives a run's code some events, and lets it run until it waits again. Its *commands*
-are its requests, such as to execute a step.
 """
 
 import enum

@@ -12,8 +12,8 @@ the log clock of every group to the next timer, and repeats. The monotonic clock
 because ticks and leases depend on it. Client sessions expire during a long skip, and clients then
 open new ones as usual.
 
-*Log time* is the time in a group's log entries, by which timers fire. An ``Assembly`` holds the
-parts of a running node, and its ``LoopPortal`` runs calls in the node's event loop.
+An ``Assembly`` holds the parts of a running node, and its ``LoopPortal`` runs calls in the node's
+event loop.
 """
 
 import logging

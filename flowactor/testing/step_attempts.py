@@ -1,8 +1,4 @@
-"""Lets a unit test call the body of a step without a run.
-
-A stored checkpoint or heartbeat may carry a *note* with flowactor's bookkeeping about
-``fa.compute`` calls. ``without_note`` removes it, and leaves the user's value.
-"""
+"""Lets a unit test call the body of a step without a run."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager

@@ -1,4 +1,4 @@
-"""The format of addresses: ``HOST:PORT``, or ``[IPV6]:PORT``."""
+"""Parses and formats addresses: ``HOST:PORT``, or ``[IPV6]:PORT``."""
 
 import ipaddress
 

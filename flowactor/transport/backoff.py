@@ -1,4 +1,6 @@
-"""Delays between connection attempts. Pure: the caller passes the random number generator."""
+"""Computes the delays between connection attempts. Pure: the caller passes the random number
+generator.
+"""
 
 from random import Random
 

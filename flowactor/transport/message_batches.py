@@ -1,4 +1,4 @@
-"""Many messages in one frame: a CBOR array of records. Each record is encoded only once.
+"""Packs many messages into one frame, as a CBOR array of records. Each record is encoded only once.
 
 One message per frame would cost 16 µs on each side, compared with a tenth of that when 64 messages
 share a frame. Unlike length-prefixed messages, a single array is decoded by one call in C. The

@@ -1,4 +1,5 @@
-"""TLS below the WebSockets. A peer without a certificate gets no further than the handshake.
+"""Encrypts and authenticates connections with TLS, below the WebSockets. A peer without a
+certificate gets no further than the handshake.
 
 ``Tls`` performs the handshakes, and ends the slowest ones if there are too many. ``TlsStream`` is
 the encrypted stream. While a cluster changes to TLS, both sides may still be plain: the first byte

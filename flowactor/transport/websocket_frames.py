@@ -1,4 +1,4 @@
-"""WebSocket frames (RFC 6455, section 5), without I/O.
+"""Builds and parses WebSocket frames (RFC 6455, section 5), without I/O.
 
 Optimized for what two flowactor processes exchange: unfragmented binary messages. All other parts
 of the protocol (fragments, pings, masks) are supported too, so that programs in other languages can

@@ -1,8 +1,9 @@
-"""The axis of a timeline. Idle time is squeezed, so that a wait of days does not hide the work.
+"""Maps times to the axis of a run's timeline. Idle time is squeezed, so that a wait of days does
+not hide the work.
 
 For example, a run works for 5 seconds, sleeps for a day, and works for 5 more. The day becomes a
 *break* that is drawn as if it had lasted 1.2 seconds. The *distance* of a time is measured from the
-start after this squeezing, in nanoseconds, and its *position* is that distance in percent.
+start after this squeezing, in nanoseconds, and ``position`` gives that distance in percent.
 """
 
 from bisect import bisect_right

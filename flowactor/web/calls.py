@@ -4,8 +4,7 @@ answer to a promise. Each can be sent with converted arguments, or as JSON if it
 A ``Run`` is a pair of a workflow id and a run id. In a redirect, ``did`` selects the confirmation
 on the run's page: ``start:1`` means that the call took effect, and ``start:`` that it had none.
 
-``attach_context`` adds the caller's ``fa.context`` to a payload. A *level* is a version of the
-cluster's replicated rules.
+``attach_context`` adds the caller's ``fa.context`` to a payload.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""The connections of a web server. Hypercorn only speaks HTTP/1.1 on each.
+"""Accepts the connections of the node's web server. Hypercorn only speaks HTTP/1.1 on each.
 
 Its own server ends at the first exception of any connection, which a malformed header can cause,
 and has no limit of connections. Its TLS neither tells an application who connected, nor reloads or

@@ -4,9 +4,9 @@ Long histories are cached, and the next request reads only their new events. Eac
 own entries, because accounts may see different values. A history is dropped from the cache if a
 missing encryption key has hidden some of its values, since the key may arrive later.
 
-A *cursor* is the cursor ``(after, offset)`` of a ``GetHistory`` request. The cursor of every page
-is cached too, so that later pages of a closed run can be fetched directly. No other request is
-used, so this also works with older nodes.
+A cursor is the pair ``(after, offset)`` of a ``GetHistory`` request. The cursor of every page is
+cached too, so that later pages of a closed run can be fetched directly. No other request is used,
+so this also works with older nodes.
 """
 
 from collections.abc import Sequence

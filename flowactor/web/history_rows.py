@@ -7,9 +7,8 @@ An event names its step or child only in its ``detail`` string, such as ``charge
 patterns below parse these strings, so they must match the wording in
 ``cluster.service.event_views``. This module does no I/O.
 
-A *key* such as ``0.1/charge#2`` names one call: its branch, its name and its occurrence. A *branch*
-is a concurrent task of the workflow, and "0.1" is a sub-branch of "0". ``Row.branch`` keeps the
-slash of the key, whereas the branches in ``_sagas`` have none.
+A string such as ``0.1/charge#2`` is the step key of one call. Its branch "0.1" is a sub-branch of
+"0". ``Row.branch`` keeps the slash of the key, whereas the branches in ``_sagas`` have none.
 """
 
 import re

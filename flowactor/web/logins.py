@@ -1,4 +1,4 @@
-"""The logins of one dashboard.
+"""Remembers who has logged in to one dashboard.
 
 Browsers send cookies to all ports of a host. So a cookie has no token, but a random id that only
 this process knows, and only for a while.

@@ -3,10 +3,6 @@
 ``read_run_page`` first reads the data that the panels share. Each panel then has a function that
 returns the values for its template, or None to hide the panel. To add a panel, write that function,
 list it in ``PANELS``, and add its template to ``templates/panels``.
-
-``page.run`` is the node's view of the run's current state, and its lists may be truncated.
-``page.history`` has a row for each call in the history. A *fork* is the new run that a retry
-creates, and its *origin* is the run that was retried.
 """
 
 import json

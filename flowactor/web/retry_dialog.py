@@ -4,9 +4,8 @@
 ``retry`` is set if the visitor has asked for the lists, however long they take to compute.
 ``repair`` names a step whose failed calls the visitor wants to treat as the cause of the failure.
 
-A *closing call*, such as a final report, finished after the error and may depend on the failed
-work. A failed call is *unexplained* if the run's failure cannot be traced to it. A retry repeats
-such a call only if ``repair`` names its step.
+A failed call is *unexplained* if the run's failure cannot be traced to it. A retry repeats such a
+call only if ``repair`` names its step.
 """
 
 from typing import Final

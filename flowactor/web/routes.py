@@ -30,7 +30,7 @@ class Page:
         answer: makes the response.
         method: ``POST`` for actions. Their form must come from the dashboard itself.
         needs: the role that a visitor needs, or None for a public page.
-        title: its name in the menu, if it has a place there.
+        title: its name in the menu, if it appears there.
     """
 
     path: str

@@ -1,10 +1,8 @@
-"""The timeline of a run: its rows, with repetitions in groups, as bars on a shared axis.
+"""Lays out the timeline of a run: its rows, with repetitions in groups, as bars on a shared axis.
 
 Pure: rows go in, positions in percent come out.
 
-A *row* is one step, timer, child or message, and its *bars* are the periods of its life. The
-*owners* are the nodes that executed the run. The axis squeezes long periods without work, and
-``breaks`` marks those places.
+The axis squeezes long periods without work, which ``breaks`` lists.
 """
 
 from collections.abc import Iterable, Sequence
@@ -88,7 +86,7 @@ class RunTimeline:
         return [self._placed(bar) for bar in self.closed(row).bars]
 
     def group_bars(self, group: Group[Row]) -> list[Bar]:
-        """The bars to draw for a group. On top, a mark shows each time that a member failed."""
+        """The bars to draw for a group. On top, a thin bar shows each time that a member failed."""
         failed = [row.end_ns for row in group.members if row.outcome == "failed"]
         bars = self._joined(span for row in group.members for span in self._spans_of[row])
         return bars + self._joined(("failure", end_ns, end_ns) for end_ns in failed)
@@ -121,7 +119,7 @@ class RunTimeline:
             if bars and bars[-1].kind == kind and start <= reach_ns:
                 if end <= bars[-1].end_ns:
                     continue
-                if end > start:  # instants remain single marks
+                if end > start:  # instants remain separate
                     bars[-1].end_ns = end
             else:
                 bars.append(Bar(kind, start, end))

@@ -35,7 +35,7 @@ _FOLDER: Final = Path(__file__).parent
 
 
 class MenuItem(Protocol):
-    """A page with a place in the menu."""
+    """A page that appears in the menu."""
 
     @property
     def path(self) -> str: ...

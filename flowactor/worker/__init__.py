@@ -1,8 +1,5 @@
 """``Worker``: a process that executes steps for a cluster, without a disk, a vote or an open port.
 
-A *body* is one execution of a step, and its *owner* is the node that waits for the outcome. A node
-*offers* steps to the worker, and the worker sends it heartbeats, or *beats*.
-
 - This module: the settings of a worker, its thread, and entering and leaving it.
 - ``links``: its connections to the nodes, with their offers and beats.
 - ``bodies``: the bodies that it runs, their leases, and their adoption by a new owner.
@@ -382,7 +379,7 @@ def _call_of(app: App, steps: Iterable[Step[..., Any]], begin: Begin) -> StepCal
 
 
 def _token_fact(options: ConnectOptions) -> dict[str, str]:
-    """Return the token as a *fact*: a named value in the hello that opens a connection."""
+    """Return the token as a field of the hello."""
     return {"token": options.token} if options.token else {}
 
 

@@ -1,14 +1,11 @@
-"""The bodies that a worker runs, and the results that it still holds.
+"""Runs a worker's step bodies, and keeps their results until an owner has them.
 
-A *body* is one execution of a step's function, and its *key* is the step's idempotency key. The
-*owner* is the node that drives the step's run. The worker sends each node regular heartbeats, or
-*beats*, and the *lease* is how long either side tolerates silence. In a node's ``Begin`` message,
-``attempt`` counts the tries of the step, and ``number`` identifies the request on its connection.
+In a node's ``Begin`` message, ``attempt`` counts the tries of the step, and ``number`` identifies
+the request on its connection.
 
-A body belongs to a step, not to a connection. Each owner that waits for it has a *claim* on it, and
-gets its outcome. Usually there is one claim. There is none while the run changes
-its owner, and there are two while the old owner has not noticed the change. A body without a claim
-is cancelled after a lease.
+A body belongs to a step, not to a connection. Each owner that has a claim on it gets its outcome.
+Usually there is one claim. There is none while the run changes its owner, and there are two while
+the old owner has not noticed the change. A body without a claim is cancelled after a lease.
 
 When an owner stops waiting, it sends ``Stop``. That cancels the body if the step has ended or the
 attempt has timed out. After a change of owner, a move to another group or a lost connection, the

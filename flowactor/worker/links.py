@@ -1,18 +1,15 @@
-"""The connections of a worker: one to every node, which it finds by asking any of them.
+"""Connects a worker to every node of its cluster, which it finds by asking any of them.
 
-The *lease* is how long either side tolerates silence. The worker's own thread sends a heartbeat
-(``Beat``) to each node every second, or four times in a short lease.
-An idle worker sends only every third one, which keeps large fleets cheap for the nodes.
-The node's side is in ``cluster.workers.connected``.
+The worker's own thread sends a heartbeat (``Beat``) to each node every second, or four times in a
+short lease. An idle worker sends only every third one, which keeps large fleets cheap for the
+nodes. The node's side is in ``cluster.workers.connected``.
 
-A *body* is one execution of a step, and takes some of the worker's *slots*. A node sends ``Offer``,
-the worker reserves slots and answers ``Take``, and the node sends ``Begin``, or ``Nothing`` to
-withdraw the offer. These messages share a ``number``. Reserved slots must always be released or
-passed on to ``Bodies``.
+A node sends ``Offer``, the worker reserves slots and answers ``Take``, and the node sends
+``Begin``, or ``Nothing`` to withdraw the offer. These messages share a ``number``. Reserved slots
+must always be released or passed on to ``Bodies``.
 
 A node answers each beat with ``Nodes``. The link ends one lease after the last answered beat was
-sent. Its *claims*, the bodies for which the node waits, then end too, but another node may adopt
-those bodies.
+sent. Its claims then end too, but another node may adopt those bodies.
 """
 
 import logging

@@ -1,9 +1,8 @@
 """Collects the heartbeats, stream values, checkpoints and log lines of a body on a worker.
 
-A *body* is one execution of a step, and its *owner* is the node that waits for it. The body adds a
-report to a buffer from any thread, and ``_signal`` wakes the worker's event loop. That calls
-``on_news``, whose receiver drains the buffer with ``take``. A checkpoint is a request, which is
-kept until it is answered, so that ``repeat`` can send it to a new owner.
+The body adds a report to a buffer from any thread, and ``_signal`` wakes the worker's event loop.
+That calls ``on_news``, whose receiver drains the buffer with ``take``. A checkpoint is a request,
+which is kept until it is answered, so that ``repeat`` can send it to a new owner.
 
 A body is *preparing* while the worker holds it back, for example until its process has started. The
 node suspends the body's time limits during that time. A *wait* is such a delay after the body has

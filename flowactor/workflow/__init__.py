@@ -20,6 +20,9 @@ The driver (a run actor or a test) must do the following:
 6. ``close()`` an interpreter that is dropped before its run ends.
 7. In an event loop, pass the interpreter a ``CallUserCode`` that hides the loop.
 
+The functions that users call get the scheduler of their run from ``current(...)``, whose argument
+names the caller in errors.
+
 **Invariants.**
 
 1. A step is identified by the path of its task, its name, and the number of times that the task has

@@ -1,8 +1,7 @@
 """``continue_as_new``: the same run continues with a new history.
 
 The call only stores a command in ``scheduler.continuation``, and raises ``ContinuedAsNew`` to
-unwind ``run``. ``scheduler.level`` is the feature level of the run, whose behavior a replay must
-reproduce. To *park* a run is to suspend it until its code is fixed.
+unwind ``run``.
 """
 
 from collections.abc import Awaitable, Callable

@@ -5,7 +5,6 @@ order in which they asked, which is the same on every node and in every replay.
 
 An ``acquire`` that need not wait calls ``count_turn``, so that the scheduler can detect an endless
 loop around it. That call may let other tasks run, so the lock or semaphore is taken first.
-``worded`` gives older runs the earlier form of an error message, which replays compare.
 """
 
 from abc import ABC, abstractmethod

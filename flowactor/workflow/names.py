@@ -1,8 +1,4 @@
-"""Validates names that are recorded: of types, handlers, steps and variables.
-
-A *label*, as in ``@step(on="gpu")``, selects the workers that execute a step. Replays compare error
-messages, so ``worded`` gives older runs the earlier form of a phrase.
-"""
+"""Validates names that are recorded: of types, handlers, steps and variables."""
 
 import re
 from collections.abc import Iterable

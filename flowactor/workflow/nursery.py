@@ -1,8 +1,4 @@
-"""Nurseries: the only way to run branches concurrently. No branch outlives its nursery.
-
-``current(...)`` returns the run's scheduler. Replays compare error messages, so ``worded`` gives
-older runs the earlier form of a phrase.
-"""
+"""Nurseries: the only way to run branches concurrently. No branch outlives its nursery."""
 
 from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType

@@ -1,4 +1,4 @@
-"""Replicated variables of a run. Each change is a checkpoint that clients can read."""
+"""Lets a run publish replicated variables. Each change is recorded, and clients can read it."""
 
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar

@@ -1,4 +1,8 @@
-"""Known bugs, each as a wrong function that replaces one of flowactor, and the rules they break."""
+"""Known bugs, each as a wrong function that replaces one of flowactor, and the rules they break.
+
+``@mutant`` names the function to replace, the rule that the bug breaks, and the workload that must
+reveal it. The wrong function gets the ``original`` one, followed by the arguments of the call.
+"""
 
 from types import ModuleType
 from typing import Final

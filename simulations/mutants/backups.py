@@ -36,7 +36,7 @@ async def cut_without_a_hold(
 async def cut_without_confirmation(
     original: Original, group: GroupActor[Any], term: int, index: int, seconds: float
 ) -> Held:
-    """A cut counts although a hold has run out before its release, or a leader was deposed."""
+    """A cut counts although a pause has run out before its release, or a leader was deposed."""
     group.resume_writes()
     return backup_cut._with_groups(group, Held(term, index))
 

@@ -1,4 +1,4 @@
-"""Mutants that only a cluster with a past reveals."""
+"""Mutants that show only after the members and the app of a cluster have been replaced."""
 
 from collections.abc import Iterable
 from typing import Any, Final

@@ -1,7 +1,6 @@
 """``check``: reports what a deployment would do to the open runs of a cluster.
 
-A run is *parked* if it cannot continue until somebody fixes the cause, for example because its
-history no longer matches the code. ``testing.deployment`` does the checking.
+``testing.deployment`` does the checking.
 """
 
 import os

@@ -1,12 +1,4 @@
-"""``members``: the nodes of the cluster and their roles.
-
-Runs are distributed over Raft groups, the *execution groups*, by the *hash slot* of their workflow
-id. The *management group* (group 0) records the nodes and which group has which slots. In a view of
-the cluster, ``placements`` has the intended and actual members of each execution group.
-
-With ``--cores``, each process is a node. For the further processes, ``machine`` is the node id of
-the first one. Otherwise it is 0.
-"""
+"""``members``: the nodes of the cluster and their roles."""
 
 from collections.abc import Callable
 from functools import partial

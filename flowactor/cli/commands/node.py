@@ -12,12 +12,6 @@ A node never reloads or daemonizes itself, because process managers do that bett
 
 With ``--cores``, the process replaces itself with a supervisor before stage 2. The supervisor runs
 the same command line once for each core, and in those processes ``supervised`` is the link to it.
-
-From ``defer_signals`` to ``release_signals``, signals are kept pending, so that none is lost before
-it has a handler. Inside ``ended_by_signals``, a signal ends the process. ``fork_if_init`` leaves a
-parent behind to reap orphans if this is process 1 of a container. ``ForcedEnd`` ends the process if
-users' code blocks the shutdown. Its ``follow`` takes the time limits after the first and the second
-signal, where None means no limit.
 """
 
 import importlib

@@ -1,8 +1,5 @@
 """``restore``: creates a new cluster from the remaining data directories of a lost one.
 
-Runs are distributed over Raft groups, the *execution groups*, by the *hash slot* of their workflow
-id. The *management group* (group 0) records the nodes and which group has which slots.
-
 ``inspect`` summarizes a directory. ``make_plan`` picks the node with the latest log of each group
 (``plan.sources``), and ``carry_out`` rewrites the directories. This module checks the arguments,
 and tells the operator what may be lost.

@@ -1,19 +1,14 @@
 """``simulate``: runs workflows on a simulated cluster with injected faults.
 
-A *scenario* describes one simulation: the cluster, the clients' actions (*acts*) and the faults. It
-is *drawn* at random from a seed, and simulating it gives an ``Outcome``. A *strike* is a single
-fault at a chosen point of a run's history. ``--exhaustive`` tries every strike on a *quiet*
-scenario, which has no other faults.
+``--exhaustive`` tries every strike on a scenario without other faults, which the code calls
+``quiet``.
 
 ``_Session`` has a method for each mode:
 
-- ``play`` runs a *campaign* of many seeds, and *shrinks* a failing scenario to a smaller one that
-  still fails. The *schedule* in its report is Python code that repeats the failure.
+- ``play`` runs a campaign, and shrinks a scenario that fails. The fault schedule in its report is
+  Python code that repeats the failure.
 - ``repeat`` simulates one seed, and prints its timeline.
-- ``strike`` simulates the quiet scenario (the *baseline*), and then each strike.
-
-A failure ``is_refusal`` if the user's code leaves the simulation even without faults, so that
-nothing was tested. *Marks* count the rare states that the simulations have reached.
+- ``strike`` simulates the scenario without faults (the baseline), and then each strike.
 """
 
 import os
@@ -329,7 +324,7 @@ class _Session:
     """One invocation of the command.
 
     The private fields are the options of the same names, and ``_budget`` is ``--shrink``. In the
-    methods, a ``page`` is the file with a timeline, and a ``point`` is a place for a strike.
+    methods, a ``page`` is the file with a timeline, and a ``point`` is where a strike may happen.
     """
 
     plan: SimulationPlan

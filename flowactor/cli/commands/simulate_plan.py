@@ -1,10 +1,5 @@
 """The options of ``simulate`` as a value that can be sent to worker processes.
 
-A *scenario* describes one simulation: the cluster, the clients' actions (*acts*) and the faults. It
-is *drawn* at random from a seed, and simulating it gives an ``Outcome``. A *strike* is a single
-fault at a chosen point of a run's history. ``--exhaustive`` tries every strike on a *quiet*
-scenario, which has no other faults.
-
 The plan is pickled, so it holds import paths instead of the user's objects. ``command`` derives the
 options from the names of its fields, so a new field needs an option of the same name.
 """

@@ -1,11 +1,4 @@
-"""``worker``: executes steps for a cluster until it is stopped.
-
-From ``defer_signals`` to ``release_signals``, signals are kept pending, so that none is lost before
-it has a handler. Inside ``ended_by_signals``, a signal ends the process. ``fork_if_init`` leaves a
-parent behind to reap orphans if this is process 1 of a container. ``ForcedEnd`` ends the process if
-users' code blocks the shutdown. Its ``follow`` takes the time limits after the first and the second
-signal, where None means no limit.
-"""
+"""``worker``: executes steps for a cluster until it is stopped."""
 
 import logging
 import os

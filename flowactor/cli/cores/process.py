@@ -1,4 +1,4 @@
-"""The two sides of the supervisor: the command that becomes it, and a process that it runs.
+"""Turns the ``node`` command into a supervisor, and connects each supervised process to it.
 
 ``flowactor node --cores N`` runs N processes, each of which is a node with its own port and
 directory. The command first calls ``supervise_if_needed``, which replaces it with the supervisor.

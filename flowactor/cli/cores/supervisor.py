@@ -18,13 +18,13 @@ machine has yet to add, because the cluster already counts on the first one.
 blocks the stop. Its slots are free only once it is dead, because it might wake up and continue its
 steps.
 
-*Slots* limit how many steps run at once on the machine. The processes count them in a table in
-shared memory, where each has the row ``(taken, starving, heartbeat)``. ``starving`` is nonzero
-while the process keeps waiting for a slot in vain.
+The step slots are a limit for the whole machine. The processes count them in a table in shared
+memory, where each has the row ``(taken, starving, heartbeat)``. ``starving`` is nonzero while the
+process keeps waiting for a slot in vain.
 
-**Stopping.** The *first process* has index 0, and represents the machine. With ``--leave``, the
-machine leaves the cluster permanently before it stops. ``_State`` describes the states of the
-supervisor, and only ``_stop`` and ``_give_up`` change the state::
+**Stopping.** The first process represents the machine. With ``--leave``, the machine leaves the
+cluster permanently before it stops. ``_State`` describes the states of the supervisor, and only
+``_stop`` and ``_give_up`` change the state::
 
     from       to         when
     RUNNING    LEAVING    a signal arrives, --leave is set, and the first process serves

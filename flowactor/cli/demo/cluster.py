@@ -1,4 +1,4 @@
-"""The node processes of the demo. They are always stopped at the end."""
+"""Starts and kills the node processes of the demo. They are always stopped at the end."""
 
 import json
 import os

@@ -4,10 +4,9 @@ Reloading modules in place would leave old classes behind. Changed files are com
 node is stopped, so a syntax error does not interrupt running steps. The child has its own session,
 so Ctrl-C reaches it only once.
 
-The child reports to the supervisor over a socket, in lines of JSON. It sends ``{"file": ...,
-"stamp": ...}`` for each source file to watch, and ``{"ready": ...}`` once it serves. It exits with
-``child.CODE_FAILED`` after an error in the user's code. A run is *parked* if it cannot continue,
-for example because the edited code no longer matches its history.
+The child reports to the supervisor over a socket, in lines of JSON. It sends
+``{"file": ..., "stamp": ...}`` for each source file to watch, and ``{"ready": ...}`` once it
+serves. It exits with ``child.CODE_FAILED`` after an error in the user's code.
 """
 
 import json

@@ -1,8 +1,4 @@
-"""Tells the developer which runs the current code has parked, and which have recovered.
-
-A run is *parked* if it cannot continue, for example because edited code no longer matches its
-history.
-"""
+"""Tells the developer which runs the current code has parked, and which have recovered."""
 
 from collections.abc import Iterator, Sequence
 from textwrap import indent

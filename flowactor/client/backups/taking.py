@@ -1,14 +1,14 @@
 """Makes a backup: has each group copied, cuts all logs at one instant, and stores both.
 
-The *cut* is the last log index of each group at that instant. It is consistent because there was a
-moment at which all logs ended exactly there. ``cluster/api/backup*.py`` are the nodes' side.
-Everything here runs in the event loop of the connection, except for the user's progress callback.
+The cut is consistent because there was a moment at which all logs ended exactly there.
+``cluster/api/backup*.py`` are the nodes' side. Everything here runs in the event loop of the
+connection, except for the user's progress callback.
 
 1. **Copy.** Each group's leader copies its state file in the background, and keeps its log from
    that index on.
 2. **Cut.** The client's node asks all leaders at once to hold. A leader stops appending, and
-   reports its term and last index. When all leaders have answered, the node releases them. A hold
-   ends by itself after ``BACKUP_PAUSE_SECONDS``.
+   reports its term and last index. When all leaders have answered, the node releases them. The
+   pause ends by itself after ``BACKUP_PAUSE_SECONDS``.
 3. **Confirm.** Each leader checks that its log did not grow until the release, passes a read
    barrier in the same term, and waits until it has applied the index. The management group (group
    0) must name exactly the groups that were cut. Otherwise the cut is repeated with the same

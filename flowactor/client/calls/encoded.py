@@ -1,4 +1,4 @@
-"""Requests whose arguments are encoded already, and whose results stay encoded."""
+"""Sends requests whose arguments are already encoded, and returns their results undecoded."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress

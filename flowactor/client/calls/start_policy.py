@@ -1,4 +1,4 @@
-"""The options of a start, and their form in a request."""
+"""Validates the options of a start, and converts them to the fields of a request."""
 
 from collections.abc import Mapping
 from typing import Any, Literal, get_args

@@ -15,9 +15,9 @@ from flowactor.protocol.worker_views import DescribeWorkers, WorkersView
 async def read_status(sender: RequestSender) -> ClusterView:
     """Return the contacted node's view, completed with information from the other nodes.
 
-    The first answer has the cluster's *level*, the version of its rules, which tells whether it
-    understands the requests about encryption keys and workers. In the result, ``groups`` are the
-    contacted node's replicas, and ``remote_groups`` are all other groups.
+    The first answer has the cluster's level, which tells whether it understands the requests about
+    encryption keys and workers. In the result, ``groups`` are the contacted node's replicas, and
+    ``remote_groups`` are all other groups.
 
     This runs in the event loop of the channel, so that all requests share one switch of threads.
     """

@@ -1,4 +1,4 @@
-"""Sends an update (a request that a run answers) and waits for its answer.
+"""Sends an update and waits for its answer.
 
 The coroutines must run in the event loop of the sender's channel.
 """

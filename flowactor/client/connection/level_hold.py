@@ -1,7 +1,7 @@
 """Holds or releases the level of the cluster, with requests that every released version knows.
 
-The *level* is the version of the replicated rules. It normally rises once all nodes are upgraded.
-Holding it keeps a rollback possible. The hold is stored as ordinary metadata of each group.
+Holding the level during an upgrade keeps a rollback possible. The level hold is stored as ordinary
+metadata of each group.
 """
 
 from contextlib import suppress

@@ -309,8 +309,8 @@ class RemoteChannel(Channel):
     def _assign(self, link: _Link, pending: _Pending) -> None:
         """Send a request, unless the node's version does not support it.
 
-        A *level* is the version of the protocol that a node knows. ``for_level`` removes optional
-        fields that it could not decode, and ``check_level`` refuses whatever it still lacks.
+        ``for_level`` removes optional fields that it could not decode, and ``check_level`` refuses
+        whatever it still lacks.
         """
         level = self._levels.get(link.address, LEVEL)
         if (readable := pending.request.for_level(level)) is not pending.request:

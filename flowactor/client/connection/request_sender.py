@@ -10,9 +10,8 @@ entered the log. If an earlier attempt may have been applied, the outcome stays 
 later attempt is refused.
 
 A *window* limits how many changes are sent at a time. The others wait here, where they cost the
-node nothing and do not delay reads on the same connection. A change that waits for a *stopped*
-group (a Raft group that is unavailable) does not count, so it does not hold up the changes for
-other groups.
+node nothing and do not delay reads on the same connection. A change that waits for a stopped group
+does not count, so it does not delay the changes for other groups.
 
 This module also creates the tracing span of a request, and has a fast path for variable writes from
 a client in the node's own process (``DirectChange``).

@@ -5,8 +5,7 @@ order's fork would start the shipment from the beginning, unless the shipment's 
 run that is open or has completed. So ``prepare`` forks the shipment first. Sorting the selection
 would not be enough, because runs are handled 50 at a time, and each group has its own clock.
 
-There is one exception. A *fork point* is where a fork leaves the history of its *origin*, the run
-that it repeats. A child is not forked if a saga or ``before`` has moved the fork point of a
+There is one exception. A child is not forked if a saga or ``before`` has moved the fork point of a
 selected parent to before the child's start. The parent's fork then starts the child again, for
 example after repeating a refunded payment.
 """

@@ -6,9 +6,8 @@ recorded results (its checkpoints), and its original idempotency key, by which t
 recognize the payment. ``inherited_checkpoints`` and ``with_resumed_steps`` provide them.
 
 In this module, ``origin`` is the stored rows of the origin's history, and ``history`` is the same
-history as a list of *activations*, the turns of the workflow code. The fork receives the events of
-the first ``point.received`` activations. An earlier call's ``first_key`` is the prefix of its
-original idempotency key.
+history as a list of activations. The fork receives the events of the first ``point.received``
+activations.
 
 A step that a saga has compensated must get neither checkpoints nor its old key. The service would
 take the new payment for the refunded one (``tests/features/repair``).

@@ -7,13 +7,8 @@ From level 6 on, a history records when a saga starts and finishes compensating,
 ``Compensations`` reads these undo marks (``MarkUndo``). Older histories have no such marks, so
 ``OldCompensations`` infers from the source line of each call what may have been compensated.
 
-An *activation* is one turn of the workflow code, and its *position* is its index in the history.
-An *effect* is a step or a message, and its *number* is its index among all commands except marks.
-Its key is ``(path, name, occurrence)``, where the path ``(0, 2)`` is the third branch of the first.
-
-``point.keeps(effect)`` means that the fork relies on the origin's call, and
-``point.reaches(position)`` that it receives the events of that activation. A retry must never keep
-a compensated call, so in doubt this module refuses (``tests/features/repair/test_fork_sagas.py``).
+A retry must never keep a compensated call, so in doubt this module refuses
+(``tests/features/repair/test_fork_sagas.py``).
 """
 
 from bisect import bisect_left

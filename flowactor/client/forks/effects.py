@@ -1,12 +1,4 @@
-"""The side effects in a history (steps and messages), and which of them a fork keeps or repeats.
-
-A history is a sequence of *activations*. In each one, the workflow's code receives some events and
-issues commands, such as "schedule this step". An activation's index is its *position*, and a
-command's index in the whole history is its *number*. A fork is a new run that keeps the first
-activations of another run, its *origin*, and executes the rest again.
-
-A call is identified by a ``StepKey``, which is ``(path, name, occurrence)``. The *path* is a tuple
-that identifies the task that made the call. A branch's path extends its parent's path.
+"""Lists the steps and messages in a history, and tells which of them a fork keeps or repeats.
 
 ``check_repeats`` prevents a fork from repeating an at-most-once step unless the caller asks for it.
 """
@@ -82,8 +74,8 @@ class ForkPoint(NamedTuple):
 
 
 def issued_in(history: Sequence[Activated]) -> list[tuple[int, Command]]:
-    """All commands, each with the position of its activation. *Marks* are left out: they are notes
-    in the history, such as the use of a patch, which have no effect and no number.
+    """All commands, each with the position of its activation. Marks are left out, and have no
+    number.
     """
     return [
         (position, command)

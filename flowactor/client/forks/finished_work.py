@@ -1,32 +1,17 @@
-"""The work that a run has finished, and the calls that a fork is told about so that it does not
-repeat that work. ``workflow.engine.retries.earlier_calls`` matches them with the calls of the fork.
+"""Lists the work that a run has finished, so that its fork does not repeat that work.
+``workflow.engine.retries.earlier_calls`` matches this list with the calls of the fork.
 
-For example, a run pays Ann, fails to pay Bob, pays Cid, and raises Bob's error. Its retry keeps the
-history up to Bob's payment, which is the *fork point*. The calls from there on become its *earlier
-calls*: Bob's without an outcome, so that it is repeated, and Cid's with its result. If that retry
-fails before it reaches Cid, his call is *unclaimed*, and is passed on to the next retry.
+For example, a run pays Ann, fails to pay Bob, pays Cid, and raises Bob's error. Its retry has the
+fork point just before Bob's payment. The calls from there on become its earlier calls: Bob's
+without an outcome, so that it is repeated, and Cid's with its result. If that retry fails before it
+reaches Cid, his call is *unclaimed*, and is passed on to the next retry.
 
 **Why.** A retry must start before the failure, but the run may have finished other calls after it.
 Refusing all such retries would also refuse every run that has an ``except`` or ``finally`` block.
 
-An earlier call's ``first_key`` lets its receiver recognize a repetition: it is the prefix of a
-step's idempotency key, or the id of an update. It is cleared if the retry must not reuse it.
-``joins`` maps the workflow id of an unfinished child to the run that continues the child's work.
-
-An *activation* is one turn of the workflow code, and its *position* is its index in the history. A
-call's *key* is ``(task path, name, occurrence)``. An effect's ``number`` is its index among the
-run's commands, but an earlier call's ``number`` is its index in the list that the fork gets.
-
 **Matching.** A retry that matches by *arguments* reuses the first finished call with equal
 arguments. *Checked* matching asks the user where it cannot tell calls apart, and *strict* matching
-also asks about calls that may have needed the failed work. An earlier call has these flags:
-
-- ``is_reused``: the fork does not do its work again.
-- ``is_kept``: it was issued before the fork point, but the fork executes it again.
-- ``is_checked``: it is for checked or strict matching, rather than matching by arguments alone.
-- ``is_unique``: the origin has made no equal call.
-- ``is_handling``: it was made while an error was being handled. This flag and ``context`` count
-  only if ``is_known``, because older runs did not record them.
+also asks about calls that may have needed the failed work.
 
 **A change must preserve** these rules (``tests/features/repair``):
 
@@ -316,7 +301,7 @@ class RunWork:
     def _with_question(self, call: EarlierCall, *, is_strict: bool) -> EarlierCall:
         """Mark a call if this retry must ask the user about it. Only a strict retry does.
 
-        It asks about a *closing* call, which may have needed the failed work (``publish()`` after a
+        It asks about a closing call, which may have needed the failed work (``publish()`` after a
         loop), and about cleanup that has handled a batch of items (``finally: flush(rows)``).
         """
         if is_strict and call.is_handling and call.key in self.cleanup and elements_of(call):

@@ -1,9 +1,6 @@
 """Plans a fork from the history of the original run, its origin.
 
-A *fork* is a new run that begins with a copy of part of that history. A history is a list of
-*activations*: each has the events that the workflow code received, and the commands that it then
-issued. A *position* is an index into that list. A call's *key* is
-``(task path, name, occurrence)``. For example::
+Take this history::
 
     position   events              commands
     0          started             call reserve
@@ -15,19 +12,14 @@ The default point here is ``ForkPoint(1, repeats=True)``. The fork keeps one act
 ``reserve``, and calls ``charge`` anew. A point can also name steps to ``redo``: their calls are
 kept, but they are executed again.
 
-``point.received`` counts the activations whose events the fork gets in full, and
-``point.reaches(position)`` tests for one of them. ``point.keeps(effect)`` means that the fork
-relies on the origin's call instead of repeating it.
-
 ``fork_point`` chooses where the fork leaves that history, and ``fork_request`` builds the request.
 The fork keeps the activations before that point. Anything the code is waiting for at that point
-keeps its later outcome if it succeeded, and is started again otherwise. A *retry* is a fork without
-``before``. It also reuses the calls that finished after the point (``finished_work``), and the
-client refuses it if it would repeat the work of a child or of another fork (``relatives``).
+keeps its later outcome if it succeeded, and is started again otherwise. A retry also reuses the
+calls that finished after the point (``finished_work``), and the client refuses it if it would
+repeat the work of a child or of another fork (``relatives``).
 
 ``RunWork`` lists the origin's steps and messages (``effects``), and the ``outcomes`` of the
-completed ones. ``joins`` maps the workflow id of an unfinished child to the run that continues its
-work.
+completed ones.
 
 A node replays the plan, and one operation writes it as the new run's history, so that history must
 fit into one operation. Until the ``Forked`` event, the code sees the original run's ids, so that

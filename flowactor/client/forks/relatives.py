@@ -1,14 +1,14 @@
 """Checks that a retry will not repeat the work of the run's other forks or of its children.
 
-A retry is a fork: a new run that keeps the finished work of its origin. Suppose that run A fails,
-and its retry B charges a card and then fails too. Retrying A again would charge the card twice,
-because A's history does not contain the charge. The user is told to retry B instead.
+Suppose that run A fails, and its retry B charges a card and then fails too. Retrying A again would
+charge the card twice, because A's history does not contain the charge. The user is told to retry B
+instead.
 
 A run records only one fork with a different workflow id, so a family of forks must remain a single
 chain, in which only the newest run can be retried. A fork that ended without finishing anything
 does not count.
 
-A child that the origin left unfinished has one of four outcomes. The retry *joins* a run that has
+A child that the origin left unfinished has one of four outcomes. The retry joins a run that has
 completed the child's work or is still doing it. Or the child is retried first, or starts from the
 beginning if it had finished nothing. In any other case the retry is refused.
 

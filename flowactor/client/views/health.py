@@ -1,7 +1,7 @@
 """The checks of a node, as ``flowactor health`` and the probes report them.
 
-A node normally checks itself. An *old node*, whose version supports only levels (versions of the
-cluster's rules) below 6, cannot do that. The client then derives the result from a ``ClusterView``.
+A node normally checks itself. A node from before level 6 cannot do that. The client then derives
+the result from a ``ClusterView``.
 """
 
 from typing import Final

@@ -1,8 +1,4 @@
-"""Runs, their steps, histories and results as JSON.
-
-``shape(record, renamed, without)`` makes a key of every field that is not excluded, so a new field
-of a view can change the JSON.
-"""
+"""Converts runs, their steps, histories and results to JSON."""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime

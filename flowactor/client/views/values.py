@@ -1,4 +1,5 @@
-"""Values for people to read. JSON output does not use this module: it keeps every ``"$type"``.
+"""Formats users' values for people to read. JSON output does not use this module: it keeps every
+``"$type"``.
 
 The input is the JSON form of a payload. An object names its class in ``"$type"``, and has either
 its fields, or a single wrapped value under ``VALUE_KEY``.

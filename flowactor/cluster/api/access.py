@@ -6,9 +6,6 @@ its caller may see encrypted values.
 
 Only a certificate with the role ``node`` can relay requests. ``type_rights`` restricts an account
 to its workflow types, and ``built_in_rights`` has the role of each built-in workflow.
-
-``body.needs`` is the role that a request's class requires. ``account.types`` is empty unless the
-account is restricted to some workflow types.
 """
 
 from collections.abc import Callable

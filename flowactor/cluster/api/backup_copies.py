@@ -1,4 +1,4 @@
-"""The copies that a node keeps for backups in progress.
+"""Makes and serves the copies of groups that backups download from this node.
 
 A copy is a file with the state of one group at a committed log index. The node also keeps its log
 from that index on. Both stay valid when the node stops leading the group. A backup uses a copy

@@ -1,4 +1,4 @@
-"""Finds a consistent *cut* for a backup: the index at which each group's log ended at one instant.
+"""Finds a consistent cut for a backup, by briefly pausing the writes of all groups.
 
 1. The client's node sends ``HoldWrites`` to every leader. Each stops appending for a short time,
    and reports the end of its log.
@@ -110,7 +110,7 @@ def pause_writes(group: GroupActor[Any]) -> Held | NoCut:
 
 
 async def release(group: GroupActor[Any], term: int, index: int, seconds: float) -> Held | NoCut:
-    """End the hold, and confirm that the log ended at ``index`` until now.
+    """End the pause, and confirm that the log ended at ``index`` until now.
 
     Raises:
         Unavailable: no majority confirmed the leader within ``seconds``.
@@ -129,7 +129,7 @@ async def release(group: GroupActor[Any], term: int, index: int, seconds: float)
 
 
 def _has_lasted(group: GroupActor[Any], index: int) -> bool:
-    """True if nothing was appended, whether or not the time of the hold has run out."""
+    """True if nothing was appended, whether or not the time of the pause has run out."""
     return group.progress().last_index == index
 
 

@@ -1,9 +1,9 @@
 """Answers the requests of ``protocol.backups``, or relays them to the node that they name.
 
 A backup needs a consistent state across all Raft groups. ``FindLeader`` finds each group's leader.
-``CutGroups`` then takes a *cut*, which is one log index for each group, in two rounds of requests
-to the leaders: ``HoldWrites`` and ``ReleaseWrites`` (see ``backup_cut``). The requests that copy a
-group's data are handled by ``backup_copies``.
+``CutGroups`` then takes the cut in two rounds of requests to the leaders: ``HoldWrites`` and
+``ReleaseWrites`` (see ``backup_cut``). The requests that copy a group's data are handled by
+``backup_copies``.
 """
 
 from collections.abc import Awaitable, Callable

@@ -1,4 +1,4 @@
-"""A built-in workflow needs the role of the operation that it performs.
+"""Keeps accounts from gaining rights by starting a built-in workflow.
 
 Built-in steps send their requests with all the rights of their node. An operator who could start
 ``flowactor.Backup``, directly or through a schedule, a debounce or a fork, would therefore take and

@@ -5,7 +5,7 @@ replica gets there in a moment however busy the group is, whereas its lag in ent
 
 ``/ready`` uses a read barrier on this node's replicas, and ``/safe-to-stop`` asks the other voters
 for their applied index and lets them probe each other. Both run only on request, and do not wake a
-*quiet* group, which is one that is idle and has stopped its heartbeats.
+quiet group.
 
 A wrong "safe" can make a rolling restart stop a group. So a voter counts only after it has answered
 and caught up (``tests/cluster/api/test_node_checks.py``).

@@ -1,8 +1,8 @@
 """Knows which nodes and groups this node can reach, and where to relay a request.
 
-A group is *stopped* if it has no majority. A request for such a group is refused at once, with
-``try_again``. If it waited for its timeout instead, it would keep its slot among its client's
-outstanding changes, and soon no request for any other group could be sent.
+A request for a stopped group is refused at once, with ``try_again``. If it waited for its timeout
+instead, it would keep its slot among its client's outstanding changes, and soon no request for any
+other group could be sent.
 """
 
 import math

@@ -11,8 +11,6 @@ The router then repeats the request at the new group, with the same session and 
 A global table of runs would also tell where a run is. But it would grow with the number of runs, on
 a single leader, whereas the slot table has a fixed size.
 
-``request.group`` is 0 unless the sender has chosen a group, so there 0 does not mean the management
-group. ``request.hops`` counts the relays so far, and is 0 on the client's node.
 ``disks.blocking()`` lists the voters whose full disks stop a group.
 
 The path of a step, 2 of 20. Next: ``cluster.service.runs``.

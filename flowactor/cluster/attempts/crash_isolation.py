@@ -2,18 +2,13 @@
 
 A process may die while many runs are executing steps. After the first crash, all of them start
 again together. If the process dies again, these runs take turns, so that the next crash shows which
-run causes it. Such a turn is called a *trial*. Runs that are not suspected never wait here.
+run causes it. Runs that are not suspected never wait here.
 
 A trial lasts for a whole attempt, because surviving for a while proves nothing. The newest run goes
 first, since the older ones were executing before the crashes began. So that an endless step cannot
 block the others, the next suspect joins it after ``TRIAL_SECONDS``. If the process dies then, no
-run is parked. Instead there is a *retrial*: the suspect that joined last gets a higher *retrial
-number* and goes first, and the wait doubles. Once the wait is longer than the culprit needs, the
-culprit is the last to join, and then crashes alone.
-
-The *flight recorder* is a file with an entry for each step function (*body*) in progress, which the
-node reads after a crash. ``RunState.suspicion`` rises with the crashes that a run may have caused,
-and reaches ``SUSPICION_TRIED`` after two probable ones.
+run is parked. Instead there is a retrial, and the wait doubles. Once the wait is longer than the
+culprit needs, the culprit is the last to join, and then crashes alone.
 """
 
 from collections.abc import AsyncIterator, Callable, Collection

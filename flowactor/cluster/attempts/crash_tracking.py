@@ -1,9 +1,8 @@
 """Calls the user code of one group's runs, and tracks each call in the flight recorder.
 
-The flight recorder is a memory-mapped file that tells the next process which code was executing
-when this one died. Each call has an *entry* in it, whose first byte says what the code is doing. An
-async step spends most of its time suspended, and can hardly crash the process then. So its entry
-switches between ``RUNNING`` and ``WAITING`` at every suspension.
+Each call has an entry in the recorder, whose first byte says what the code is doing. An async step
+spends most of its time suspended, and can hardly crash the process then. So its entry switches
+between ``RUNNING`` and ``WAITING`` at every suspension.
 """
 
 import inspect
@@ -63,7 +62,7 @@ class TrackedCalls:
         """Record that a step body starts. Return the call to make instead, and a function to call
         when the body has ended.
         """
-        # A plain step is a ``def``, which runs in a thread. ``call.on`` is a step's label, if any.
+        # ``call.on`` is a step's label, if any.
         recorder = self._recorder
         # A body in a process of its own cannot kill this one. Nor is a real step in a simulation
         # to blame for the crashes that are aimed at it.

@@ -5,8 +5,7 @@ outcome back. ``DirectAttempt`` therefore does the work of ``StepReports.execute
 starts a task only to wait for a cancelled body to clean up, or for the last reports of a body to be
 recorded.
 
-*Reports* are the heartbeats, stream values and checkpoints that a body sends while it runs. They
-must be in the log before the attempt's outcome is passed on.
+A body's progress reports must be in the log before the attempt's outcome is passed on.
 """
 
 from collections.abc import Callable

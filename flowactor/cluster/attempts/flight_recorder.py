@@ -1,15 +1,13 @@
-"""The flight recorder notes which user code is executing, in a memory-mapped file that survives a
-crash of the process. The file is an array of fixed-size *entries*, each identified by its offset.
+"""Notes which user code is executing, so that the next process can tell what caused a crash. The
+notes are in a memory-mapped file of fixed-size entries, each identified by its offset.
 
 If the process dies, the next one finds these notes. It reports the runs that may have caused the
 death to their groups, which count the reports and park a run that keeps killing processes.
 
 The notes need no sync: the kernel keeps them when a process dies. They cost a few bytes per call.
 
-Threads cannot be told apart, so after two crashes the suspects take turns (``crash_isolation``).
-A run's turn is its *trial*, which has *passed* once the next suspect no longer waits for it. If the
-process dies while trials overlap, there is a *retrial*: the suspect that began last gets a higher
-retrial number, and therefore goes first next time.
+Threads cannot be told apart, so after two crashes the suspects take turns (``crash_isolation``). A
+run's trial has *passed* once the next suspect no longer waits for it.
 
 Each suspect gets points (``machine.owners.ownership``), and is parked at 12 points without a
 recorded activation (``Advance``) in between:
@@ -98,8 +96,8 @@ class Note:
     Attributes:
         step: the name of the step, or empty for workflow code.
         work: see ``Work``.
-        trial: the state of the run's *trial*, its turn among the suspects. It is ``NONE`` without
-            a trial, and ``PASSED`` once the next suspect no longer waits for it.
+        trial: the state of the run's isolation trial. It is ``NONE`` without a trial, and
+            ``PASSED`` once the next suspect no longer waits for it.
         retrial: the highest retrial number when the trial began. ``suspects_among`` raises it.
     """
 

@@ -1,9 +1,8 @@
 """Reads the checkpoints of a running step from this node's replica, a page at a time.
 
-A *checkpoint* is the result of an ``fa.compute`` call inside a step. If the step is retried, the
-new attempt reads these results instead of computing them again. Each is a row of the run's history,
-and has the number of the step's previous checkpoint. Reading follows that chain backwards, for
-example through rows 12, 9 and 7, until the number is 0.
+If a step is retried, the new attempt reads its checkpoints instead of computing them again. Each is
+a row of the run's history, and has the number of the step's previous checkpoint. Reading follows
+that chain backwards, for example through rows 12, 9 and 7, until the number is 0.
 """
 
 from collections.abc import Callable

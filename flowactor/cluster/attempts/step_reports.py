@@ -244,7 +244,7 @@ class StepReports:
             reports.confirm()
             details, values = reports.take()
             checkpoints = reports.take_checkpoints()
-            # The holder is the worker that runs the body. ``has_begun`` is for the step's queue.
+            # ``has_begun`` is for the step's queue.
             holder = reports.take_holder()
             has_begun = reports.take_begin()
             if details or values or checkpoints or holder or has_begun:

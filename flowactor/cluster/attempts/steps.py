@@ -1,8 +1,7 @@
 """Executes step bodies. This is the only place where users' side effects happen.
 
-The *body* of a step is the user's function, and an *attempt* is one execution of it. A node has a
-fixed number of *slots*, which limit how many bodies run at once. Many methods here take ``due``, a
-function that returns the attempt if the committed state still wants it, and otherwise None.
+Many methods here take ``due``, a function that returns the attempt if the committed state still
+wants it, and otherwise None.
 
 A body runs on the owner, after the activation that scheduled it is committed. It may run again
 elsewhere (at least once), unless the step is at-most-once; its outcome is recorded once.
@@ -523,10 +522,9 @@ class StepRunner:
     ) -> bytes | Failure | None:
         """Like ``execute``, for a body that a worker runs. Waiting for one takes no slot here.
 
-        If a worker (the *holder*) was running the body for an earlier owner, this node may *adopt*
-        that body instead of starting another. The loop asks for a worker again if the chosen worker
-        did not begin the attempt (``NotHeld``), or if there is no room for a result once a worker
-        is free.
+        If a worker was running the body for an earlier owner, this node may adopt that body instead
+        of starting another. The loop asks for a worker again if the chosen worker did not begin the
+        attempt (``NotHeld``), or if there is no room for a result once a worker is free.
         """
         while (current := due()) is not None:
             if not self.large_values.has_room_for_results:

@@ -1,8 +1,6 @@
 """Logs which runs may have killed the node's previous process, and where their code is.
 
-User code can kill the whole process, for example with a segmentation fault. The flight recorder
-notes which code is running, so after a restart the node knows what was running at the time of the
-crash. Those runs are the *suspects* (see ``crash_tracking``).
+User code can kill the whole process, for example with a segmentation fault. See ``crash_tracking``.
 """
 
 import inspect

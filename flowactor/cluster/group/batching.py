@@ -51,7 +51,7 @@ class NextEntry:
 
     Most operations are followed by another one from the same run or client. These follow-ups arrive
     from one node after another, and the first to arrive would get an entry to itself. So after a
-    large entry with forwarded operations, the leader *lingers* until most follow-ups have arrived.
+    large entry with forwarded operations, the leader lingers until most follow-ups have arrived.
 
     Attributes:
         is_holding: True while operations are being held back.

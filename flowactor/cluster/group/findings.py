@@ -10,8 +10,7 @@ a leader, and also when the actor itself is stuck. Strings such as "recent" and 
 the names of those actors' attributes. Renaming such an attribute can silently hide a finding
 (``tests/features/test_problems.py``).
 
-A *dormant* run is open but not in memory. ``machine.dormant`` counts such runs by *labels*, such as
-their version or their error. A *relay* delivers the rows of an outbox in an application's database.
+``machine.dormant`` counts dormant runs by properties such as their version or their error.
 """
 
 from collections import Counter

@@ -1,5 +1,4 @@
-"""Decides when a group *flushes* its applied state to the state file, and tracks who waits for
-that.
+"""Decides when a group flushes its applied state to the state file, and tracks who waits for that.
 
 The log already makes every change durable, so flushes can be rare. That saves work, because the
 cost of a flush depends on the database pages that it touches, and consecutive flushes mostly touch

@@ -1,4 +1,4 @@
-"""Log time: the clock for timers, timeouts and expiries in the replicated state.
+"""Keeps log time, so that timers fire correctly even if some wall clocks are wrong.
 
 The leader *stamps* each batch of operations with log time. Log time starts from the stamp of the
 last committed batch and advances with this node's monotonic clock. A follower counts from the

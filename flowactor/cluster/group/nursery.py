@@ -1,4 +1,4 @@
-"""The part of a nursery that actors use."""
+"""The part of a nursery that actors use, as a protocol that simulations can implement too."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol

@@ -1,4 +1,4 @@
-"""Pending client operations of this node: proposed, but not applied here yet.
+"""Tracks the client operations that this node has proposed, until they are applied here.
 
 The leader sends no replies. A request completes when this node's own machine applies the operation,
 so clients of this node read their own writes. Any loss on the way is repaired by proposing the same

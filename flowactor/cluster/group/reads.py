@@ -1,9 +1,9 @@
-"""Linearizable reads of one group (Raft thesis, section 6.4).
+"""Makes the reads of one group linearizable (Raft thesis, section 6.4).
 
 A node's own state may be behind. So before it reads, it asks the leader for the current commit
 index, the *read index*, and waits until it has applied the log that far.
 
-A read passes through three stages. *New*: requested by this node, or by a peer while this node
+A read passes through three stages. New: requested by this node, or by a peer while this node
 leads. *Asked*: a request to the leader's core is in flight. *Indexed*: the leader returned a read
 index, which this node has yet to apply. All new reads share one request, known by its token. When a
 request can no longer be answered, this node's reads become new again, and peers must ask elsewhere.

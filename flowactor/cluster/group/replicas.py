@@ -1,9 +1,8 @@
-"""The replicas of one node: the files and actors of each group it is a member of.
+"""Opens and closes the replicas of one node, with their files and actors.
 
-A *replica* is this node's copy of one Raft group: a ``GroupActor`` with its Raft core and its state
-machine, and the group's state files. All replicas of a node share one log store. The *founders* of
-a group are its first voters. Any other node begins without voters, and learns the membership from
-the leader.
+Each replica has a ``GroupActor`` with its Raft core and its state machine, and its state files. All
+replicas of a node share one log store. Unless the node is among a group's first voters, its replica
+begins without voters, and learns the membership from the leader.
 
 At start the node opens a replica for every group in its log. Later the node controller opens and
 closes replicas as the management group adds this node to groups or removes it. Each replica has its

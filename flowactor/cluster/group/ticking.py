@@ -1,8 +1,7 @@
 """Decides when a Raft group wakes up without a message.
 
-A group normally gets a *tick* every ``TICK_SECONDS``, which drives heartbeats, elections and
-retries. A leader also wakes between ticks when a workflow's timer is due. A group with nothing to
-do *rests*: it gets no ticks, and only a message or a timer wakes it.
+A group normally gets a tick every ``TICK_SECONDS``. A leader also wakes between ticks when a
+workflow's timer is due. A resting group is woken only by a message or a timer.
 """
 
 import math

@@ -1,7 +1,8 @@
-"""Connections to the other nodes. Each pair of nodes has one, shared by all groups and requests.
+"""Keeps this node connected to the other nodes. Each pair of nodes has one connection, shared by
+all groups and requests.
 
-The node with the lower id dials. If the other node has no connection for a while, it *probes*: it
-connects with the role ``KNOCK``, learns whether it is still a member, and hangs up.
+The node with the lower id dials. If the other node has no connection for a while, it probes by
+connecting with the role ``KNOCK``, learns whether it is still a member, and hangs up.
 
 A connection sends all queued messages in one frame, drops the oldest beyond its limit, and
 reconnects forever with backoff. It never blocks anything else: a failure only loses messages, from
@@ -14,8 +15,8 @@ to keep. The usual rules for that lose messages or flap.
 listener cannot replace a dead connection until the other side notices, which TCP's user timeout
 bounds.
 
-A *version* is a counter in a node's data directory, by which peers recognize an old copy of it.
-``TakenOut`` is a peer's answer that this node was removed, or has such a copy.
+``TakenOut`` is a peer's answer that this node was removed, or has an old copy of its data
+directory.
 """
 
 from collections.abc import Callable, Container, Mapping
@@ -184,9 +185,7 @@ class PeerConnections:
                 link.outbox.put(self._last_encoded)
 
     def send_versions(self, message: Marked, to: Container[NodeId] | None = None) -> None:
-        """Send directory versions to these peers or to all, if they are connected and support
-        them.
-        """
+        """Send directory versions to these peers or to all, if connected and new enough."""
         encoded = encode(message)
         for link in self._links.values():
             is_chosen = to is None or link.peer in to

@@ -196,9 +196,7 @@ class VersionTracker:
         ask(self._worker, lambda: self._file.write(versions), partial(self._written, versions))
 
     def _written(self, versions: KnownVersions, error: StorageError | None) -> None:
-        """Announce this node's version if it is new, and write again if versions changed
-        meanwhile.
-        """
+        """Announce this node's version if it is new, and write any that changed meanwhile."""
         self._is_writing = False
         if error is not None:
             self._on_failure(error)  # if the disk is full, the next version tries again

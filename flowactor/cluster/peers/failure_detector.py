@@ -1,9 +1,9 @@
-"""Failure detector. Each pair of nodes exchanges one heartbeat, however many groups they share.
+"""Detects failed nodes, so that idle groups need no heartbeats of their own. Each pair of nodes
+exchanges one heartbeat, however many groups they share.
 
-An idle group becomes *quiet*, and sends nothing. So nodes monitor nodes: leaders monitor the
-members of their groups, and followers monitor the leaders. A node requests heartbeats from the
-nodes it monitors, and sends them to those that request them. Any other message counts as a
-heartbeat too.
+A quiet group sends nothing. So nodes monitor nodes: leaders monitor the members of their groups,
+and followers monitor the leaders. A node requests heartbeats from the nodes it monitors, and sends
+them to those that request them. Any other message counts as a heartbeat too.
 
 When a node falls silent, loses its connection or comes back, the affected groups wake up and decide
 for themselves. The detector decides nothing: a false alarm only costs some wake-ups.

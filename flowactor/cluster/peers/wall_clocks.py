@@ -55,8 +55,8 @@ class WallClocks:
         self._different: Final[set[NodeId]] = set()
 
     def on_hello(self, node: NodeId, stated: str) -> None:
-        """Record the clock in a hello, the first message of a connection. ``stated`` is in
-        nanoseconds, as decimal digits. It is empty for nodes of the first release.
+        """Record the clock in a hello. ``stated`` is in nanoseconds, as decimal digits. It is empty
+        for nodes of the first release.
         """
         self._stated.pop(node, None)
         self._without_clock.discard(node)

@@ -1,4 +1,4 @@
-"""Requests that wait on this node for something to happen in a run.
+"""Lets requests wait on this node until something happens in a run.
 
 A request waits for a subject, which is a string that names what it is interested in. For example, a
 client that has sent an update waits with the update's id as the subject, and is woken when an

@@ -6,8 +6,8 @@ would make its history grow quadratically. So before the owner proposes a new hi
 1. It scans the newest rows for large values, and keeps a few samples of each (a
    ``CandidateValue``). Since these come from the history, a new owner continues where the previous
    one stopped.
-2. ``_seal`` picks the candidate that resembles the new value most, and *seals* the value (see
-   ``codec.sealing``) as a small delta followed by the bytes of that earlier value, its *base*.
+2. ``_seal`` picks the candidate that resembles the new value most, and seals the value (see
+   ``codec.sealing``) as a small delta followed by the bytes of that base.
 3. ``_sealed_from`` describes the result as *pieces*, each ``(row, offset, length)``. The delta is a
    piece of the new row, and the base consists of pieces of earlier rows.
 4. ``_without_shared`` replaces the pieces of earlier rows with references.

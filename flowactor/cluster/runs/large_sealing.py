@@ -1,7 +1,6 @@
 """Keeps the sealing and opening of large values off the engine's thread.
 
-Sealing means compressing and encrypting. For a large value it takes long enough to delay
-heartbeats, so it is done in the thread that runs workflow code, the *workflow side*.
+Sealing a large value takes long enough to delay heartbeats, so it is done on the workflow side.
 """
 
 from collections.abc import Callable

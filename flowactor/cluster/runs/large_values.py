@@ -3,9 +3,6 @@
 If a thousand runs each receive a megabyte at the same moment, the node would hold several copies of
 each. Two limits prevent that. Runs take turns to pass large events to their code, and no new step
 starts while too many bytes of results are waiting to be recorded.
-
-An *activation* passes new events to a run's code, and runs the code until it waits again. Its
-*position* is its number within the run.
 """
 
 from collections.abc import Callable, Iterable

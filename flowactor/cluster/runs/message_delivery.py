@@ -1,8 +1,8 @@
 """Delivers the messages that runs send to other runs, while this node leads the senders' group.
 
 The sender and the receiver may be in different Raft groups, so no single log entry can change both.
-A message first goes into the replicated *outbox* of the sender's group. The ``Courier`` then
-delivers it in a *round*:
+A message first goes into the ``GroupOutbox`` of the sender's group. The ``Courier`` then delivers
+it in a round:
 
 1. It proposes ``Deliver`` in the target group, which applies the messages and answers.
 2. It proposes ``Settle`` with those answers in its own group, which updates the outbox.

@@ -1,9 +1,9 @@
 """Chooses the events and the time of a run's next activation, and checks its outcome.
 
-An *activation* is one run of the workflow code until it waits again. Its events have two sources.
-Signals, timers and the like are already committed, and wait in the run's numbered *inbox*. The
-results of steps exist only in the owner's memory, and are recorded by the activation that consumes
-them. Inbox events come first, in order. What does not fit waits for the next activation.
+The events have two sources. Signals, timers and the like are already committed, and wait in the
+run's numbered inbox. The results of steps exist only in the owner's memory, and are recorded by
+the activation that consumes them. Inbox events come first, in order. What does not fit waits for
+the next activation.
 """
 
 from collections.abc import Callable

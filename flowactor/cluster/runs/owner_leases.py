@@ -1,12 +1,11 @@
 """Registers this node with a group, and takes runs away from nodes that have gone silent.
 
-Each running run has an *owner*, the node that executes it. A node keeps its runs for as long as the
-group's leader hears from it at least once per *lease*:
+A node keeps its runs for as long as the group's leader hears from it at least once per lease:
 
-1. Node 2 starts. It declares its app's retention and failure handler, *announces* its workflows,
+1. Node 2 starts. It declares its app's retention and failure handler, announces its workflows,
    and then declares its queues and schedules. Once it is announced, it can be given runs.
 2. Node 2 is cut off. After a lease, the leader proposes ``ReassignRuns``. Its runs get new owners
-   and a higher *epoch*, so the state machine refuses whatever node 2 still proposes for them.
+   and a higher epoch, so the state machine refuses whatever node 2 still proposes for them.
 3. Node 2 comes back, sees that it no longer counts as alive, and announces itself again.
 
 A node catches up with the log before it announces itself. Otherwise it would get runs that it
@@ -14,8 +13,8 @@ cannot see yet, and could lose them again by being too busy to answer. On reachi
 in the log, it would then execute steps that their next owner has already finished.
 
 Each tick compares the replicated state with what it should be, and proposes what is missing, so
-lost proposals need no special care. The leader also raises the group's *level*, the version of its
-rules, once all nodes support a higher one.
+lost proposals need no special care. The leader also raises the group's level once all nodes support
+a higher one.
 
 Silence is counted in the leader's own ticks, so clocks of different nodes are never compared. In an
 idle group, heartbeats keep the count correct. In a quiet group, which has no ticks and no
@@ -287,8 +286,8 @@ class OwnerLeases:
             self._calls.reported()
 
     def _with_suspects(self) -> AnnounceNode | None:
-        """Return the announcement with the *suspects*, the runs that may have killed earlier
-        processes of this node. Return None if it must wait for the group's level to rise.
+        """Return the announcement with the runs that may have killed earlier processes of this
+        node. Return None if it must wait for the group's level to rise.
 
         A group below the level ``SUSPECTS`` cannot read suspects. If the node were announced
         without them, such a run could kill this process at once, and the level might never rise.

@@ -1,4 +1,4 @@
-"""Proposals of one actor that have no outcome yet, so that they can be repeated.
+"""Repeats the proposals of an actor until they have an outcome.
 
 The engine's own operations get no reply; the state of the machine shows whether one was applied. An
 operation that was lost on the way to the log, because a leader died or a link broke, must be

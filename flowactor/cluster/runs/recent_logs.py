@@ -1,4 +1,4 @@
-"""The newest lines that runs have written with ``fa.logger`` in this process or on its workers."""
+"""Keeps the newest lines that runs have logged in this process or on its workers."""
 
 import logging
 import traceback

@@ -1,8 +1,8 @@
 """Reads the committed history of a run, so that its workflow code can be replayed.
 
-A history is stored as numbered rows, which only the engine's thread may read. The replay runs in
-another thread, the *workflow side* (``cluster.user_code``). A history may be too large to load at
-once, so ``HistoryPages`` passes it across in pages:
+A history is stored as numbered rows, which only the engine's thread may read. The replay runs on
+the workflow side (``cluster.user_code``). A history may be too large to load at once, so
+``HistoryPages`` passes it across in pages:
 
 1. The engine creates the object, which notes the number of the last row and reads the first page.
 2. The workflow side iterates over the rows, and feeds them to the interpreter.

@@ -1,25 +1,20 @@
-"""The actor of one open run on this node, as its owner or as a standby.
-
-An *activation* gives new events to the workflow code, and runs it until it waits again. It is
-recorded in the Raft log as an ``Advance``, which lists the *commands* that the code has issued. A
-run's *position* counts its activations. One node, the *owner*, makes the activations and executes
-the steps. The run's *epoch* rises when it gets a new owner, which invalidates older proposals.
+"""Drives one open run on this node, as its owner or as a standby.
 
 On the owner, a step goes like this:
 
 1. ``_activate`` runs the code, which calls a step. ``on_activated`` proposes the ``Advance``. The
    interpreter is now one activation *ahead* of the log.
-2. The ``Advance`` is committed. Only now does ``_start_steps`` start the step's function, its
-   *body* (rule *effect_after_output_commit*).
+2. The ``Advance`` is committed. Only now does ``_start_steps`` start the step's body (rule
+   *effect_after_output_commit*).
 3. ``_step_ended`` keeps the result, which becomes an event of the next activation, together with
    anything else that has arrived.
 
 If the epoch changes between 1 and 2, the proposal is refused, and the interpreter has seen
 something that never happened. ``_discard_code`` drops it, and a replay of the history builds a new
-one. A *standby* passes every committed ``Advance`` to its own interpreter and compares the
+one. A standby passes every committed ``Advance`` to its own interpreter and compares the
 commands, so it is ready to take over.
 
-In each *turn*, the actor first reads its whole mailbox, so that no message is older than the state
+In each turn, the actor first reads its whole mailbox, so that no message is older than the state
 that it reads. It then brings its interpreter and its running steps in line with the committed
 state. Notices only wake it. Values come from the applied state by position (rule
 *one_delivery_path*), so a lost, late or repeated notice costs at most time.
@@ -187,8 +182,6 @@ class RunActor:
         self._observer: Final = observer
         run = group.machine.runs[run_id]
         self._workflow_id: Final = run.workflow_id
-        # A keyed actor is a user's long-lived object with stored state, not an actor like this
-        # class.
         self._is_keyed: Final = run.version == ACTOR_VERSION
         self._side: Final = side or InlineCode()
         source = None

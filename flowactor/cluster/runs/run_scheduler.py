@@ -1,8 +1,7 @@
 """Runs all run actors of a group in one Trio task.
 
-A run actor (``RunActor``) drives one run on this node. It has a mailbox, but no task of its own.
-When mail arrives, the actor is queued for a *turn*: a synchronous call in which it handles that
-mail. Actors still fail independently: an error in an actor's turn, or in a task that it has
+A run actor has a mailbox, but no task of its own. When mail arrives, the actor is queued for a
+turn. Actors still fail independently: an error in an actor's turn, or in a task that it has
 started, ends only that actor.
 
 Thousands of runs can have mail at once, for example after a failover. They get their turns in

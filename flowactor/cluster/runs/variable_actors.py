@@ -1,4 +1,5 @@
-"""The actors of replicated variables. A variable has an actor on this node while it is in use here.
+"""Serves the reads, writes and watches of cluster variables, with one actor for each variable. A
+variable has an actor on this node while it is in use here.
 
 The value itself is in the group's state machine and is written through the log. Every request that
 this node answers for a variable goes through the mailbox of the variable's actor. The actor
@@ -10,7 +11,7 @@ replica calls each actor that has mail.
 
 **Updates.** ``update()`` reads a value, calls the user's function, and sends a compare-and-set.
 When many updaters do that at once, all but one of them lose and must retry. So the actor answers
-their reads one at a time. An updater is known by its client's *ticket*, and its *turn* lasts until
+their reads one at a time. An updater is known by its client's ticket, and its turn lasts until
 the variable has a new version. Turns only avoid wasted writes. The state machine still compares the
 version of every write, so it is always safe to admit another updater. The actor does that when a
 turn takes too long.

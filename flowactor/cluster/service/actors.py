@@ -1,14 +1,11 @@
 """Handles requests to keyed actors: signals, updates, queries, and reads of their stored state.
 
-A *keyed actor* has an id such as ``Cart/alice``, and handles one message at a time. Its state is
-stored in replicated rows. Queues, schedules and debounces are built-in keyed actors.
+Queues, schedules and debounces are built-in keyed actors.
 
 Any node with an actor's code can validate a message or answer a query, so these requests are not
 relayed to the actor's owner.
 
-An actor is stored as a run whose version is ``ACTOR_VERSION``. ``context.code`` is the *workflow
-side*, the thread for users' code. ``context.barrier`` waits until this replica has applied
-everything that was committed before the request.
+An actor is stored as a run whose version is ``ACTOR_VERSION``.
 """
 
 import operator

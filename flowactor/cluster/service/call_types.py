@@ -1,7 +1,7 @@
 """Tells callers the declared types of calls and promises, and converts their JSON to those types.
 
 Nothing here is replicated, so during an upgrade only the nodes that a request passes through must
-support it. A node that lacks the workflow's code *relays* the request to a node that has it.
+support it. A node that lacks the workflow's code relays the request to a node that has it.
 """
 
 import inspect

@@ -1,4 +1,4 @@
-"""Finds the runs of one *cell*, that is of one type and status, that match some criteria.
+"""Finds the runs of one type and status that match the criteria of a search.
 
 For example, a search for the failed ``Order`` runs with the attributes ``tenant=acme`` and
 ``region=eu`` concerns the cell ``("Order", "failed")``, and reads two ranges of the attribute

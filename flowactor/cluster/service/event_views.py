@@ -2,8 +2,7 @@
 
 An event's position in its group is the index of its log entry and its *ordinal*, which counts the
 events of that entry. Clients continue reading from such positions, so an item that is not shown
-must still take up its ordinal. An ``Advance`` is the row of an *activation*, one turn of workflow
-code.
+must still take up its ordinal.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,16 +1,14 @@
 """Validates the values in the history that a client sends for a fork.
 
-A *fork* is a new run that reuses part of the history of another run, its *origin*. The client
-builds that history, so the node cannot trust it. ``refusals_in`` finds the values that would be
-refused as input. ``check_recorded`` then accepts those that the origin really has recorded.
+The client builds a fork's history from that of its origin, so the node cannot trust it.
+``refusals_in`` finds the values that would be refused as input. ``check_recorded`` then accepts
+those that the origin really has recorded.
 
 A replay decodes these values, so like any other input they must not run code of undeclared classes.
 Their types are not known before the replay, so each object is checked against the class it names.
 
 An import is checked only for the cost of its values. A genuine export may contain objects that need
 their constructor, and there is no original run to compare it with.
-
-A class is *declared* if the program has named it as a possible value, for example in a type hint.
 """
 
 from collections import Counter, OrderedDict, deque

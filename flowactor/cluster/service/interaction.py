@@ -1,6 +1,6 @@
 """Handles requests about the updates, promises and streams of runs.
 
-An *update* is a call to a run that returns an answer. It takes these steps:
+An update takes these steps:
 
 1. If the run already knows the update's id, the request is a repeat and gets the same outcome.
 2. The arguments are checked, and the run's validators may refuse the update before it costs a log
@@ -9,17 +9,16 @@ An *update* is a call to a run that returns an answer. It takes these steps:
 4. The request waits briefly for the answer. If that takes longer, the client polls with
    ``GetUpdate``.
 
-This node's replica may lag behind. A *barrier* (``context.barrier``) waits until it has caught up,
-at the cost of asking a quorum. So the handlers return a final answer without one, but use one
-before they say that an update or a promise does not exist.
+This node's replica may lag behind, and a read barrier costs a round trip to a quorum. So the
+handlers return a final answer without one, but use one before they say that an update or a promise
+does not exist.
 
 A request that the run's code must check first is relayed to the run's owner. Answers and stream
 values are replicated state, so any node with a replica can wait for them.
 
 ``is_operator=True`` lets a value run the code of classes that no type hint declares. That is safe
 for signals and updates, because sending them needs the role operator. ``PRECHECK`` is a reserved
-query name, with which the run's code checks an update or a promise's value without applying it. A
-group's *level* is the feature level that all its nodes support.
+query name, with which the run's code checks an update or a promise's value without applying it.
 """
 
 from collections.abc import Callable
@@ -199,7 +198,7 @@ async def _update_existing(
     if isinstance(earlier, Done):  # another run may have taken over the workflow id since
         return await _outcome(context, request, body, earlier)
     if known := _find_update(context.group.machine, run, body.id):
-        # The fingerprint, a hash of the arguments, tells a repeat from another use of the same id.
+        # The fingerprint tells a repeat from another use of the same id.
         stored = context.stored_fingerprint(body.fingerprint)
         reply = same_update(run.run_id, body.id, body.name, stored, known)
         return await _outcome(context, request, body, reply)

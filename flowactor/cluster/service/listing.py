@@ -1,7 +1,6 @@
 """Finds and counts runs in the state file of a group. This code runs outside the engine's thread.
 
-The runs with the same type and status form a *cell*, and the file stores the size of each cell. A
-list takes the first matches of each selected cell from ``cell_search``, and reads only the runs
+A list takes the first matches of each selected cell from ``cell_search``, and reads only the runs
 that it returns. The SQL condition ``LISTED`` excludes *hidden* runs, whose hash slot this group is
 still importing or already deleting.
 
@@ -472,7 +471,7 @@ class _Found:
 
 
 def _view(row: tuple[Any, ...]) -> RunView:
-    """Convert a row of ``_VIEWS``. The *filing* holds a run's attributes and retention."""
+    """Convert a row of ``_VIEWS``."""
     run_id, filing = row[:2]
     view = run_view(summary_from_values(run_id, row[2:]))
     return view if filing is None else evolve(view, filing=records.decode(filing))

@@ -1,9 +1,8 @@
 """Handles requests from other Raft groups: delivering messages between runs, and reporting the
 progress of a move of hash slots to this group.
 
-Both first wait for ``leases.announced``: until the group has registered this node, and has reached
-the *level* (the version of its rules) that all nodes support. Before that, a new group may not
-accept the messages and rows that the other groups send.
+Both first wait for ``leases.announced``. Before that, a new group may not accept the messages and
+rows that the other groups send.
 """
 
 from typing import Final

@@ -8,9 +8,8 @@ One history row can hold many events. A cursor within a run is ``(number, offset
 that was read completely, and how much of the next one was read. A cursor across runs
 (``EventPlace``) is ``(log index, ordinal)``, where the ordinal counts the events of one log entry.
 
-``Reveal`` decrypts the values that the caller may see. A group's *level* is the feature level that
-all its nodes support. Newer fields of a view stay empty below their level, because an older node
-may have to decode the view.
+``Reveal`` decrypts the values that the caller may see. Newer fields of a view stay empty below
+their level, because an older node may have to decode the view.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -398,8 +397,7 @@ class RunQueries:
     async def _exported(self, row: bytes, code: UserCode, *, is_opened: bool) -> bytes:
         """Return a row for an export, with its values in plain form if ``is_opened``.
 
-        A *delta*, which is a value stored as its difference from an earlier value, is always
-        replaced by the whole value, so that older clients can read the export.
+        A delta is always replaced by the whole value, so that older clients can read the export.
         """
         # ``HEAD`` begins every value that is compressed, encrypted or stored as a delta.
         if HEAD not in row:

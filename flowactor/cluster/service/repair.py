@@ -1,14 +1,11 @@
 """Handles forks, imports of runs, and the start of bulk operations.
 
-A fork is a new run that keeps the beginning of another run's history, and a retry is a fork that
-continues an unsuccessful run. The client plans the fork (``client.forks``). The state machine
-cannot run workflow code, so a node that has the code checks the plan here before proposing it.
+The client plans the fork (``client.forks``). The state machine cannot run workflow code, so a node
+that has the code checks the plan here before proposing it.
 
-A retry also *claims* the run that it continues, so that two retries cannot both repeat its work. If
-that run has another workflow id, it may be in another group, and the claim is a separate request.
-
-Each handler first awaits ``leases.announced()``, so that a group that has just started has reached
-its *level*, the feature level that all nodes support.
+A retry also reserves the run that it continues (``ClaimRetry``), so that two retries cannot both
+repeat its work. If that run has another workflow id, it may be in another group, and the claim is a
+separate request.
 """
 
 from collections.abc import Iterable

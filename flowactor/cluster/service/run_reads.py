@@ -1,8 +1,4 @@
-"""Handles requests that describe runs, list them, or read their histories.
-
-A handler first waits for a read barrier, which ensures that this replica has applied every write
-that was committed before the request. ``RunQueries`` then reads this node's own state.
-"""
+"""Handles requests that describe runs, list them, or read their histories."""
 
 from contextlib import suppress
 from typing import Final

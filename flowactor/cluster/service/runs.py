@@ -6,10 +6,6 @@ therefore finds the workflow's definition, or relays the request to a node that 
 the arguments against the type hints. ``RequestContext.change`` then encrypts the values if the node
 has keys, proposes the operation, and waits for its reply.
 
-A read waits for ``RequestContext.barrier``, and is then served from this node's own state.
-A check of the group's level follows ``leases.announced()``, which waits until a group that has just
-started has the level that all nodes support.
-
 The path of a step, 3 of 20. Next: ``cluster.group.proposals``.
 """
 
@@ -119,7 +115,7 @@ async def _early_result(context: RequestContext, started: Started, seconds: floa
 def _checked_start(
     body: StartRun | StartJson, definition: WorkflowDefinition, node: NodeId
 ) -> StartRun:
-    """Validate a start, and give it a fingerprint (a hash of the input as sent) if it needs one.
+    """Validate a start, and give it a fingerprint if it needs one.
 
     Validation may fill in defaults of users' classes, such as a random id, so two equal requests
     can end up with different arguments. Plain types have no such defaults, and need a fingerprint
@@ -180,7 +176,7 @@ async def propose(
 async def query(context: RequestContext, request: Request, body: Query | QueryJson) -> Answer:
     """Call a query handler. If the run has no interpreter, its history is replayed first.
 
-    A *dormant* run is open, but has been unloaded from memory. ``wake`` loads it again.
+    ``wake`` loads it again.
     """
     await context.barrier(request)
     run = context.find(body.workflow_id, body.run_id)

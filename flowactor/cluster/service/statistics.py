@@ -4,9 +4,8 @@ A request names a period and divides it into *buckets*, for example a day into 2
 counts the runs that started and ended in each bucket. "The page" below is the inspector's page that
 shows these numbers.
 
-Nothing is stored for this purpose. SQLite counts ranges of the indexes that lists use, one *cell*
-(the runs of a type and status) at a time. The cost grows with the runs in the period, not with the
-runs before it.
+Nothing is stored for this purpose. SQLite counts ranges of the indexes that lists use, one cell at
+a time. The cost grows with the runs in the period, not with the runs before it.
 
 Errors are grouped by their type alone, because messages may be encrypted. Counts are exact, but
 durations cover at most the newest 1,000 completed runs of a type.

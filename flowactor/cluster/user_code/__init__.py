@@ -1,10 +1,9 @@
-"""The workflow side: interpreters, and everything else that calls users' classes.
+"""Runs workflow code, and everything else that calls users' classes, away from the engine.
 
-The engine (Raft, storage, connections, run actors) sends requests to it and gets answers. Only
-records cross in between, so the engine neither calls nor holds objects of users.
+The engine (Raft, storage, connections, run actors) sends requests to this workflow side, and gets
+answers. Only records cross in between, so the engine neither calls nor holds objects of users.
 
-- **Tickets detect stale answers.** A ticket identifies the interpreter, the epoch (how many owners
-  the run has had) and the position (how many *activations*, or turns of its code, it has recorded).
+- **Tickets detect stale answers.** A ticket identifies the interpreter, the epoch and the position.
   If the run has changed since the request, the answer and the interpreter are discarded. Only
   queries are still answered.
 - **One thread serves all runs.** If a request occupies it for ``CODE_DISPLACED_SECONDS``, a new

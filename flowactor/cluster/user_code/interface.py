@@ -1,9 +1,7 @@
 """The interface between the engine and the workflow side.
 
-The *engine* is the node's event loop, which must never block. The *workflow side* runs users'
-workflow code for it. An *activation* gives that code new events, and runs it until it waits. The
-run's owner makes activations (``Activate``), and proposes each to the log as an ``Advance``. A node
-that did not make an activation repeats it once it is committed (``Follow`` or ``Replay``).
+The run's owner makes activations (``Activate``), and proposes each to the log as an ``Advance``. A
+node that did not make an activation repeats it once it is committed (``Follow`` or ``Replay``).
 
 The engine opens the code of a run, sends it requests, and gets answers. Requests to one run are
 handled in order, one at a time. Answers may be late. Each carries the ticket of its request, so
@@ -82,7 +80,7 @@ class Activate:
     Attributes:
         consumed: ``events`` as the ``Advance`` refers to them.
         last_turn: if this activation is being repeated, the ``unread_from`` of its first attempt.
-        level: the version of the replicated rules that the group uses.
+        level: the group's level.
         origin: the origin of the cluster, for the messages that a keyed actor begins.
     """
 
@@ -220,8 +218,8 @@ class CodeSource:
 
     Attributes:
         call: the function through which the user's code is called.
-        sealer: *opens* (decrypts and decompresses) values for the interpreter, and *seals* its
-            results. Requests and answers have values in their stored form.
+        sealer: opens values for the interpreter, and seals its results. Requests and answers have
+            values in their stored form.
         read_state: reads a page of a keyed actor's rows, starting at the given key.
         receivers: finds the signatures of the workflows and handlers that this run calls.
     """

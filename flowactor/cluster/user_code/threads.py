@@ -4,13 +4,13 @@ Normally one *active* thread handles the requests of all runs, one after another
 code of run A enters an endless loop:
 
 1. The watchdog, which runs in the engine, sees that the thread is stuck at one request.
-2. It *displaces* the thread: a new thread becomes the active one, and serves all other runs. That
-   needs no replay, because interpreters are not tied to a thread.
+2. It displaces the thread, and the new active thread serves all other runs. That needs no replay,
+   because interpreters are not tied to a thread.
 3. The old thread continues with run A alone, and ends when that code does.
 4. If that takes too long, the watchdog *gives up*. It tells the actor of run A, and interrupts the
    thread. Any later answer from it is ignored.
 
-A *worker* in this module is such a thread, not a process that executes steps. The watchdog sees
+In this module, ``worker`` is such a thread, not a process that executes steps. The watchdog sees
 only what runs between ``worker.begin`` and ``worker.end``, so all users' code belongs there,
 including the closing of an interpreter.
 

@@ -124,9 +124,9 @@ def _filled(data: bytes, signature: Signature) -> bytes | None:
         # The decoded values are discarded. Decoding only records the missing fields in ``found``.
         with noting_differences() as found:
             signature.decode(data)
-            # A payload's *description* lists the fields of its classes, and ``tail`` is empty if
-            # these hints need none. A node may have described a partial dict as the complete class,
-            # which hides its missing fields. So decode it without the description, too.
+            # ``tail`` is empty if these hints need no description. A node may have described a
+            # partial dict as the complete class, which hides its missing fields. So decode it
+            # without the description, too.
             if description_of((*signature.hints.values(),)).tail:
                 with suppress(InvalidInput):
                     signature.decode(without_descriptions(data))

@@ -3,9 +3,9 @@
 The engine samples the threads at short intervals, and each sample is called a *look*. If a thread
 is at the same request in consecutive looks, the watchdog escalates:
 
-1. It *displaces* the thread, which means that a new thread takes over all other runs.
+1. It displaces the thread with a new one, which takes over all other runs.
 2. After ``BLOCKED_REPORT_SECONDS`` without progress, it reports the file and line.
-3. At the ``CodeLimits``, it *gives up*: the request fails, and ``Interrupted`` is raised in the
+3. At the ``CodeLimits``, it gives up: the request fails, and ``Interrupted`` is raised in the
    thread. That ends a loop in Python. Code that waits in C cannot be interrupted, so its thread is
    abandoned, and ends when the call returns.
 

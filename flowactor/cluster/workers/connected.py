@@ -1,4 +1,4 @@
-"""The workers that are connected to a node, and the attempts that wait for them.
+"""Serves the workers that are connected to a node, and hands them the attempts that wait.
 
 Normally, ``ask`` queues an attempt, and a worker gets an offer. The worker answers ``Take`` when it
 has room, and is granted an attempt. A ``Taker`` is the worker as the offers see it: its ``Join``
@@ -7,12 +7,12 @@ message, its load, and the last number that an offer or attempt had on its conne
 ``workers.offers`` decides which worker gets an attempt, and ``workers.remote_attempts`` follows it
 from there. Nothing here is replicated: the log sees the outcome of an attempt, as for a local step.
 
-**Adoption.** A worker regularly sends each node a *beat*, which lists the idempotency keys of the
-step functions (*bodies*) that it holds. That lets a body survive the restart of a node:
+**Adoption.** Each beat of a worker lists the idempotency keys of its bodies. That lets a body
+survive the restart of a node:
 
-1. Node A gives attempt 1 to a worker, and records in the log that this worker is the *holder*.
+1. Node A gives attempt 1 to a worker, and records in the log that this worker is the holder.
 2. Node A stops. Node B takes over the run, and calls ``ask`` for attempt 2.
-3. If the holder's last beat listed the step, B asks it to *adopt* the body as attempt 2.
+3. If the holder's last beat listed the step, B asks it to adopt the body as attempt 2.
 4. Otherwise B postpones the attempt long enough for another beat to arrive. If the holder still has
    not listed the step, B offers it to all suitable workers, and the body starts again.
 

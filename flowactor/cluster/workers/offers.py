@@ -1,7 +1,7 @@
 """Decides which worker gets which waiting attempt.
 
 All nodes share the same workers, so only a worker knows how many of its slots are free. A node
-therefore does not push work. It sends an *offer*, which asks the worker to say when it has room:
+therefore does not push work. It sends an offer, which asks the worker to say when it has room:
 
 1. An attempt arrives (``add``). It waits in a queue, and worker A gets an offer.
 2. A is busy with work from other nodes, and does not answer. ``widen`` sends offers to more and

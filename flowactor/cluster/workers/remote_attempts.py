@@ -1,7 +1,7 @@
 """Follows one attempt of a step that a worker executes instead of the node.
 
-The *body* of a step is the user's function. If the node lacks the step's label, the body runs on a
-worker, and a ``RemoteAttempt`` represents it on the node that owns the run:
+If the node lacks the step's label, the body runs on a worker, and a ``RemoteAttempt`` represents it
+on the node that owns the run:
 
 1. ``WorkerPool.ask`` creates the ``RemoteAttempt``, and the runner waits for ``granted``.
 2. A worker reports that it has free slots, and the pool calls ``grant``.
@@ -10,9 +10,9 @@ worker, and a ``RemoteAttempt`` represents it on the node that owns the run:
 5. ``on_ended`` receives the outcome, or ``on_lost`` fails the attempt if the connection ends.
 6. Whatever happened, the runner finishes with ``WorkerPool.end``, which calls ``close``.
 
-If the run moves to another node during step 4, the worker keeps running the body. It is called the
-body's *holder*. The new owner creates a new attempt and asks the holder to attach the running body
-to it, instead of starting again. This is an *adoption*.
+If the run moves to another node during step 4, the worker keeps running the body. The new owner
+creates a new attempt and asks the holder to attach the running body to it, instead of starting
+again.
 
 For a local body, ``StepRunner`` uses two objects: the ``TakenSlots`` that it has reserved, and a
 ``StepExecutor``. A ``RemoteAttempt`` replaces both, which is why it has ``release`` and ``run``.

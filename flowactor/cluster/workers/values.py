@@ -1,9 +1,8 @@
 """Checks the values and errors that workers send, and converts values to and from JSON.
 
-A *worker* is a separate process that executes steps for a node. It may have other code than the
-node, or be written in another language. What it sends ends up in a history that every replay must
-be able to read, so the node checks it first. Here, a value of type ``bytes`` is an encoded payload,
-and a ``str`` is JSON text.
+A worker may have other code than the node, or be written in another language. What it sends ends up
+in a history that every replay must be able to read, so the node checks it first. Here, a value of
+type ``bytes`` is an encoded payload, and a ``str`` is JSON text.
 
 The functions that take a ``StepCall`` use the node's declaration of the step, so they may call
 users' classes. They belong on the workflow side unless ``is_quick`` allows otherwise.

@@ -1,14 +1,12 @@
 """Describes the types with which a value is written, so that later code can tell what it meant.
 
 For example, a ``Price`` with the field ``amount: Decimal`` is stored as ``{"amount": "9.50"}``. Its
-description gives the value the type 0, which refers to its first class,
-``["object", "shop.Price", {"amount": "Decimal"}]``. The encoded description follows the value in
-the payload, so the code calls it the *tail*.
+description gives the value the type 0, which refers to its first class, ``["object", "shop.Price",
+{"amount": "Decimal"}]``.
 
-The *wire form*, which is the value as plain CBOR, leaves out whatever the type hint says: a
-``Decimal`` is a string, an enum member is a number, and a named tuple is an array. A description
-restores that. It depends only on types, so it is computed once. A reader whose types have the same
-description needs to do nothing more.
+The wire form leaves out whatever the type hint says: a ``Decimal`` is a string, an enum member is a
+number, and a named tuple is an array. A description restores that. It depends only on types, so it
+is computed once. A reader whose types have the same description needs to do nothing more.
 
 A description is the array ``[type, classes, names of the classes that no hint names]``. A type is:
 
@@ -28,12 +26,11 @@ A class is ``[kind, name, fields, other names, removed names]``. ``fields`` maps
 the members of an enum to the tokens of their values (see ``members``). Of a large enum, it has only
 the members with integers and those that the value contains. Large descriptions are compressed.
 
-A *level* is a version of the stored formats. Level 7 (``DESCRIBED_VALUES``) introduced
-descriptions. Level 8 (``NAMED_VALUES``) adds three things, in forms that level 7 ignores. A class
-with a converter has the kind ``"converter"``, and one field with the type that ``encode`` returns.
-The last class of arguments may have the kind ``"call"``, and lists their parameters. And if any
-class has fields, the third array ends with the number 8, which protects those fields (see
-``kept_fields``).
+Level 7 (``DESCRIBED_VALUES``) introduced descriptions. Level 8 (``NAMED_VALUES``) adds three
+things, in forms that level 7 ignores. A class with a converter has the kind ``"converter"``, and
+one field with the type that ``encode`` returns. The last class of arguments may have the kind
+``"call"``, and lists their parameters. And if any class has fields, the third array ends with the
+number 8, which protects those fields (see ``kept_fields``).
 
 A description also lists *risks*, such as a field that is a descriptor. The writer reads such a
 value back once, and refuses it unless writing it again gives the same bytes.

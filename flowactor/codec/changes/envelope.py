@@ -1,7 +1,7 @@
 """Stores a value together with a description of its types (see ``descriptions``).
 
 A described payload is the CBOR item ``27(["fa.types", value, [description, size]])``. ``size`` is
-the length of that last array, the *tail*, as four bytes, so the envelope can be taken apart without
+the length of that last array, the tail, as four bytes, so the envelope can be taken apart without
 parsing the value. A context envelope goes around this one.
 
 It has the shape of an annotation (``payloads.forms``), so code that knows no types sees only the

@@ -1,7 +1,7 @@
 """Preserves stored fields that the current class lacks, so that a rollback loses no data.
 
 1. A deploy adds the field ``note`` to ``Wallet``, and an actor stores a wallet with a note.
-2. The deploy is rolled back. The old code reads the wallet, and its class has no place for
+2. The deploy is rolled back. The old code reads the wallet, and its class has no field for
    ``note``. The reader puts the field into a ``Kept``, which is associated with that object.
 3. The old code changes the balance and stores the wallet. ``KeptFields.encoded`` adds ``note``
    back.

@@ -1,7 +1,7 @@
 """Tells whether the stored keys of an actor's ``Map`` still mean the same after a deploy.
 
 Each entry of a ``Map`` is a row, which is found by the encoded key. Suppose that ``Color.RED`` was
-1 and is now 2. A stored *value* can be translated when it is read. But looking up the *key*
+1 and is now 2. A stored value can be translated when it is read. But looking up the key
 ``Color.RED`` would search for 2, and miss the entry or find another one. So such a change of an
 enum or a named tuple has to be detected and reported.
 """
@@ -77,9 +77,7 @@ def changed_classes(classes: Mapping[str, bytes]) -> str:
 
 
 def _of_enum(old: StoredClass, cls: Any) -> str:
-    """Describe the first member whose stored keys have changed their meaning, or return "".
-    A *token* is a member's value, or a digest of the value (see ``members``).
-    """
+    """Describe the first member whose stored keys have changed their meaning, or return ""."""
     tokens = tokens_of(cls)
     for name, token in old.fields.items():
         if tokens.get(name) == token:

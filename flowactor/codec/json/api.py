@@ -1,9 +1,8 @@
-"""Values as the JSON of the HTTP API. ``json.schema`` describes the same JSON.
+"""Converts values to and from the JSON of the HTTP API. ``json.schema`` describes the same JSON.
 
-Output starts from a payload's *wire form*, the tree that the CBOR parser returns. ``_simplified``
-removes the details that only Python could use, and ``json.untyped`` converts the rest. Input takes
-the reverse path: ``{"$type": name, ...}`` becomes a ``CBORTag``, and ``_ApiReader`` builds the
-value that the type hint asks for.
+Output starts from a payload's wire form. ``_simplified`` removes the details that only Python could
+use, and ``json.untyped`` converts the rest. Input takes the reverse path: ``{"$type": name, ...}``
+becomes a ``CBORTag``, and ``_ApiReader`` builds the value that the type hint asks for.
 
 The format is the command line's JSON, restricted to what any language can parse: times have no zone
 name, URLs are strings, and numbers that are not finite are ``null``. A Pydantic model has the JSON
@@ -143,7 +142,7 @@ def _simplified(plain: Any, models: Sequence[Any]) -> Any:
         return {_key(key): _simplified(item, models) for key, item in plain.items()}
     if not isinstance(plain, CBORTag):
         return plain
-    # A tag holds ``[class name, value]``, or ``[class name, first, rest]`` if it is *annotated*.
+    # A tag holds ``[class name, value]``, or ``[class name, first, rest]`` if it is annotated.
     name, first, *rest = plain.value
     if is_annotated(plain):
         # ``first`` is the simple form of the value, if it has one, and ``rest`` has what it lacks.

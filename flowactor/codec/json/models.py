@@ -1,4 +1,4 @@
-"""The JSON and the JSON Schema that Pydantic gives a model, as FastAPI would show them.
+"""Gives Pydantic models the JSON and the JSON Schema that FastAPI would show for them.
 
 Aliases, serializers, computed fields and ``exclude`` all apply. The exceptions are the fields that
 Pydantic cannot write and read back. These keep flowactor's JSON, called their *own form* here. For
@@ -192,7 +192,7 @@ def schema_of(
 
 
 def _generated(cls: Any, *, is_output: bool) -> tuple[dict[str, Any], list[Any]]:
-    """Pydantic's schema, and the classes that its marks refer to. A model whose schema cannot be
+    """Pydantic's schema, and the classes that its markers refer to. A model whose schema cannot be
     generated allows any value.
     """
     from pydantic.json_schema import GenerateJsonSchema  # it is optional

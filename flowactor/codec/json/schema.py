@@ -1,4 +1,5 @@
-"""JSON Schemas (draft 2020-12, as in OpenAPI 3.1) for type hints. They describe ``json.api``.
+"""Builds JSON Schemas (draft 2020-12, as in OpenAPI 3.1) from type hints. They describe
+``json.api``.
 
 For example, ``Schemas().of_input(list[Item])`` returns
 ``{"type": "array", "items": {"$ref": "#/$defs/Item"}}``, and adds the schema of ``Item`` to

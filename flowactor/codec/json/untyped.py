@@ -1,8 +1,7 @@
 """Converts JSON to and from the wire form, without knowing the types of the values.
 
-The wire form is the tree of lists, maps, scalars and tags that a payload's CBOR holds. An object
-that carries its class name is tag 27 there: ``27(["shop.Item", {"id": 1}])`` corresponds to the
-JSON ``{"$type": "shop.Item", "id": 1}``.
+An object that carries its class name is tag 27 in the wire form: ``27(["shop.Item", {"id": 1}])``
+corresponds to the JSON ``{"$type": "shop.Item", "id": 1}``.
 """
 
 import binascii

@@ -1,13 +1,9 @@
 """The converters that a program has registered for its own classes.
 
-A *converter* is a pair of functions that turn an object into a storable value and back. A value's
-*wire form* is what gets encoded as CBOR, where ``27(...)`` is the tag for a typed object. Its
-second item is for the form that the first release stored, so here it is undefined
-(``NO_FIRST_FORM``).
-
 The wire form of a converted object is ``27([class name, undefined, {"$value": stored}])``, whatever
-its type hint is. No other value has this form, so a reader never has to guess whether a converter
-wrote it. A reader without the converter can still show it as JSON.
+its type hint is. Its first form is undefined (``NO_FIRST_FORM``). No other value looks like this,
+so a reader never has to guess whether a converter wrote it. A reader without the converter can
+still show it as JSON.
 
 Converters belong to the process, not to an ``App``, because clients and the processes of steps
 encode values without an app. To keep that safe, a class can have only one converter, and built-in

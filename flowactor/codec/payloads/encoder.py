@@ -1,12 +1,12 @@
-"""Converts user values to their *wire form*, a tree of objects that CBOR can express.
+"""Converts user values to their wire form.
 
 ``to_wire(hint)`` returns the function for a type hint. One of the ``_*_encoder`` factories builds
 it, and cattrs caches it. The function checks that a value matches the hint, and writes only what
 the hint does not already say (see ``payloads.forms``):
 
 - With the hint ``Decimal``, ``Decimal("9.50")`` becomes ``"9.50"``.
-- With the hint ``Any``, it is *tagged* with its type: ``27(["Decimal", "9.50"])``.
-- If that would still lose something, such as the zone of a ``datetime``, the value is *annotated*:
+- With the hint ``Any``, it is tagged with its type: ``27(["Decimal", "9.50"])``.
+- If that would still lose something, such as the zone of a ``datetime``, the value is annotated:
   ``27([type name, first, rest])``. ``first`` is the simple form, and ``rest`` is what it lacks.
 
 A value that could not be restored faithfully is refused with ``TypeMismatch``. A *fielded* class is
@@ -14,10 +14,7 @@ a dataclass or an attrs class, and a *model* is a Pydantic model.
 
 **When you change this module,** keep the bytes and the error messages of existing runs as they are,
 because their histories contain both. That is the purpose of level tests such as ``_is_faithful``.
-A *level* is a version of the format, and ``level_in_effect(CALL.level)`` is the executing run's.
-Outside workflow code, it is the level that the caller asked for if that is below 7, and otherwise
-the newest. ``worded`` keeps an older run's wording. ``shortcuts.writers`` must produce the same
-values.
+``worded`` keeps an older run's wording. ``shortcuts.writers`` must produce the same values.
 
 An encoder looks up the encoders of its parts (``hooks``) at its first call, so that types may be
 recursive. Several threads may do that at once, so the list is filled in a single assignment.

@@ -1,10 +1,9 @@
 """Takes apart and rebuilds instances of dataclasses and attrs classes.
 
-A class is *plain* if calling its constructor with an object's fields gives an equal object. That is
-not true of a class whose ``__post_init__`` adds tax to ``self.price``: each time that the object
-was read, the tax would be added again. The same goes for attrs converters. So ``rebuild`` assigns
-the stored fields of such an object directly. It runs the constructor beforehand only if that is
-needed to create other attributes.
+A class whose ``__post_init__`` adds tax to ``self.price`` is not a plain class: each time that the
+object was read, the tax would be added again. The same goes for attrs converters. So ``rebuild``
+assigns the stored fields of such an object directly. It runs the constructor beforehand only if
+that is needed to create other attributes.
 """
 
 import copy

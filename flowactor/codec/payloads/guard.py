@@ -1,9 +1,8 @@
 """Keeps a value from a caller from running arbitrary code on a node, or exhausting its memory.
 
 A value without a type hint names its own class. A caller could therefore name any dataclass that
-the node has imported, such as a helper whose ``__post_init__`` deletes files. So a class's own code
-may run only if the class is *declared*: the app names it in a type hint, or lists it in
-``fa.App(values=[...])``. ``CALL.source`` is set while a caller's value is being decoded.
+the node has imported, such as a helper whose ``__post_init__`` deletes files. So only the code of
+declared classes may run.
 
 A node decodes such a value once before it accepts it, inside ``from_caller``. Before each action
 that could run code of an undeclared class, or expand a few bytes to many objects, the decoder calls

@@ -310,7 +310,7 @@ def slots_of(cls: type) -> dict[str, Any]:
 
 def set_attributes(made: Any, attributes: Mapping[str, Any]) -> None:
     """Put attributes into the slots or the ``__dict__`` of an object. Calls no code of its class.
-    Those that the class has no place for any more are dropped.
+    Those that the class has no room for any more are dropped.
     """
     if type(attributes) is not dict:
         raise TypeMismatch("the attributes of an object are malformed")

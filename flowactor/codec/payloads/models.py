@@ -8,18 +8,16 @@ password, for example, would hash it again at every replay.
 JSON or a dict from a caller has never been validated, so ``model_from_input`` passes it to
 Pydantic.
 
-**Levels.** A *level* is a version of the codec's behavior. A run keeps the level at which it
-started, so that its replays get the same values and errors. Two changes to decoding and one to
-encoding depend on it:
+**Levels.** Two changes to decoding and one to encoding depend on the run's level:
 
 - ``FAITHFUL_VALUES`` (6): a model with ``use_enum_values`` gets its plain values back.
 - ``DESCRIBED_VALUES`` (7): a model that lacks a field is refused when it is written.
 - ``UNCONVERTED_VALUES`` (10): the default of a new field follows ``validate_default``.
 
-In workflow code, ``level_in_effect(x)`` is the run's level, and elsewhere it is ``x``. Decoding
-passes ``LEVEL``, the newest level. Encoding passes ``CALL.level``, because a step may write its
-result for an old run. That attribute is lowered only for levels below 7, so outside workflow code
-it cannot tell the later levels apart. Gate any change that a run could observe on a new level.
+Decoding passes ``LEVEL``, the newest level. Encoding passes ``CALL.level``, because a step may
+write its result for an old run. That attribute is lowered only for levels below 7, so outside
+workflow code it cannot tell the later levels apart. Gate any change that a run could observe on a
+new level.
 
 The order of the parts is a stored format, and the decoder recognizes a model by their number.
 ``shortcuts.writers``, ``readers`` and ``copies`` handle the same parts without this module, so
@@ -139,7 +137,7 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
     Raises:
         TypeMismatch: a required field is missing, or a value does not match its type.
     """
-    # ``plain`` has the fields' *wire forms*, the values as the CBOR parser returns them.
+    # ``plain`` has the wire forms of the fields.
     plain, given, extra, private = parts
     declared = declared_fields(cls)
     any_from_wire = from_wire(Any)

@@ -1,4 +1,4 @@
-"""NumPy arrays and scalars. This module works without importing NumPy.
+"""Stores and restores NumPy arrays and scalars. This module works without importing NumPy.
 
 The wire form is ``27([name, undefined, [dtype, shape, bytes]])``. The name is ``numpy.ndarray`` or
 ``numpy.generic``, the dtype is NumPy's type string such as ``"<f8"``, and the elements are in C
@@ -6,9 +6,7 @@ order. ``numpy.float64``, ``numpy.str_`` and ``numpy.bytes_`` extend builtin typ
 stored as such since the first release.
 
 ``27(...)`` is the CBOR tag for a typed object, and ``parts`` is its last item. In a type string,
-``dtype[0]`` is the byte order, ``dtype[1]`` the kind, and the size follows. ``CALL`` describes the
-current call of the codec. Its ``source`` is set while a node checks a client's value, which is not
-trusted.
+``dtype[0]`` is the byte order, ``dtype[1]`` the kind, and the size follows.
 """
 
 import binascii

@@ -1,18 +1,9 @@
 """Code that the generated writers and readers of payloads share.
 
-``payloads.encoder`` and ``payloads.decoder`` are the *reference* implementation: they define the
-format and every error. They are slow, so ``writers`` and ``readers`` generate a specialized Python
-function for each type hint. Generated code is only a shortcut for ordinary values. It hands any
-unusual part to the reference, and after an exception the reference processes the whole value again.
-The source is made of the names of fields, never of data.
-
-The generators use these terms:
-
-- A *bare* hint has been through ``payloads.types.bare``, which removes wrappers like ``Annotated``.
-- Its *shape* selects the template for its code. ``list[Order]`` has the shape ``LIST``, and its
-  function calls the function for ``Order``, whose shape may be ``OBJECT`` or ``MODEL``.
-- An *atom* is None, or a ``bool``, ``int``, ``float``, ``str`` or ``bytes``.
-- A *plain tree* consists only of lists, dicts and atoms, so it needs no conversion at all.
+The reference codec is slow, so ``writers`` and ``readers`` generate a specialized Python function
+for each type hint. Generated code is only a shortcut for ordinary values. It hands any unusual part
+to the reference, and after an exception the reference processes the whole value again. The source
+is made of the names of fields, never of data.
 
 ``tests/codec/shortcuts/test_generated_code.py`` compares bytes, values and errors with the
 reference for random types.
@@ -152,8 +143,7 @@ def slot_of(cls: Any, name: str) -> Any:
 
 def object_hints(cls: Any) -> dict[str, Any] | None:
     """The bare types of the fields of a plain dataclass or attrs class. None for any other class,
-    and if cattrs would have to decide what a type means. A class is *plain* if calling its
-    constructor with an object's fields gives an equal object.
+    and if cattrs would have to decide what a type means.
     """
     if not isinstance(cls, type) or base_of(cls) or is_enum(cls) or not layout_of(cls).is_plain:
         return None
@@ -201,8 +191,8 @@ referents: Final = gc.get_referents if _are_referents_complete() else _referents
 
 
 def tree_parts(value: Any) -> list[Any] | None:
-    """The lists, dicts and byte strings in a value. None unless it is a *plain tree*, which
-    consists only of lists, dicts and atoms, without any subclasses.
+    """The lists, dicts and byte strings in a value. None unless it is a plain tree, without any
+    subclasses.
 
     It inspects one level of nesting at a time, so that all loops run in C. The referents of a list
     are its items. The referents of a dict are its values, and also its keys unless they are all

@@ -7,7 +7,7 @@ came from the decoder, or if the generated writers have accepted it.
 ``snapshot_of`` picks the fastest of three methods:
 
 - ``_Rows`` for a list of flat dicts, which needs one ``dict.copy`` per row.
-- ``_Marshaled`` for a *plain tree*: nested lists and dicts of strings, numbers and the like.
+- ``_Marshaled`` for a plain tree.
 - ``_Copied`` for the rest, including models and dataclasses. It copies each mutable part, and
   shares the immutable *leaves*, such as strings and dates, with the original.
 

@@ -271,8 +271,8 @@ class _Writers:
     def _root(self, hint: Any) -> Function:
         """Return the writer for a whole value, as opposed to a nested one.
 
-        A *plain tree* consists only of builtins, which cbor2 writes in one call. Only this writer
-        tests for such a tree, so that no part of a value is inspected twice.
+        cbor2 writes a plain tree in one call. Only this writer tests for such a tree, so that no
+        part of a value is inspected twice.
         """
         hint = bare(hint)
         write = self._by_hint[hint]

@@ -29,6 +29,8 @@ function, and answers each call once.
   ``CallerError`` there. ``_support.fork_safety`` replaces the child's copies of flowactor's sockets
   and pipes with ``/dev/null``.
 
+A loop's inbox is a ``Crossing``: ``put`` adds a call, and ``flush`` wakes the loop.
+
 **Rejected alternatives.**
 
 - *Moving the steps to another thread instead of the node.* Step bodies share events, channels and

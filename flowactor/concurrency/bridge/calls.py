@@ -6,10 +6,9 @@ For example, an asyncio task calls a client that lives in a node's Trio thread:
 2. There, ``PortalCall.run`` starts a task for the function.
 3. ``PortalCall.answer`` queues the result in the caller's loop, which wakes the caller.
 
-A loop's ``inbox`` is a thread-safe queue of function calls: ``put`` adds one, and ``flush`` wakes
-the loop. No caller may be left waiting when the portal closes, so a caller checks ``is_closed``
-after it has queued its call. A call may thus be refused twice, which is harmless, because only the
-first outcome of a reply counts. ``FORKS.depth`` changes in the child of an ``os.fork``.
+No caller may be left waiting when the portal closes, so a caller checks ``is_closed`` after it has
+queued its call. A call may thus be refused twice, which is harmless, because only the first outcome
+of a reply counts. ``FORKS.depth`` changes in the child of an ``os.fork``.
 """
 
 from _queue import SimpleQueue  # gevent replaces the class in ``queue``

@@ -1,8 +1,7 @@
 """A common interface to Trio and asyncio event loops, through which other threads reach them.
 
-Each loop has a ``Crossing``, a thread-safe queue of function calls. ``put`` adds a call, and
-``flush`` wakes the loop. A sender flushes only at the end of its own *pass* (one iteration of its
-loop), so that many calls share one wake-up.
+A sender flushes a loop's ``Crossing`` only at the end of its own pass, so that many calls share one
+wake-up.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """The backend for ``django.tasks``. Each task is a run, and ``result_ids`` relates their ids.
 
-A task that is enqueued in a transaction first becomes a row in the *outbox*, a table in the
-project's database. The *relay*, which runs on a node, then starts its run.
+A task that is enqueued in a transaction first becomes a row in the outbox, and the relay then
+starts its run.
 
 ``get_result`` searches the outbox before the cluster, because the relay deletes a row only after
 the run exists. This module and ``jobs`` need the tasks framework, so nothing imports them unless a

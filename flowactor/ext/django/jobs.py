@@ -1,4 +1,4 @@
-"""A call of a Django task, which is the input of its run, and the step that executes it.
+"""Turns a call of a Django task into the input of a run, and executes it in a step.
 
 ``job_of`` and ``call_of`` run in the process that enqueues the task. ``run_task`` runs later, on a
 node or a worker, which may have other code during a deploy.

@@ -1,9 +1,9 @@
-"""The bookkeeping tables. Times are seconds since 1970, so they do not depend on ``USE_TZ``.
+"""Declares flowactor's bookkeeping tables as Django models. Times are seconds since 1970, so they
+do not depend on ``USE_TZ``.
 
-``Start`` and ``Message`` are the *outbox*: the application writes them in its own transactions, and
-the *relay* delivers them to the cluster after the commit. ``Journal`` keeps delivered rows, in case
-the cluster is restored from an earlier backup. These models only declare the tables. The logic is
-independent of Django, and is in the modules that each model names.
+``Start`` and ``Message`` are the outbox. ``Journal`` keeps delivered rows, in case the cluster is
+restored from an earlier backup. These models only declare the tables. The logic is independent of
+Django, and is in the modules that each model names.
 """
 
 from django.db import models

@@ -1,8 +1,7 @@
 """Finds the database whose transaction decides about a row, and its bookkeeping tables.
 
-A start or a message is written as a row to the *outbox*, a table in the project's database. A
-transaction *decides* about the row if the row is inserted in it, and so is delivered only if it
-commits.
+A transaction *decides* about a row of the outbox if the row is inserted in it, and so is delivered
+only if it commits.
 """
 
 from typing import Any

@@ -1,8 +1,8 @@
 """Leads queries to flowactor's own tables, whichever tenant is selected. See ``ext.home``.
 
 With django-tenants, each tenant has a PostgreSQL schema, and a request selects one through the
-``search_path``. The *home* is the schema in which a new connection without a tenant finds
-flowactor's tables. Nodes look there, so every query must use it too.
+``search_path``. Nodes look for flowactor's tables in the home schema, so every query must use it
+too.
 """
 
 import re

@@ -1,9 +1,7 @@
 """Starts and messages that commit together with the project's own rows.
 
-They are inserted into the *outbox*, a set of tables in the project's database, from which the
-*relay* on a node delivers them. Outside a transaction, a start can go directly to the cluster. It
-must not overtake a waiting row with the same workflow id, or in the same ordered *line*. A line
-consists of the starts with one queue, queue key and priority.
+They are inserted into the outbox. Outside a transaction, a start can go directly to the cluster. It
+must not overtake a waiting row with the same workflow id, or in the same ordered line.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,12 +1,9 @@
-"""The statements on the bookkeeping tables of one database. They bypass the project's routers.
+"""Reads and writes the bookkeeping tables of one database, for the relay. The statements bypass the
+project's routers.
 
 They are plain SQL, because the ORM takes longer to build them than a server takes to execute them.
 
-The tables include the *outbox*: starts and messages that the *relay* delivers to the cluster. A
-condition is ``(column, comparison, value)``, such as ``("due", "lte", now)``. Two column names are
-computed: ``SIZE`` is the length of the payload, and ``LINE`` is a prefix of a start's primary key,
-which stands for its queue, queue key and priority. ``home_prefix`` names the tables' schema,
-whichever tenant is selected.
+``home_prefix`` names the tables' schema, whichever tenant is selected.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""The options of tasks, which come from three places in the settings.
+"""Looks up the options of a task, which come from three sources in the settings.
 
 From the weakest to the strongest, these are: the options of all tasks or of a queue, the patterns
 in the option ``tasks``, and the entry in ``tasks`` that has a task's exact path. Each option is

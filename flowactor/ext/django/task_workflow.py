@@ -112,7 +112,7 @@ def _step(options: TaskOptions) -> fa.Step[[Job], Any]:
 
 
 def _placed_step(label: str | None, *, process: bool) -> fa.Step[[Job], Any]:
-    """``Step.options`` cannot change where a step runs, so each place has its own step."""
+    """``Step.options`` cannot change where a step runs, so each such choice has its own step."""
     step: fa.Step[[Job], Any] = run_task
     body = run_task.function
     if process:

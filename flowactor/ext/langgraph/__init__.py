@@ -1,4 +1,8 @@
-"""LangGraph: checkpoints that are stored in the cluster, and graphs that continue after a crash."""
+"""LangGraph: checkpoints that are stored in the cluster, and graphs that continue after a crash.
+
+As in LangGraph, a *thread* is one conversation, and a *channel* is one field of its state.
+LangGraph's checkpoints list the version of each channel at one moment.
+"""
 
 from flowactor.ext.extras import require
 

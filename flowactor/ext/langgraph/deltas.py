@@ -1,4 +1,4 @@
-"""Serialized values that are stored or sent as their difference from an earlier version.
+"""Saves space by storing a channel's value as its difference from an earlier version.
 
 LangGraph saves the whole value of a channel whenever it changes, although a list of messages only
 grows. A delta is a ``Blob`` too. Its format names the base, which is a version of a channel in the

@@ -4,8 +4,8 @@ Before it gives the graph any input, ``invoke`` records the state of the thread 
 A later attempt compares that record with the current state, and passes only the input that has not
 arrived. This works with any checkpointer.
 
-A *thread* is LangGraph's name for one conversation. Each checkpoint that a call writes carries the
-call's *invoke id*, so an attempt finds one of three cases:
+Each checkpoint that a call writes carries the call's *invoke id*, so an attempt finds one of three
+cases:
 
 1. The latest checkpoint has the invoke id. The input has arrived, and the graph continues without
    it.

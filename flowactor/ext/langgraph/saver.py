@@ -1,9 +1,7 @@
 """``Saver``: a LangGraph checkpointer that keeps each thread in a keyed actor.
 
-A *thread* is one conversation, and a *channel* is one field of its state. A ``Blob`` is a
-serialized value, ``(format, data)``. The ``BlobKey`` of a channel's value is
-``(namespace, channel, version, "", 0)``. A large value can be sent as a *delta*, its difference
-from the channel's previous value (its *base*).
+The ``BlobKey`` of a channel's value is ``(namespace, channel, version, "", 0)``. A large value can
+be sent as a delta, whose base is the channel's previous value.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -1,12 +1,10 @@
 """The keyed actor that stores the checkpoints of one thread. It sees only serialized values.
 
-The terms are LangGraph's. A *thread* is one conversation, a *channel* is a field of the graph's
-state, and a *checkpoint* lists the version of each channel at one moment. Large values are stored
-as their difference from an earlier version, which is called their *base* (see ``deltas``).
+Large values are stored as deltas (see ``deltas``).
 
-A ``Blob`` is ``(format, data)``, and ``delta_of`` returns None unless it is a delta. A delta names
-its base only by channel and version. So a channel's value that could be a base, because it is large
-or is itself a delta, must never be replaced or deleted on its own (``tests/ext/langgraph``).
+``delta_of`` returns None unless a ``Blob`` is a delta. A delta names its base only by channel and
+version. So a channel's value that could be a base, because it is large or is itself a delta, must
+never be replaced or deleted on its own (``tests/ext/langgraph``).
 """
 
 from dataclasses import dataclass, field

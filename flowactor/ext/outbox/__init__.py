@@ -5,6 +5,13 @@ The application inserts a row in its own transaction (``rows``). The relay, a sc
 arranges it (``ordering``), and delivers it to the cluster (``delivery``). It moves the rows to a
 journal, from which a restored cluster delivers them again (``journal``), and it deletes old rows
 (``pruning``). An integration provides only ``Tables``.
+
+The cluster stores a *counter* that rises with each batch. A start's *policies* are its options
+``if_running`` and ``if_closed``. Two columns have the state of a row's delivery:
+
+- ``attempted`` is the time of the first delivery whose outcome is unknown, or 0.
+- ``due`` is 0 for a new row, negative once a delivery has begun, the time of the next attempt after
+  a refusal, and ``NEVER`` once the relay has given up. ``IS_WAITING`` excludes the last case.
 """
 
 from flowactor.ext.outbox.keys import new_key

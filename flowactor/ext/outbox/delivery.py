@@ -2,22 +2,14 @@
 
 A batch goes through ``arrange``, ``mark_attempted``, ``send`` and ``settle``, in that order. Each
 row has a ``RowTurn`` in the batch, and belongs to one or two *chains* whose rows must stay in
-order: its workflow id, and its *line*, which is the starts with the same queue, key and priority.
-Two columns hold the state of a row's delivery:
+order: its workflow id, and its line.
 
-- ``attempted`` is the time of the first delivery whose outcome is unknown, or 0.
-- ``due`` is 0 for a new row, negative once a relay has marked it, the time of the next attempt
-  after a refusal, and ``NEVER`` once the relay has given up.
+The relay may die after it has delivered a row and before it has removed it. Repeating it is
+harmless for a limited time: a start is recognized for as long as its run is retained, and a signal
+or a cancellation for 24 hours. So the relay first notes the time in the row, and never repeats a
+delivery that the cluster may have forgotten.
 
-The condition ``IS_WAITING`` selects the rows that have not been given up.
-
-The *relay*, which is the step that calls this module, may die after it has delivered a row and
-before it has removed it. Repeating it is harmless for a limited time: a start is recognized for as
-long as its run is retained, and a signal or a cancellation for 24 hours. So the relay first notes
-the time in the row, and never repeats a delivery that the cluster may have forgotten.
-
-A start's *policies* are its options ``if_running`` and ``if_closed``. The *remedy* of a refused row
-is a later start of the same workflow id that takes its place.
+The *remedy* of a refused row is a later start of the same workflow id that takes its place.
 
 A row is started like ``client.start``, except that it does not attach to a cancelled run unless its
 policy says so. Like any other conflict, that leaves the row in the table with an error.

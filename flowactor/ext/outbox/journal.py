@@ -1,9 +1,8 @@
 """Keeps delivered rows, so that a restored cluster can deliver again what its backup lacks.
 
-The *relay* delivers the rows of the outbox to the cluster in batches. If the cluster is later
-restored from a backup, it forgets the latest deliveries, while the application's database still has
-the transactions that caused them. So each delivered row becomes a ``JournalEntry`` in a table of
-that database, the *journal*.
+If the cluster is restored from a backup, it forgets the latest deliveries, while the application's
+database still has the transactions that caused them. So each delivered row becomes a
+``JournalEntry`` in that database.
 
 **The counter.** The relay advances a counter in the cluster before and after each batch, and stores
 the two values with the batch's entries as ``first`` and ``last``. A backup is one instant of the
@@ -20,7 +19,7 @@ of starts that are safe to repeat uses that to save a commit, and takes the prev
 ``first``. A row that is delivered again after a restore keeps its original ``first``, because a
 backup of the earlier cluster may still be restored.
 
-Counters can be compared only within one *origin*: a cluster, and all that were restored from it.
+Counters can be compared only between clusters with the same cluster origin.
 
 **Provisional entries.** The counter lives in one Raft group. If that group is stopped, the relay
 still delivers to the other groups. It records these entries under the origin

@@ -1,10 +1,7 @@
-"""The primary keys of the outbox's *starts*: the rows that each ask the cluster to start a run.
+"""Builds the primary keys of the outbox's starts, so that they also serve as an index.
 
-The relay, which delivers these rows in batches, reads a start's lane and line from its key.
-
-A *lane* gets a share of every batch. It holds the starts of one queue whose priorities have the
-same sign, or the starts of one workflow type without a queue. A *line* keeps its order. It holds
-the starts of one queue, key and priority.
+The relay reads a start's lane and line from its key. A lane has the starts of one queue whose
+priorities have the same sign, or the starts of one workflow type without a queue.
 
 The key begins with digests of both, so the primary key is an index of lanes and lines, and the
 table needs no new column. If two digests collide, their starts share a lane or a line, which only

@@ -5,9 +5,7 @@ is after a restore or when a developer has deleted the data directory. A cluster
 the holder alive, such as a laptop or a rehearsal, waits until it is told to take over, so that it
 does not act when production restarts.
 
-A cluster's *origin* is a random id that it gets when it is founded, and that survives a restore
-from a backup. Two clusters with the same origin are *related*. The *journal* is the table of
-delivered rows, which a restored cluster delivers again.
+Two clusters with the same cluster origin are *related*.
 """
 
 from typing import Final

@@ -18,12 +18,6 @@ the start forever. So the rule has three exceptions:
 because the runs are in different groups, and any one request may be retried or refused. The queue
 would have to wait for gaps that a dead relay may never fill.
 
-**Terms.** A start's *policies* are its options ``if_running`` and ``if_closed``. A *line* is the
-starts with the same queue, key and priority. A ``Pending`` is a row as far as it was read. Its
-``row`` is None without the payload, and ``has_conflict`` marks a start that was refused because its
-id is taken. ``unread`` names where predecessors may still be unknown: among the "starts" or
-"messages" of its id, or in its "line".
-
 **What a change must preserve.** Any prefix of a batch may be delivered twice. A row that cannot be
 sent still gets a turn, so that it holds back the later rows of its chains. See
 ``tests/ext/outbox/test_model.py``.

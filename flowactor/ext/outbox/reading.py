@@ -1,8 +1,7 @@
-"""Reads the rows of the next batch.
+"""Chooses and reads the rows of the outbox that the relay delivers next.
 
-Rows must stay in order if they have the same workflow id or the same *line*, which is a queue
-together with a key and a priority. A *lane* is a larger unit, roughly one queue or workflow type,
-that gets a fair share of each batch. ``keys`` encodes both in a start's primary key.
+Rows must stay in order if they have the same workflow id or the same line, and each lane gets a
+fair share of a batch. ``keys`` encodes the lane and the line in a start's primary key.
 
 First, *candidates* are chosen among the rows that are due. That choice is about fairness, and
 cannot affect the order, because every row that precedes a candidate in its workflow id or its line
@@ -12,10 +11,6 @@ cannot overtake a start that was refused just before a deploy.
 The column ``created`` orders starts among each other and among messages. It comes from the
 database's clock (``databases.CLOCKS``), so the clocks of the writers do not matter. Messages keep
 the order of their numbers.
-
-The column ``due`` is 0 for a new row, negative once a delivery has begun, and positive while the
-row waits for a retry. ``IS_WAITING`` excludes the rows that were given up. A ``Condition`` is
-(column, operator, value).
 """
 
 from collections import defaultdict
@@ -287,7 +282,7 @@ class _Predecessors:
         3. The relay reads the messages, and finds the signal without its start.
 
         Only a statement that follows the one that found a row is sure to see all of the row's
-        predecessors. So a row loses an ``unread`` mark only through such a statement.
+        predecessors. So a row loses an ``unread`` flag only through such a statement.
         """
         starts, _ = self._first_rows("starts", "id", ids)
         messages, more_messages = self._first_rows(

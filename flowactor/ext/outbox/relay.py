@@ -1,26 +1,25 @@
-"""The relay: a scheduled step that delivers the outbox of one database to the cluster.
+"""Delivers the outbox of one database to the cluster, in a scheduled step.
 
 Each execution of the step is a ``Round`` of about five seconds:
 
-1. It takes or renews the *lease*, a row that names the one cluster which may relay this outbox.
+1. It takes or renews the *relay lease*, a row that names the one cluster which may relay this
+   outbox.
 2. If the cluster was restored from a backup, it puts the lost rows back (see ``journal``).
 3. It delivers batches of rows, prunes old rows in between, and waits when there is nothing to do.
 4. It reports the size of the backlog for ``flowactor status``.
 
-The cluster stores a *counter* that rises with each batch, and the *journal* table keeps each
-delivered row with that counter. A restored cluster has an old counter, which tells it what to
-deliver again. Counters are comparable only within one *origin*, an id that a cluster shares with
-all clusters that were restored from it.
+The journal keeps each delivered row with the cluster's counter. A restored cluster has an old
+counter, which tells it what to deliver again.
 
-No transaction spans both the database and the cluster. So ``deliver_batch`` first *marks* its rows
-as attempted, then *sends* them, and finally *settles* them, which moves the delivered rows to the
-journal. If the relay crashes in between, the next round sees the marks, and knows that these rows
-may have arrived.
+No transaction spans both the database and the cluster. So ``deliver_batch`` first marks its rows as
+attempted, then sends them, and finally *settles* them, which moves the delivered rows to the
+journal. If the relay crashes in between, the next round knows that the attempted rows may have
+arrived.
 
-Its schedule is marked as polling (``Schedule.is_polling``), so simulations leave it out, and time
-skipping runs it once for each skip. A schedule that fires every five seconds would add 17,280 runs
-to each simulated or skipped day, and each would query a real database. A simulation therefore does
-not follow a start from one run through the outbox to another.
+The relay's schedule is marked as polling (``Schedule.is_polling``), so simulations leave it out,
+and time skipping runs it once for each skip. A schedule that fires every five seconds would add
+17,280 runs to each simulated or skipped day, and each would query a real database. A simulation
+therefore does not follow a start from one run through the outbox to another.
 
 **What a change must preserve.** Each call of ``self._use`` is one transaction, and may be retried.
 One that marks, settles or requeues rows must call ``_check_lease`` first. The counter that ends a

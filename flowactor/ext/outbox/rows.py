@@ -1,8 +1,8 @@
 """The rows that an application writes to the outbox.
 
-The outbox is a set of tables in the application's own database. The application inserts a ``Start``
-or a ``Message`` in the same transaction as its other changes, and the relay delivers the row to the
-cluster after the commit. A transaction that is rolled back therefore sends nothing.
+The application inserts a ``Start`` or a ``Message`` in the same transaction as its other changes,
+and the relay delivers the row to the cluster after the commit. A transaction that is rolled back
+therefore sends nothing.
 """
 
 import math

@@ -11,8 +11,7 @@ writes them during an upgrade, so their columns must not change.
 ``lease``     the fields of ``lease.Lease``
 ============  ======================================================================================
 
-A new start or message has ``due`` 0. After a refusal, that column has the time of the next attempt,
-and so it does in the starts that wait for the refused row.
+After a refusal, the starts that wait for the refused row get the same ``due`` as that row.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""On PostgreSQL, a commit wakes the relay with ``NOTIFY``.
+"""Wakes the relay after a commit on PostgreSQL, with ``NOTIFY``.
 
 The notification follows the application's transaction. Inside it, ``NOTIFY`` would hold a lock of
 the whole server until the commit is on disk, and could make that commit fail. So a notification may

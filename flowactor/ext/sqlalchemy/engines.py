@@ -20,8 +20,7 @@ _IDENTITY: Final = """
 """
 """The start time tells servers apart, even if one is a copy of the other."""
 
-# For each pool and table name, the table's *home*: the PostgreSQL schema in which the relay finds
-# it.
+# For each pool and table name, the table's home.
 _HOMES: Final[WeakKeyDictionary[sql.Pool, dict[str, str]]] = WeakKeyDictionary()
 # The result of ``_match`` for each pair of pools.
 _MATCHES: Final[WeakKeyDictionary[sql.Pool, WeakKeyDictionary[sql.Pool, tuple[bool, bool]]]] = (

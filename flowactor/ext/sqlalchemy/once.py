@@ -1,4 +1,4 @@
-"""The transactions of ``Database.once``.
+"""Runs the transaction of a ``Database.once`` step, so that its writes are committed only once.
 
 One transaction inserts a row with the step's key (``claim``), calls the function, and writes the
 result to that row. If the key exists, an earlier attempt has committed, and its result is returned

@@ -1,10 +1,4 @@
-"""The bookkeeping tables, and the relay's statements on them.
-
-The *relay* delivers the starts and messages in these tables to the cluster. A condition is
-``(column, comparison, value)``, such as ``("due", "lte", now)``. Two column names are computed:
-``SIZE`` is the length of the payload, and ``LINE`` is a prefix of a start's primary key, which
-stands for its queue, queue key and priority.
-"""
+"""Declares the bookkeeping tables for SQLAlchemy, and reads and writes them for the relay."""
 
 import operator
 from collections.abc import Callable, Mapping, Sequence

@@ -1,4 +1,5 @@
-"""Actor messages whose handler raised and that have no caller to report to. Since level 6.
+"""Keeps the actor messages whose handler raised, if there is no caller to report the error to.
+Since level 6.
 
 A failed message is stored until an operator redelivers or discards it. Nothing else removes it, not
 even the deletion of its actor. These rows use no memory, so their number is not limited. Instead,

@@ -1,11 +1,11 @@
-"""The life cycle of keyed actors: runs that are created by their first message and never end.
+"""Creates keyed actors at their first message, unloads them when idle, and wakes them again.
 
 An actor is *active* while it is one of the open runs. Otherwise it is *idle*: it has no owner and
 uses no memory on any node.
 
 For example, the first signal to ``Account/ann`` calls ``create``. The owner runs the handler, and
 its activation ends with an ``EndMessage``, whose changes ``advanced`` writes to the actor's rows.
-The actor now *rests*: it is still in memory, with an idle timer running. If no message arrives in
+The actor now rests: it is still in memory, with an idle timer running. If no message arrives in
 time, ``fire_due`` unloads it. The next message calls ``wake``, and needs no replay, because the
 state is in the rows.
 
@@ -18,15 +18,9 @@ An idle actor keeps the status ``running``, which older clients understand. The 
 deleted actor remains keeps retried updates from taking effect twice. The actors behind queues,
 schedules and debounces never expire.
 
-In an ``ActorState``, ``current`` is the message whose handler is waiting, and ``first_row`` is the
-oldest history row after row 1. ``first_answer`` up to ``next_answer`` are the keys of its
-``KeptAnswers``. ``idle_ns`` is the length of the idle timer, and ``idle_at_ns`` its end, or 0 if it
-is stopped.
-
-**What a change must preserve.** All replicas must get the same result, also from old logs. So new
-behavior needs a new *level*, the version of the replicated rules. Only an actor without a current
-message may rest, because ``_may_idle`` does not check that. Rows are written through ``_write``, or
-a reminder would never fire.
+**What a change must preserve.** Only an actor without a current message may rest, because
+``_may_idle`` does not check that. Rows are written through ``_write``, or a reminder would never
+fire.
 """
 
 from hashlib import blake2b

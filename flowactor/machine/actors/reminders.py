@@ -1,8 +1,8 @@
 """An index of the times at which the reminders of keyed actors are due.
 
-A reminder is a message that an actor has scheduled for itself. There can be very many, so the index
-is a table sorted by hash slot and due time, and only the earliest time of each slot is kept in
-memory. When that reminder is removed, the slot's next time is read from the table.
+There can be very many, so the index is a table sorted by hash slot and due time, and only the
+earliest time of each slot is kept in memory. When that reminder is removed, the slot's next time is
+read from the table.
 """
 
 from bisect import bisect_left, insort

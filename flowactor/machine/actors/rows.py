@@ -1,4 +1,4 @@
-"""The state of keyed actors, stored as rows of bytes and sorted by key.
+"""Stores the state of keyed actors, as rows of bytes that are sorted by key.
 
 The first byte of a key gives its kind. The machine decodes only reminders; all other values are
 user payloads.
@@ -9,7 +9,8 @@ gets a ``Fresh`` record, which keeps it visible. For example:
 
 1. A handler clears a map with a million entries. That writes only a ``Clearing``.
 2. The next handler sets the key "x". Its row is in the obsolete range, so it is marked as fresh.
-3. ``sweep`` works through the range in later log entries. It keeps "x", and removes its mark.
+3. ``sweep`` works through the range in later log entries. It keeps "x", and removes its ``Fresh``
+   record.
 """
 
 from collections.abc import Iterator, Mapping
@@ -139,7 +140,8 @@ class ClearedEntries:
         for key in keys:
             if self.is_obsolete(run_id, key):
                 self._rows.add((RowWrite(ACTOR_STATE.name, (run_id, key), None),))
-            # After a repeated clearing, outdated marks may also lie beyond ``fresh_stop``.
+            # After a repeated clearing, outdated ``Fresh`` records may also lie beyond
+            # ``fresh_stop``.
             if clearing.number or key < clearing.fresh_stop:
                 self._fresh.delete(run_id, key.hex())
         if len(keys) < count:

@@ -1,7 +1,7 @@
 """The failure handler as an app declares it. ``rules`` starts it. Since level 8.
 
 The failure handler is the workflow given as ``App(on_failure=...)``. When a run fails, times out or
-is parked, the state machine reports that by starting the handler. Such a report is an *alert*.
+is parked, the state machine reports that by starting the handler.
 """
 
 from attrs import frozen

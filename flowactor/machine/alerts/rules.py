@@ -1,13 +1,10 @@
 """Starts an app's failure handler when a run fails, times out or is parked. Since level 8.
 
-The handler is a workflow, and each of its runs is called an *alert*.
-
 A run that fails or times out sends ``StartAlert`` in the log entry that closes it, so there is
 exactly one alert, whatever happens to the nodes or to the run. A parked run sends the message once
-for each *position* (its number of activations) at which it is parked. The target's group chooses
-the handler, and starts it in the queue ``ALERT_QUEUE``, which sets the pace. Alerts and their
-descendants start no alerts. ``runs.failing_steps`` decides when a step that keeps failing is
-reported.
+for each position at which it is parked. The target's group chooses the handler, and starts it in
+the queue ``ALERT_QUEUE``, which sets the pace. Alerts and their descendants start no alerts.
+``runs.failing_steps`` decides when a step that keeps failing is reported.
 
 One entry can park thousands of runs, so parked runs are reported in batches by the following
 entries. They are not reported while no node could run the handler, as in a restart of the cluster.
@@ -16,9 +13,8 @@ A task that waits for its code is normal during a deploy, so it has a grace peri
 **Why.** A hook on the owner would be lost in a crash, and a run that is parked or times out may not
 have an owner.
 
-**Costs.** The state machine cannot take the context out of a *sealed* (encrypted or compressed)
-input, so the alert stores a copy of that whole input. The interpreter builds the handler's argument
-from the ``Alert``.
+**Costs.** The state machine cannot take the context out of a sealed input, so the alert stores a
+copy of that whole input. The interpreter builds the handler's argument from the ``Alert``.
 """
 
 from contextlib import suppress

@@ -1,8 +1,8 @@
-"""Client sessions: every client operation is applied at most once (rule *proposal_once*).
+"""Ensures that every client operation is applied at most once (rule *proposal_once*).
 
-A client numbers its requests, and that number is the *sequence*. Suppose that request 7 is applied,
-but the connection breaks before the reply arrives. The client sends request 7 again, and gets the
-stored reply. A later request *acknowledges* the reply, so that the group can forget it.
+Suppose that request 7 of a session is applied, but the connection breaks before the reply arrives.
+The client sends request 7 again, and gets the stored reply. A later request *acknowledges* the
+reply, so that the group can forget it.
 
 A session remembers the reply to each sequence until the client acknowledges it, and returns the
 same reply to a repeated request. Sequences below its ``floor`` are forgotten, so requests with them

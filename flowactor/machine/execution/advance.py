@@ -1,8 +1,4 @@
-"""``Advance``: one activation of a run, applied completely or not at all.
-
-In an *activation*, the run's owner gives some events to the workflow code, and collects the
-*commands* that the code issues until it waits again. The run's *position* counts its activations,
-so it rejects a duplicate. Its *epoch* counts changes of owner, so it rejects a former owner.
+"""Validates and applies an ``Advance``, so that an activation counts completely or not at all.
 
 An ``Advance`` is valid at exactly one epoch and position (rule *owner_epoch_compare_and_set*), and
 only if everything it consumes exists and all of its commands are possible. Everything is checked

@@ -1,10 +1,9 @@
 """Continue-as-new restarts a run's code with new arguments and an empty history, so that a
 long-lived run stays quick to replay. It keeps its run id, so handles and messages still reach it.
 
-Every history row but the first is truncated, and row numbers are never reused. The run's
-*position*, its number of activations, becomes part of all task paths in the new history, so the
-keys of steps and messages do not repeat. The outbox and the children belong to the run id, and are
-not affected.
+Every history row but the first is truncated, and row numbers are never reused. The run's position
+becomes part of all task paths in the new history, so the keys of steps and messages do not repeat.
+The outbox and the children belong to the run id, and are not affected.
 """
 
 from attrs import evolve

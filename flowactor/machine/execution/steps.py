@@ -1,4 +1,5 @@
-"""Steps: attempts and backoff. A step is executed at least once and recorded exactly once.
+"""Decides when the attempts of a step begin, and what follows when they end. A step is executed at
+least once and recorded exactly once.
 
 An attempt ends in one of three ways:
 
@@ -8,7 +9,7 @@ An attempt ends in one of three ways:
 
 Each of them checks the number of the attempt, so an outcome counts only once, and late outcomes of
 earlier attempts are ignored. Only failures count towards the limit of attempts: for each attempt
-that is *cut off*, for example by a change of the owner, the limit of the pending step rises by one.
+that is cut off, the limit of the pending step rises by one.
 
 An at-most-once step has a single attempt, whose start is recorded before its body runs. A new owner
 takes over the attempt if it has not started. Otherwise the step ends with an unknown outcome.
@@ -19,15 +20,8 @@ queue admits it (``queues.queued_steps``).
 If the code waits for a step that it has cancelled, the attempt stays running until its owner
 reports any outcome, its time is up, or the run gets a new owner. No further attempt follows.
 
-A step's ``due_ns`` is 0 for never. Otherwise its meaning depends on the state:
-
-- ``BACKING_OFF``: the time of the next attempt, at which ``retry`` is called.
-- ``RUNNING``: the step is cancelled, and ``retry`` then stops waiting for its body.
-- ``QUEUED``: the time to join its queue, and after that its deadline. Both call ``join_queue``.
-
-**What a change must preserve.** All replicas must get the same result, also from old logs. So new
-behavior needs a new *level*, the version of the replicated rules. An attempt that may have begun
-must never begin again under the same number. See ``tests/machine/test_steps.py``.
+**What a change must preserve.** An attempt that may have begun must never begin again under the
+same number. See ``tests/machine/test_steps.py``.
 
 The path of a step, 20 of 20. The next activation begins at ``cluster.runs.run_actor`` again.
 """
@@ -97,7 +91,6 @@ def wait_after_ns(step: PendingStep, failure: Failure, now_ns: int) -> int | Non
 
 def schedule_step(live: LiveState, run: RunState, command: ScheduleStep) -> None:
     """Start the first attempt of a step, or let it wait for its queue."""
-    # A job is a run that consists of this one step.
     if command.is_job:
         live.queued.note_job(run)
     # The number counts the attempts that have started. A queued step has none yet.
@@ -125,9 +118,8 @@ def cancel_step(live: LiveState, run: RunState, command: CancelStep) -> None:
 def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
     """Schedule a retry of the step, or end it. Returns its run, unless the operation is refused.
 
-    The run's *epoch* rises with each new owner, so a report from an earlier owner is refused. A
-    failure that ``was_cut_off`` is an interruption, and does not count towards the limit of
-    attempts.
+    A report from an earlier epoch is refused. A failure that ``was_cut_off`` is an interruption,
+    and does not count towards the limit of attempts.
     """
     run = live.open.get(operation.run_id)
     if run is None or run.status is not RunStatus.RUNNING or run.epoch != operation.epoch:
@@ -242,8 +234,6 @@ def retry_at_once(live: LiveState, run: RunState, key: StepKey) -> None:
 def restart_steps(live: LiveState, run: RunState) -> None:
     """Start new attempts for the steps that the previous owner may have run. Steps that are backing
     off keep their attempt and their time. In a run that is held, this waits for the release.
-
-    A run is *held* while it is paused, delayed or waiting in a queue.
     """
     if hold := live.hold_of(run.run_id):
         live.set_hold(run, evolve(hold, has_new_owner=True))

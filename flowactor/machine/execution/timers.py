@@ -1,4 +1,4 @@
-"""The queue of timers, retries and timeouts, ordered by (due, run, kind, key).
+"""Finds the timers, retries and timeouts that are due, in the order (due, run, kind, key).
 
 An event stays in the inbox when its step or timer is cancelled. The owner may already have seen it,
 so the interpreter ignores it instead.

@@ -1,4 +1,4 @@
-"""The position of a run in a distributed trace.
+"""Links each run to the distributed trace that started it.
 
 A run stores the context of the span that started it, as a string. The id of the run's own span is
 derived from its run id, so every node knows it without another log entry. The messages that a keyed
@@ -98,10 +98,9 @@ def traced_commands(
 ) -> Sequence[Command]:
     """Add trace contexts to the commands of an actor's activation that consumed ``events``.
 
-    An *activation* is one turn of the actor's code, and ``advance`` is its record. It can handle
-    several messages in a row. The commands of each finished message are followed by its
-    ``EndMessage``. Only a message that is still unfinished at the end gets a ``BeginMessage``. For
-    example::
+    It can handle several messages in a row. The commands of each finished message are followed by
+    its ``EndMessage``. Only a message that is still unfinished at the end gets a ``BeginMessage``.
+    For example::
 
         Send a, EndMessage 7, Send b, EndMessage 8, BeginMessage 9, Send c
 

@@ -1,9 +1,8 @@
 """Writes and parses the question with which a retry is parked. Since level 9.
 
-A retry reuses the results of the failed run's calls. A call is *doubtful* if the retry cannot tell
-whether the failed run has already made it. Guessing could repeat or skip a payment, so the run is
-parked, and an operator chooses "reuse" or "rerun". Its reason then begins with a line such as
-``the retry needs a decision about pay#1``.
+A retry reuses the results of the failed run's calls. Guessing about a doubtful call could repeat or
+skip a payment, so the run is parked, and an operator chooses "reuse" or "rerun". Its reason then
+begins with a line such as ``the retry needs a decision about pay#1``.
 
 That text is the only record of the question, and the state machine parses it to check the answer.
 So the constants below are a stored format: rewording them would break runs that are already parked.

@@ -1,8 +1,7 @@
-"""The ancestry of runs: the origins of forks, and earlier runs of a workflow id. Since level 4.
+"""Records the ancestry of runs: the origins of forks, and the earlier runs of a workflow id. Since
+level 4.
 
-A *fork* is a new run that copies the history of another run, its *origin*, up to the *fork point*.
-Retrying a failed run creates a fork. The table ``origins`` holds several kinds of records for a
-run, under these keys:
+The table ``origins`` holds several kinds of records for a run, under these keys:
 
 - ``""``: the run's origin.
 - ``fork``: a fork that was made of this run, and its status.

@@ -1,13 +1,12 @@
-"""The initial state of a fork. Since level 4.
+"""Describes the history and the pending work with which a fork begins. Since level 4.
 
-A *fork* is a new run that reuses the beginning of the history of another run, its *origin*. Suppose
-that a run has charged a card, and then failed to ship. The plan for its retry *keeps* the
+Suppose that a run has charged a card, and then failed to ship. The plan for its retry keeps the
 activations up to the call of the shipping step. The fork replays them, so it has the result of the
 charge without charging again, and then attempts the shipping anew.
 
 A plan may also list the origin's *earlier* calls, so that the fork can reuse their outcomes. Plans
-have gained features over several *levels* of the cluster's rules. ``ForkPlan.level`` is the level
-that a plan needs, and ``for_level`` simplifies it for an older cluster where that is safe.
+have gained features over several levels. ``ForkPlan.level`` is the level that a plan needs, and
+``for_level`` simplifies it for an older cluster where that is safe.
 
 **Earlier calls.** ``is_reused`` means that the fork takes over a call's outcome or child. With
 ``is_checked``, the retry asks an operator about doubtful matches, instead of matching by arguments
@@ -193,7 +192,7 @@ class ForkPlan:
 
 def without_roles(part: T) -> T:
     """Return an event in the form of level 9, whose earlier calls have no ``CallRole``. Roles let a
-    retry recognize *closing calls*, such as a ``publish()`` after a loop with a failed item.
+    retry recognize closing calls.
     """
     given: Any = part
     if isinstance(given, RunStarted) and given.origin:

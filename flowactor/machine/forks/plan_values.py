@@ -4,9 +4,7 @@ A fork's *plan* holds the history that the fork keeps, and must fit into one log
 that passes its growing conversation to every step has a small history on a node, which stores only
 the differences. Written out in full, the same history would be too large for a plan.
 
-**Terms.** To *seal* a value is to compress it, and to encrypt it if the cluster has keys. A value
-can be sealed as a *delta*: its difference from a similar earlier value, which is its *base*. The
-stored form of a delta is its *own* bytes followed by the stored form of its base, so it can be
+The stored form of a delta is its *own* bytes followed by the stored form of its base, so it can be
 opened without looking anything up. The *parts* of a plan are its events, commands and checkpoints,
 and the *ordinal* of a part is its index among them.
 

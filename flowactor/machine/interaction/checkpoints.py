@@ -1,4 +1,4 @@
-"""Checkpoints: the results of ``fa.compute`` inside steps. Since level 6.
+"""Stores the checkpoints of steps, so that a later attempt can reuse them. Since level 6.
 
 Each checkpoint is a row of its run's history, so it is exported, moved, truncated and deleted with
 that history. The rows of one step form a chain, and this table holds the end of the chain for as

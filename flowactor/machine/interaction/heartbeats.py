@@ -1,4 +1,4 @@
-"""Progress reports of running steps: heartbeat details, stream values and checkpoints.
+"""Applies the progress reports of running steps.
 
 Workflow code never sees them, and only checkpoints are part of the history. Otherwise every replay
 would read data that it has no use for.

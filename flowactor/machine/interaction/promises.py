@@ -1,4 +1,5 @@
-"""Promises of runs. A promise is open from its creation until it is first resolved or rejected.
+"""Tracks the promises of runs. A promise is open from its creation until it is first resolved or
+rejected.
 
 A workflow creates a promise to wait for a value from outside, such as an approval, and hands out
 its token. Settled promises are remembered in a second table, so that a repeated answer can be told

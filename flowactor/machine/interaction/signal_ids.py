@@ -1,4 +1,4 @@
-"""The ids of recently accepted signals, which make a signal safe to repeat. Since level 6.
+"""Remembers the ids of recent signals, so that a signal is safe to repeat. Since level 6.
 
 Suppose that a webhook sends a signal with the id "evt-7", times out, and sends it again. The first
 signal has stored that id here, so the second is acknowledged without reaching the run.

@@ -1,7 +1,7 @@
-"""Streams of runs. Values have offsets starting at 1, and only the newest values are kept.
+"""Stores the streams of runs, for clients to read. Values have offsets starting at 1, and only the
+newest values are kept.
 
-A stream is a named sequence of values that a run or its steps publish, and that clients read by
-offset. Each stream has one ``StreamHead`` row, and one ``StreamValue`` row for each value.
+Each stream has one ``StreamHead`` row, and one ``StreamValue`` row for each value.
 """
 
 from collections.abc import Iterable, Iterator

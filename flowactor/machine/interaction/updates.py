@@ -1,9 +1,9 @@
-"""Updates of runs. An update is pending from its acceptance until it is answered, exactly once.
+"""Tracks the updates of runs, and stores their answers. An update is pending from its acceptance
+until it is answered, exactly once.
 
-An *update* is a message to a run whose sender waits for the handler's result. Each has an id, and a
-sender that repeats the id gets the stored answer. A *fingerprint* is a digest of the request's
-JSON. It is stored with the update and then with its answer, so that a request which reuses the id
-with other arguments can be refused.
+Each update has an id, and a sender that repeats the id gets the stored answer. The request's
+fingerprint is stored with the update and then with its answer, so that a request which reuses the
+id with other arguments can be refused.
 
 Answers are stored as rows of the run, because answers in the client's session would be invisible to
 other clients. Holding updates in the owner's memory would save a commit, but a parked or moving run

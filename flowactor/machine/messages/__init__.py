@@ -1,6 +1,6 @@
 """Messages between runs: each is handled once, and in order within its lane.
 
-A *lane* is all that one run sends to one workflow id. Child starts, signals, updates, cancellations
+Child starts, signals, updates, cancellations
 and results are all messages (``kinds``), and take this path::
 
     sender's group   Advance   Send gets the run's next number

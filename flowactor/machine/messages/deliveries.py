@@ -1,11 +1,8 @@
 """Chooses the messages that the leader of a sender's group sends to one other group next. Nothing
 here is replicated: a new leader begins without it and sends everything again.
 
-A *lane* is the ordered messages from one run to one workflow id, and a ``Delivery`` carries the
-next messages of one lane. Its *floor* is the lowest number that still lacks an answer, so the
-target can forget the answers below it. Its *stamp* comes from an earlier reply of the target, and
-proves that the delivery is recent (see ``lanes``). The target responds with a ``Settlement`` for
-each lane.
+A ``Delivery`` carries the next messages of one lane, with the lane's floor and a stamp. The target
+responds with a ``Settlement`` for each lane.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,17 +1,13 @@
 """Delivers messages between runs, exactly once and in order.
 
 If the target is in the sender's group, ``handle_new`` normally handles a message in the log entry
-that sent it. Otherwise the message becomes a row of the sender's outbox. It belongs to a *lane*,
-the numbered messages from one run to one workflow id. For message 5:
+that sent it. Otherwise the message becomes a row of the sender's outbox. For message 5 of a lane:
 
 1. The target's group applies ``deliver``. It handles the message, and stores the answer with the
    lane. A repeated delivery only gets that answer again.
 2. The sender's group applies ``settle``. It marks the row as answered, and tells the sending run.
-3. The lane's next delivery has a *floor* above 5, which lets the target forget the answer.
+3. The lane's next delivery has a floor above 5, which lets the target forget the answer.
 4. The settlement of that delivery lets the sender delete the row.
-
-An *answer* only says whether the target has accepted a message. An outcome, such as a child's
-result, is a *reply*, which travels back later as a message of its own.
 """
 
 from typing import Final
@@ -122,7 +118,8 @@ class MessageExchange:
     # -- the order of children in a queue (``queues.turns``) --------------------------------------
 
     def _with_turn(self, lane: Lane, number: int, send: Send, start: StartChild) -> Send:
-        """Reserve a child's place in its queue, and return the start with that *turn* added.
+        """Reserve a child's place in its queue, and return the start with the reservation in its
+        ``turn``.
 
         Children join the queue from their own groups, and could overtake each other. So the parent
         announces them to the queue in order, unless they are sure to join in this entry.

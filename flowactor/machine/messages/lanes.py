@@ -1,7 +1,7 @@
 """Remembers which messages a group has handled, so that a repeated delivery is harmless.
 
-A *lane* is the sequence of numbered messages from one run to one workflow id. The target's group
-stores the number of the last one that it has handled, and skips any message up to that number.
+For each lane, the target's group stores the number of the last message that it has handled, and
+skips any message up to that number.
 
 Lanes are rows, and take no memory. A sweep visits each hash slot once per ``LANE_EXPIRY_SECONDS``,
 and deletes the lanes that have not been used for that long. It advances with the entries of the

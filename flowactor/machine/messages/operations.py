@@ -1,10 +1,8 @@
 """The operations that carry messages to another group, and their answers back.
 
-The messages from one run to one target form a ``Lane``, in which they are numbered. A round trip
-has three steps. First, ``Deliver`` is applied in the target's group. Second, its reply
+A round trip has three steps. First, ``Deliver`` is applied in the target's group. Second, its reply
 ``Delivered`` says which messages were accepted or refused. Third, ``Settle`` records those answers
-in the sender's group. A lane's ``floor`` acknowledges the answers below that number, so that the
-target can forget them.
+in the sender's group.
 
 Each operation may arrive late, twice or never. The proposer finds its reply by ``session``, which
 here is just a string that is never used again. No session is stored.

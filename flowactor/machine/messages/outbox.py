@@ -1,9 +1,9 @@
 """Stores the messages that runs have sent to other runs, until their delivery is complete.
 
 A message starts in ``new``. If it cannot be handled in the same log entry, it becomes a row in its
-*lane*, the numbered messages from one run to one workflow id. When its answer arrives, the row
-loses its content but stays, as a reminder that the target still stores the answer. It is deleted
-once the target has been told to forget that answer. See ``exchange`` for the protocol.
+lane. When its answer arrives, the row loses its content but stays, as a reminder that the target
+still stores the answer. It is deleted once the target has been told to forget that answer. See
+``exchange`` for the protocol.
 
 This is unrelated to ``ext.outbox``, which is a table in an application's database.
 """

@@ -1,4 +1,4 @@
-"""The relations of a run: its parent, its children, and the runs that wait for its end.
+"""Tracks the relations of a run: its parent, its children, and the runs that wait for its end.
 
 A child's run id is a digest of the parent's run id and the key of the command. The child is in its
 parent's table from the ``Send`` until its start is refused or its outcome arrives. When a run ends,

@@ -3,9 +3,8 @@
 There are three possibilities: *refuse* the start, *replace* the other run if it is closed, or
 *attach* to it, so that the parent gets its outcome. Normally the start's ``if_closed`` decides.
 
-A *fork* needs more care. It copies the history of another run, its *origin*, up to the *fork
-point*, and then continues by itself. So it finds the ids of its children taken by the origin's
-children. Its start carries a ``Rerun``, which says whose work it repeats:
+A fork needs more care. It finds the ids of its children taken by the children of its origin. Its
+start carries a ``Rerun``, which says whose work it repeats:
 
 - If the origin started the child before the fork point, the fork attaches to it, provided that the
   input is the same. A child that has ended without completing is replaced.
@@ -20,11 +19,9 @@ origin's child can be computed. ``Rerun.original`` is the run that first did the
 ``Rerun.kept`` has the keys of the starts before the fork point, and a ``Starter`` records who
 started a run.
 
-**What a change must preserve.** All replicas must get the same result, also from old logs. So new
-behavior needs a new *level*, the version of the replicated rules. A wrong attachment silently
-returns another run's result, and a wrong replacement repeats finished work. An open run is never
-replaced. An attachment must answer ``Done(changed=False)``, by which the sender knows that no child
-was created.
+**What a change must preserve.** A wrong attachment silently returns another run's result, and a
+wrong replacement repeats finished work. An open run is never replaced. An attachment must answer
+``Done(changed=False)``, by which the sender knows that no child was created.
 """
 
 from typing import Final
@@ -50,8 +47,8 @@ from flowactor.machine.state import RunState, RunSummary
 from flowactor.machine.values.input_digests import input_digest
 
 _ANY_ERA: Final = -1
-"""A wait from a later *era* of a run, such as after a continue-as-new, replaces its earlier waits.
-A start has no era, so its wait gets this value, which is never replaced.
+"""A wait from a later era of a run replaces its earlier waits. A start has no era, so its wait gets
+this value, which is never replaced.
 """
 
 _Run = RunState | RunSummary

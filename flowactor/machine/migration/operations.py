@@ -1,6 +1,6 @@
 """The operations that move hash slots, with all their contents, from one group to another.
 
-The management group numbers each *move*, and numbers only grow: an operation with a lower number
+The management group numbers each move, and numbers only grow: an operation with a lower number
 never changes what a group knows about a slot. Each operation may arrive late, twice or never. Its
 preconditions are checked when it is applied (see ``moves``).
 """

@@ -1,8 +1,7 @@
-"""The hash slots that a group serves.
+"""Tracks which hash slots a group serves.
 
-Every workflow id and variable name hashes to a slot, and at most one Raft group serves a slot at a
-time. When a slot moves, it goes from ``SERVED`` through ``LEAVING`` to ``AWAY`` in the source
-group, and from ``AWAY`` through ``ARRIVING`` to ``SERVED`` in the target group.
+When a slot moves, it goes from ``SERVED`` through ``LEAVING`` to ``AWAY`` in the source group, and
+from ``AWAY`` through ``ARRIVING`` to ``SERVED`` in the target group.
 
 The slot is checked when an operation is applied, so a router with outdated information cannot start
 a run in two groups or change a variable that has moved.

@@ -1,4 +1,4 @@
-"""Which nodes have nearly full disks, and whether their group must stop growing. Since level 10.
+"""Tracks the nearly full disks, and whether a group must stop growing. Since level 10.
 
 Deleting a run is a write too, so a group that had filled its disks could never be cleaned up. It
 therefore stops while a reserve is left. Owners then leave their runs waiting (``runs.run_actor``),

@@ -1,4 +1,4 @@
-"""Planned handovers: a run changes its owner between two steps, so that no step is cut off.
+"""Lets a run change its owner between two steps, so that no step is cut off.
 
 A handover is planned when the run's owner drains before it stops, or when the run's hash slot is
 about to move to another group. The log says which attempts are due, but only the owner knows which
@@ -13,10 +13,6 @@ of them it has begun. So the owner decides when the run may go:
 The attempts of a released run have not begun, so they keep their numbers under the next owner. A
 run without a due attempt needs no release. If a step outlasts the time limit, its run changes the
 owner as it would after a crash. All this applies from level 10 on (rule *planned_handover*).
-
-A node that stops first ``is_finishing`` its steps, and gets only the runs that no other node can
-take. Afterwards it is ``draining`` instead, and gets no runs. Its ``incarnation`` changes with each
-start. A run's ``epoch`` counts its owners, so it reveals the release by a former owner.
 """
 
 from typing import Final

@@ -1,9 +1,4 @@
-"""The record in which an app declares a queue or a schedule.
-
-Queues and schedules are built-in keyed actors, and a queue may be split into several actors, its
-*shards*. A *release* is the app's own version number, which decides whose declaration applies when
-nodes disagree during a deploy.
-"""
+"""The record in which an app declares a queue or a schedule."""
 
 from attrs import frozen
 

@@ -1,6 +1,6 @@
-"""Steps whose attempts wait in a queue, and the events that they send to it. Since level 8.
+"""Makes the attempts of steps wait in their queue, and reports their progress to it. Since level 8.
 
-A queue is a keyed actor, possibly in another group, so a step talks to it through messages:
+The queue's actor may be in another group, so a step talks to it through messages:
 
 1. ``join`` sends "joined", and the step is waiting.
 2. The queue grants a slot, and ``admitted`` marks the step as running.

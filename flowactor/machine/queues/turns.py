@@ -1,7 +1,7 @@
 """Lets the children of one run reach a queue in the order of their starts. Since level 8.
 
 A child joins its queue from its own group, so children in different groups can overtake each other.
-The parent therefore *announces* each child to the queue, in a single lane, which keeps the order.
+The parent therefore announces each child to the queue, in a single lane, which keeps the order.
 The queue's group holds back a child's events until the children before it have arrived. A start
 that creates no run sends ``skipped`` instead.
 

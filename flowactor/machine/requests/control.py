@@ -3,10 +3,7 @@
 To add one, write a class here and add it to ``RunControl``. The protocol, the node and the command
 line use that list. ``docs/contributing.md`` has the other steps.
 
-Every replica calls ``apply`` when the request is committed, so it must be deterministic. A run has
-a *hold* while it is paused, delayed or waiting in a queue. It is *parked* if its code cannot
-continue. A retry of a failed run is parked at a *doubtful call*, which may or may not repeat
-finished work.
+Every replica calls ``apply`` when the request is committed, so it must be deterministic.
 
 ``rules`` imports the state machine's modules on first use, because clients need only the request
 classes. ``actors.resumed`` restarts a keyed actor's idle timer, and does nothing for a workflow.

@@ -1,10 +1,10 @@
-"""Starts a *fork*: a new run that begins with a copy of a part of another run's history.
+"""Starts a fork, by writing the history that its plan has copied from the origin.
 
-That other run is the fork's *origin*. Suppose that it reserved an item, charged a card, and then
-failed to ship. A fork from just before the shipping inherits the results of the first two steps.
-Its code replays them, and executes only the third. A retry of a failed run is a fork too. A run and
-its forks form a *family*. A retry *claims* the family's newest run for its own workflow id, so that
-two clients cannot both retry it.
+Suppose that the origin reserved an item, charged a card, and then failed to ship. A fork from just
+before the shipping inherits the results of the first two steps. Its code replays them, and executes
+only the third. A retry of a failed run is a fork too. A run and its forks form a *family*. A retry
+reserves the family's newest run (``ClaimRetry``) for its own workflow id, so that two clients
+cannot both retry it.
 
 What to copy has been decided before, and arrives as a ``ForkPlan`` (``machine.forks.plan``).
 ``ForkRun.apply`` then:
@@ -16,10 +16,8 @@ What to copy has been decided before, and arrives as a ``ForkPlan`` (``machine.f
 4. arms the deadlines and sends the messages that the plan repeats. A queued fork does this when it
    is admitted.
 
-**What a change must preserve.** All replicas must get the same result, also from old logs. So new
-behavior needs a new *level*, the version of the replicated rules. Every refusal must come before
-the first change of state. A plan comes from a client, so a malformed one must be refused and must
-never raise.
+**What a change must preserve.** Every refusal must come before the first change of state. A plan
+comes from a client, so a malformed one must be refused and must never raise.
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""The request that answers a promise, which is a value that a run awaits from outside."""
+"""The request that answers a promise."""
 
 from attrs import frozen
 

@@ -1,10 +1,9 @@
 """The replicated operation that sends a signal to a run.
 
-A signal is a one-way message: the operation succeeds as soon as the signal is in the run's inbox. A
-sender can give the signal an id, so that sending it again has no effect. Accepted ids are
-remembered in ``interaction.signal_ids``.
+The operation succeeds as soon as the signal is in the run's inbox. A sender can give the signal an
+id, so that sending it again has no effect. Accepted ids are remembered in
+``interaction.signal_ids``.
 
-A *fingerprint* is a hash of what the caller sent, and reveals an id that is reused for other data.
 Two fingerprints ``contradict`` each other only if both exist and can be compared.
 """
 

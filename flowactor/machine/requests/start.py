@@ -6,12 +6,10 @@ less busy. The new run has one event in its inbox, ``RunStarted``, and a notice 
 there is work to do. If no node has the code, the run is parked until one does.
 
 ``live.find(workflow_id, "")`` returns the current run of an id, and ``live.find("", run_id)`` a
-specific run. A run in memory is a ``RunState``. A closed run, or a *dormant* one that waits on
-disk, is a ``RunSummary``.
+specific run. A run in memory is a ``RunState``. A closed or dormant run is a ``RunSummary``.
 
-**What a change must preserve.** All replicas must get the same result, also from old logs. So new
-behavior needs a new *level*, the version of the replicated rules. ``open`` must make all its
-refusals before it terminates the run that it replaces. See ``tests/machine/test_start.py``.
+**What a change must preserve.** ``open`` must make all its refusals before it terminates the run
+that it replaces. See ``tests/machine/test_start.py``.
 
 The path of a step, 11 of 20. Next: ``cluster.runs.run_actor``.
 """

@@ -1,11 +1,8 @@
 """The replicated operation that sends an update to a run.
 
-An update is a call to a handler of the run, whose answer the caller waits for. This operation
-records the update as pending and puts it in the run's inbox. The run answers later, with an
-``AnswerUpdate`` command. The update's id makes retries safe: an id that is pending or already
-answered is not delivered again.
-
-A *fingerprint* is a hash of what the caller sent, and reveals an id that is reused for other data.
+This operation records the update as pending and puts it in the run's inbox. The run answers later,
+with an ``AnswerUpdate`` command. The update's id makes retries safe: an id that is pending or
+already answered is not delivered again.
 """
 
 from attrs import frozen

@@ -1,4 +1,4 @@
-"""Change stand-alone replicated variables."""
+"""The requests that change cluster variables."""
 
 from attrs import frozen
 

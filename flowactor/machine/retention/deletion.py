@@ -16,10 +16,9 @@ deployment could delete them all. A full ``VACUUM`` would block writes and need 
 log entries per second. Run ids are random, so deleting a small share of the runs frees few whole
 pages.
 
-**What a change must preserve.** All replicas must get the same result, also from old logs. So new
-behavior needs a new *level*, the version of the replicated rules. That includes the order and size
-of batches. Tables are found by the form of their key, so a new table with rows of closed runs must
-begin its key with ``run_id``, or with ``slot`` (the hash slot of the workflow id) and ``run_id``. A
+**What a change must preserve.** Even a change to the order or size of batches needs a new level.
+Tables are found by the form of their key, so a new table with rows of closed runs must begin its
+key with ``run_id``, or with ``slot`` (the hash slot of the workflow id) and ``run_id``. A
 ``RowWrite`` with the value None deletes its row.
 """
 

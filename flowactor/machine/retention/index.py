@@ -1,4 +1,4 @@
-"""The attributes and retention of a group's runs, indexed by attribute and by expiry time.
+"""Indexes a group's runs by attribute and by expiry time, for searches and for deletion.
 
 A run's search attributes and its retention period are stored together in one record, its
 ``Filing``. Two tables are derived from it. ``attributes`` has a row for each attribute, which

@@ -1,4 +1,4 @@
-"""Typed tables of records that belong to a run. Since level 4.
+"""Lets a feature store its own records for each run, by declaring a typed table. Since level 4.
 
 There are two kinds. A ``ResidentTable`` is kept in memory and is emptied when the run closes, which
 suits what a run is waiting for. A ``StoredTable`` is read from disk on demand, and lasts until the

@@ -1,4 +1,4 @@
-"""Two counters of a run that its next activation resets. Since level 2.
+"""Counts how often a run could not end, and how often it may have crashed a node. Since level 2.
 
 ``RefusedEnds`` counts how often the run could not end because new signals had arrived. At a limit,
 further signals must wait, so that they cannot keep the run open forever.

@@ -1,4 +1,4 @@
-"""The steps that have failed and are being retried, indexed by their last error.
+"""Tracks the steps that keep failing, for ``status`` and for alerts.
 
 The index is derived from the pending steps, so that ``status`` does not have to visit the runs.
 Since level 9, a step also stores the time of its first failure, and whether it has been reported.

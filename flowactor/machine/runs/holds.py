@@ -1,4 +1,4 @@
-"""The holds of runs: a pause, a delayed start, or a wait in a queue. Since level 4."""
+"""Stores the holds of open runs. Since level 4."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""The inboxes of runs: the events that have arrived and that the code has not consumed yet.
+"""Stores the inboxes of open runs.
 
 An event may wait for long, for example the start of a queued run. So once its row is written, large
 arguments leave memory, and are read from that row when they are needed.

@@ -1,4 +1,4 @@
-"""The pending steps of runs: those with an attempt in progress, and those that wait for a retry.
+"""Stores the pending steps of runs, which have an attempt in progress or wait for a retry.
 
 A step is pending from the activation that calls it until it has an outcome. For example, it is
 ``RUNNING`` during its first attempt, ``BACKING_OFF`` after that has failed, and ``RUNNING`` again

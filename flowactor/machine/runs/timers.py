@@ -1,4 +1,4 @@
-"""The armed timers of runs."""
+"""Stores the timers that open runs are waiting for."""
 
 from collections.abc import Iterator
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""The replicated variables of runs. They stay readable after their run has closed."""
+"""Stores the replicated variables of runs. They stay readable after their run has closed."""
 
 from collections.abc import Iterator
 from typing import Any, Final

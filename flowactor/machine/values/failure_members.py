@@ -1,4 +1,4 @@
-"""The members of a failure that was an exception group."""
+"""Finds the types of the errors inside a failure that was an exception group."""
 
 from collections.abc import Iterator
 from typing import Final

@@ -5,9 +5,9 @@ leave ids and names alone. It calls ``converted`` with a ``Conversion`` whose fu
 *walk* is the function that does this for one type. It is None if the type holds no values.
 
 The function for each record class is derived from the annotations on its fields
-(``codec.payloads.bytes_kinds``) when it is first needed. An *annotation* is the metadata of an
-``Annotated`` type, such as ``Payload``. A ``Failure`` counts as one value. Parts of a record in
-which nothing changes are not copied, so the result is the same object if nothing changes at all.
+(``codec.payloads.bytes_kinds``) when it is first needed. A ``Failure`` counts as one value. Parts
+of a record in which nothing changes are not copied, so the result is the same object if nothing
+changes at all.
 
 **What a change must preserve.** A value that no walk reaches is silently stored unencrypted. Walks
 follow only annotations, records, tuples and unions of annotations and records, so any other

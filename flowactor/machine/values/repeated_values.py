@@ -1,7 +1,7 @@
 """Lists the fields in which a run tends to repeat large values, such as the arguments of steps.
 
-Such a value may be stored as a *delta*: its difference from an earlier value, the *base* (see
-``cluster.runs.earlier_values``). The tables below map each record class to the name of that field.
+Such a value may be stored as a delta (see ``cluster.runs.earlier_values``). The tables below map
+each record class to the name of that field.
 
 A delta carries its base, including data that the new value no longer has. So a value that outlives
 its history must not be a delta: a run's result, its next input, its variables, and everything that

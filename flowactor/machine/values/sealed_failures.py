@@ -4,8 +4,6 @@ A sealed failure keeps what the state machine needs to decide about a retry: the
 and its retry settings. For searches, the notes of an exception group name the types of its members.
 Its ``details`` are an envelope (``codec.sealing``) that holds the whole
 original record, with its message, fields, notes, traceback and causes.
-
-An encrypted envelope is called a *box*. To *open* a failure is to decrypt it.
 """
 
 from typing import Final

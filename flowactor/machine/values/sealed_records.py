@@ -1,9 +1,8 @@
 """Seals and opens all users' values in a record.
 
-To *seal* a value is to turn it into its stored form, which may be compressed or encrypted. To
-*open* it is the reverse. For example, the owner of a run seals a step's result before it proposes
-it to the log, and opens it again for a replay. The state machine itself never does either: it only
-copies what the nodes have sealed.
+For example, the owner of a run seals a step's result before it proposes it to the log, and opens it
+again for a replay. The state machine itself never does either: it only copies what the nodes have
+sealed.
 
 **Why.** Nodes run workflow code, so they need the keys anyway, while clients and workers then need
 none. Sealing inside the payload codec would change the sizes that decide where an activation ends,

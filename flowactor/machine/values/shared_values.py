@@ -1,17 +1,15 @@
-"""Activations and checkpoints that refer to bytes in earlier rows of their history.
+"""Saves space by letting history rows refer to bytes that earlier rows already have.
 
 For example, an encoded record consists of the bytes ``A B C``, and ``B`` is already stored at
 offset 100 of history row 5. The new row then holds only ``rest = A C``, and the reference
 ``SharedValue(offset=len(A), row=5, start=100, size=len(B))``. ``pieces_of`` turns that into three
 byte ranges, and ``joined`` concatenates them.
 
-A large value that resembles an earlier one is *sealed* (compressed, and possibly encrypted) as a
-*delta*, its difference from that earlier value. The delta is followed by that value, its *base*
-(``codec.sealing``). The base is in the history already, so the owner of the run leaves it out and
-notes where it is stored (``cluster.runs.earlier_values``). The log and the history contain only
-this short form. The state machine puts the bytes back without a key, and never decompresses them. A
-value that outlives the history has no base. It refers only to the bytes that it shares with an
-earlier value.
+A sealed delta is followed by its base (``codec.sealing``). The base is in the history already, so
+the owner of the run leaves it out and notes where it is stored (``cluster.runs.earlier_values``).
+The log and the history contain only this short form. The state machine puts the bytes back without
+a key, and never decompresses them. A value that outlives the history has no base. It refers only to
+the bytes that it shares with an earlier value.
 
 Code that reads history rows must pass them through ``whole_row`` or ``restored``. A reference
 points at stored bytes, never at another reference, so reading a row needs only the rows it names.

@@ -1,7 +1,4 @@
-"""Records of client calls, and checks that must hold whatever fails inside the cluster.
-
-Simulated clients read and write *variables*, which are replicated values with a version. The
-numbered invariants are listed in ``docs/internals/packages/simulation.md``.
+"""Records the calls of simulated clients, and checks that their answers are consistent.
 
 Each check costs no more than sorting the record. Versions show which value is newer, but at older
 levels they start again after a delete, so I14 and I20 make no claims across a delete. The

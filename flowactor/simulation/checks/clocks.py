@@ -3,8 +3,7 @@ wall clocks is wrong (I26).
 
 The limit is computed from the machines' clocks, not from what nodes told each other.
 
-*Log time* is the replicated clock by which a group fires its timers. *True time* is the simulator's
-own clock, from which the clocks of the simulated machines deviate.
+*True time* is the simulator's own clock, from which the clocks of the simulated machines deviate.
 """
 
 from collections.abc import Collection

@@ -1,8 +1,4 @@
-"""The delivery checker (I43): every acknowledged signal reaches the code of its run.
-
-A run's *history* is its stored list of records. An *activation* gives the run's code some events
-and lets it run until it waits again. It is recorded as an ``Advance``. A *level* is a version
-number of the replicated rules.
+"""Checks that every acknowledged signal reaches the code of its run (I43).
 
 A signal or cancellation request is *accepted* once a client has its acknowledgement. It has
 *arrived* when the run's history lists it. It is *consumed* when an ``Advance`` names it, and

@@ -1,26 +1,18 @@
-"""The run checker: what the applied log says about owners, steps, timers and ends, on every node.
+"""Checks what the applied log says about owners, steps, timers and ends, on every node.
 
-Each entry is checked when the first node applies it, and compared when the others do. I9 and I19 to
-I27 refer to the list of invariants in ``docs/internals/packages/simulation.md``.
+Each entry is checked when the first node applies it, and compared when the others do.
 
-Applying an entry produces *notices*, such as "this run has advanced". From these, the checker
-builds its own model of each run, a ``RunBook``, and checks each new notice against that model.
-For example, an ``ArmTimer`` command adds a timer to the book. A later ``TimerFired`` event must
-name that timer, and must not be early.
-
-A run's *owner* is the node that executes it. Its *epoch* rises with each change of owner, so
-that proposals from a former owner can be refused. Its *position* counts its *activations*, in
-each of which the code consumes events and issues commands.
+From the notices of each entry, the checker builds its own model of each run, a ``RunBook``, and
+checks each new notice against that model. For example, an ``ArmTimer`` command adds a timer to the
+book. A later ``TimerFired`` event must name that timer, and must not be early.
 
 A change must allow for the following (``tests/simulation/checks/runs_story.py`` drives the tests):
 
 - ``machine`` is the group's state after the whole entry, whereas the books advance notice by
   notice. So a run that a notice names may already have ended, or have another owner.
-- ``machine.runs`` lacks closed runs and *dormant* runs, which are open but unloaded from memory.
-  ``machine.find("", run_id)`` finds those too. The owner 0 means that a run has no owner.
-- A run that is *held* (paused, queued or delayed) may leave its work undone.
-
-A group's *level* is the version of its replicated rules.
+- ``machine.runs`` lacks closed and dormant runs. ``machine.find("", run_id)`` finds those too. The
+  owner 0 means that a run has no owner.
+- A held run may leave its work undone.
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping
@@ -205,7 +197,7 @@ class RunsChecker:
         self.books: Final = books or RunBooks()
         self._app: Final = app
         self._coverage: Final = coverage
-        self._level = 1  # the version of the group's rules before the entry that is being checked
+        self._level = 1  # the group's level before the entry that is being checked
         self._trace_event: Final = trace_event
         self._given_away: Final = given_away
         self._outcomes: Final[list[Applied | None]] = []  # by index - 1; None for empty entries

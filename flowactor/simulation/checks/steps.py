@@ -1,13 +1,8 @@
 """The step checker: compares the attempts that step bodies made with what the log records.
 
-A step's *body* is the user's function. The checker has two sources, which meet in one
-``_StepBook`` per step. ``started`` and ``finished`` report what really executed. ``scheduled``,
-``due`` and ``recorded`` report what the log says. For example, if the log records a result of
-attempt 2, the body of attempt 2 must have completed.
-
-A ``ScheduleStep`` has a ``place`` if the step waits in a queue, and a ``cleanup_ns`` if the run
-waits for its cleanup after cancelling it. A *fork* is a new run that continues from the history of
-its *origin*. In a fork, ``earlier`` is the origin's matching call.
+The checker has two sources, which meet in one ``_StepBook`` per step. ``started`` and ``finished``
+report what really executed. ``scheduled``, ``due`` and ``recorded`` report what the log says. For
+example, if the log records a result of attempt 2, the body of attempt 2 must have completed.
 """
 
 from collections.abc import Iterable

@@ -1,13 +1,9 @@
-"""The topology checker: what the management log says about nodes, groups and slots, on every node.
+"""Checks what the management log says about nodes, groups and hash slots, on every node.
 
 The management state is small and changes rarely, so the whole state is compared at every entry. The
 rules are described in ``docs/internals/packages/placement.md``.
 
-Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
-that stores runs. The *management group* (group 0) records the nodes, the desired members of each
-group, and the owner of each slot. *Marks* count the rare states that a simulation has reached.
-
-A *move* of slots passes through FREEZE, COPY, ACTIVATE and FORGET, and the slot table changes on
+A move of slots passes through FREEZE, COPY, ACTIVATE and FORGET, and the slot table changes on
 entering ACTIVATE. An aborted move goes to THAW and DISCARD instead.
 
 A node is *gone* once it has left, was removed or was declared lost. It stays in ``topology.nodes``.
@@ -135,7 +131,8 @@ class TopologyChecker:
 
     def _reused_ids(self, topology: Topology) -> Iterator[str]:
         """The ids of removed nodes, former disks and ended groups are never reused. Iterating over
-        the result also records the current ids for the next entry, and counts marks.
+        the result also records the current ids for the next entry, and updates the coverage
+        counters.
         """
         last = (topology.last_node, topology.last_group, topology.last_move)
         if any(now < before for now, before in zip(last, self._last, strict=True)):

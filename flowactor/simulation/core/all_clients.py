@@ -1,7 +1,4 @@
-"""All clients of a simulation at core depth, where the network and storage are in-memory models.
-
-An *act* is one request in the scenario, with its time and the number of the client that makes it.
-"""
+"""Creates the clients of a simulation at core depth, and hands each its acts."""
 
 from collections.abc import Callable, Collection, Sequence
 from functools import partial

@@ -1,13 +1,9 @@
 """Handles a scenario's updates, promises, idempotency keys and actor queries at core depth.
 
-At *core depth*, the scenario's clients bypass the node's request handlers, so these functions
-do that work instead. ``act`` is the scenario's action, and ``life`` is the node process that
-receives it.
+At core depth, the scenario's clients bypass the node's request handlers, so these functions do
+that work instead.
 
 Updates enter the log without being validated first, as updates from other runs do.
-
-An empty run id, as in ``find(act.id, "")``, means the current run of that workflow id. A group's
-*level* is the version of its replicated rules.
 """
 
 from collections.abc import Callable

@@ -1,17 +1,10 @@
-"""Clients at core depth: sessions, requests and retries, recorded for the checkers.
+"""Simulates a client at core depth, and records its requests and retries for the checkers.
 
-*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
-``heap`` is the queue of callbacks in virtual time. An *act* is a request that the scenario
-prescribes, and a *life* is one process of a node.
-
-A change carries the client's *session* and a *sequence* number, by which the cluster recognizes a
-repeated request and applies it only once. So a retry after an unknown outcome must keep both.
+A retry after an unknown outcome must keep its session and its sequence number.
 
 A request passes through ``perform``, ``_send``, ``_arrive`` at the node, ``_answer``, ``_received``
 and ``_settle``. Scheduled callbacks are never cancelled. They carry the number of their attempt,
 and are ignored once ``request.attempt`` has moved on.
-
-An empty run id, as in ``SignalRun(act.id, "", ...)``, means the current run of that workflow id.
 """
 
 from collections import deque

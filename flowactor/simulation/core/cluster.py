@@ -1,13 +1,6 @@
 """A cluster at core depth: machines with clocks and disks, and the node processes on them.
 
-*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
-``heap`` is the queue of callbacks in virtual time.
-
-A machine's ``life`` is its current process, and ``held`` counts the reasons that keep it from
-starting. Setting ``life.touched`` makes the next ``settle`` process its messages. A ``Reshape`` is
-a scheduled change of the group's voters.
-
-A *level* is a version of the replicated rules.
+A ``Reshape`` is a scheduled change of the group's voters.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

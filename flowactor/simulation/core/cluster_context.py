@@ -1,8 +1,4 @@
-"""The context that all node processes of a cluster share at core depth.
-
-At *core depth*, a simulation runs the real Raft, state machine and workflow code, on in-memory
-models of the network and storage.
-"""
+"""The context that all node processes of a cluster share at core depth."""
 
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,6 @@
 """The event queue of core depth, which groups events into time slots.
 
-At *core depth*, a simulation runs only Raft, the state machine and workflow code, and this queue
-drives them. Despite its name, ``Heap`` leaves the ordering of slots to the ``VirtualClock``.
+Despite its name, ``Heap`` leaves the ordering of slots to the ``VirtualClock``.
 """
 
 from collections.abc import Callable

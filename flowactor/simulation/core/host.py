@@ -1,7 +1,7 @@
 """The machine of a node at core depth, which outlives the node's processes.
 
-At *core depth*, a simulation runs only Raft, the state machine and workflow code. So the machine
-has models of the Raft log (``disk``) and of the stored state (``states``) instead of SQLite files.
+It has models of the Raft log (``disk``) and of the stored state (``states``) instead of SQLite
+files.
 """
 
 from collections.abc import Callable

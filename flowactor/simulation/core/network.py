@@ -1,9 +1,8 @@
 """The network at core depth: messages are objects, which may be delayed, duplicated, reordered or
 lost.
 
-*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
-``heap`` is the queue of callbacks in virtual time. Faults can overlap, so each one adds to the
-fields of a ``_Path`` when it begins, and subtracts the same amount when it ends.
+Faults can overlap, so each one adds to the fields of a ``_Path`` when it begins, and subtracts the
+same amount when it ends.
 """
 
 from collections.abc import Callable

@@ -1,8 +1,7 @@
 """Builds the requests for a scenario's pauses, forks, redeliveries and start policies.
 
-At *core depth*, the simulator runs neither the real client nor the complete node. These
-functions do the preparation and the feature level checks in their place. ``act`` is the
-scenario's action, and ``life`` is the node process that receives it.
+At core depth, the simulator runs neither the real client nor the complete node. These functions
+do the preparation and the feature level checks in their place.
 """
 
 from attrs import evolve

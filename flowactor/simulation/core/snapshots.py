@@ -1,12 +1,8 @@
-"""Group state and snapshots at core depth.
+"""Simulates a group's stored state, and the transfer of its snapshots, at core depth.
 
-*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
-``heap`` is the queue of callbacks in virtual time.
-
-A leader sends a *snapshot*, a copy of its rows, to a follower that is too far behind for the log.
-An ``Image`` describes it by index, size and digest. The sender calls ``copy`` and ``read_chunk``.
-The receiver calls ``begin`` and ``write_chunk``, which answer with the offset that it needs next,
-then ``finish``, and finally ``replace`` to install the rows.
+An ``Image`` describes a snapshot by index, size and digest. The sender calls ``copy`` and
+``read_chunk``. The receiver calls ``begin`` and ``write_chunk``, which answer with the offset that
+it needs next, then ``finish``, and finally ``replace`` to install the rows.
 
 Rows are never serialised. A snapshot is identified by a number in place of its digest. Its chunks
 are empty, and a receiver that has all of them looks up the rows by that number. Otherwise transfers

@@ -1,8 +1,5 @@
 """Storage at core depth: a log whose writes take time and may be lost, and rows in memory.
 
-*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
-``heap`` is the queue of callbacks in virtual time.
-
 A write waits in ``_waiting`` until ``_begin`` moves it to ``_syncing``. After a random delay,
 ``_move`` waits out any stall of the disk, and ``_finish`` makes the write durable and calls its
 ``done``.

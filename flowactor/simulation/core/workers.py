@@ -1,4 +1,4 @@
-"""Workers at core depth.
+"""Connects workers to the nodes of a simulation at core depth.
 
 The workers and the nodes' ``WorkerPool`` are the real ones. They exchange whole frames over a
 network of their own, without a hello. The pool's tasks are paused and killed with its node.
@@ -123,7 +123,7 @@ class _WorkerTransport(FrameTransport):
 
 
 class _CoreWorker(Worker):
-    """A worker that connects to a pool without the usual handshake (the *hello*)."""
+    """A worker that connects to a pool without the usual hello."""
 
     async def dial(self, address: str) -> tuple[Connection, Hello]:
         assert isinstance(self._transport, _WorkerTransport), "see ``CorePools.site``"

@@ -8,8 +8,6 @@ A flipped bit must either cause ``StorageCorrupt`` or do no harm. Bits are chose
 
 A corrupted last transaction looks like one torn by a power cut, so an engine may drop it
 (``flowactor.storage.wal_check``). Data that is not synced may be lost anyway.
-
-The *WAL* is SQLite's write-ahead log, and a *frame* is one page in it.
 """
 
 import re

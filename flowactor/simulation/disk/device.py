@@ -1,8 +1,8 @@
 """The block device of a machine: named files, and everything that can go wrong with them.
 
 To crash in the middle of a transaction, ``after_crash`` lets the dying process finish its work, but
-copies the device after a random number of operations. That moment is the *strike*, and the next
-process gets the copy (``_struck``).
+copies the device after a random number of operations. The next process gets that copy
+(``_struck``).
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The content of a file, with the information which sectors a power cut could revert.
+"""Models the content of a file, so that a power cut can revert the sectors that were not synced.
 
 For example, a write of 600 bytes at offset 0 changes ``content`` immediately, and saves the old
 bytes of sectors 0 and 1. ``sync`` discards the saved bytes. If ``cut_power`` comes first, it

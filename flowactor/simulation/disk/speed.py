@@ -1,4 +1,4 @@
-"""Speed of a simulated disk, including stalls."""
+"""Decides how long the operations of a simulated disk take, including stalls."""
 
 from collections.abc import Callable
 from random import Random

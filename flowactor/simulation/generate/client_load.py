@@ -3,8 +3,6 @@ few variables.
 
 The variables serve the linearizability checker. It needs values that are written only once, so
 every write has its own value.
-
-Adding or reordering random draws changes the scenarios of existing seeds.
 """
 
 import enum

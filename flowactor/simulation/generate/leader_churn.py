@@ -6,9 +6,8 @@ runs. There are two schedules. With *churn*, each fault strikes the next node be
 recovered. In *handovers*, two nodes with fast clocks lead in turn, and each leader is cut off while
 it has many entries to write.
 
-A *strike* here is one way to disturb a node, and may need several faults. For example, ``deaf``
-blocks all links to the node, and ``mute`` all links from it. Adding or reordering random draws
-changes the scenarios of existing seeds.
+One way to disturb a node may need several faults. For example, ``deaf`` blocks all links to the
+node, and ``mute`` all links from it.
 """
 
 from collections.abc import Iterator

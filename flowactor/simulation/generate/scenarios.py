@@ -1,9 +1,4 @@
-"""Random scenarios: everything about a run, drawn from one seed.
-
-A *scenario* describes one simulation: its nodes, client requests (*acts*), faults and seed. After
-the fault phase, nodes are *healed*: their faults end. If the scenario has a ``core``, only that
-majority is healed. *Deviations* are the batches of ready Trio tasks whose order is shuffled. Adding
-or reordering random draws changes the scenarios of existing seeds.
+"""Draws a whole random scenario from one seed.
 
 With uniform odds every run looks the same and rare states stay rare. So each run first draws a
 *style*, which decides how skewed it is: which kinds of fault occur (in some runs none), how many,

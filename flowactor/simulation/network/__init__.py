@@ -13,4 +13,6 @@ How data travels from one process to another::
 
 A *path* is one direction between two machines. A *flow* is one direction of a connection, which has
 two *endpoints*. The network has no tasks, and schedules no events while no data is in flight.
+
+While a fault pauses a process, its machine is ``frozen``, and its tasks wait on ``thawed``.
 """

@@ -1,10 +1,10 @@
-"""Endpoints: the kernel's state of a connection, and the tasks that wait for it.
+"""Simulates the kernel's state of a connection, and wakes the tasks that wait for it.
 
-This simulates TCP. A connection has two endpoints, and each sends through a ``Flow``, which delays
-and retransmits items and then calls the peer's ``arrive``. The client sends ``Sign.OPEN``, a
-listening server answers ``Sign.ACCEPT``, bytes follow, and each side closes with a ``Farewell``,
-like TCP's FIN. Sending uses up ``room``, and the peer gives it back when it reads. At most one task
-may wait to read from an endpoint, and one to write.
+As in TCP, a connection has two endpoints, and each sends through a ``Flow``, which delays and
+retransmits items and then calls the peer's ``arrive``. The client sends ``Sign.OPEN``, a listening
+server answers ``Sign.ACCEPT``, bytes follow, and each side closes with a ``Farewell``, like TCP's
+FIN. Sending uses up ``room``, and the peer gives it back when it reads. At most one task may wait
+to read from an endpoint, and one to write.
 
 ``Endpoint.number`` identifies the connection, and ``machine.number`` the computer. The parameter
 ``number`` of ``send_error``, ``break_off`` and ``die`` is an ``errno`` instead.

@@ -1,8 +1,7 @@
-"""Flows: one direction of a connection. Data stays in order, and lost segments are retransmitted as
-by TCP.
+"""Simulates one direction of a TCP connection. Data stays in order, and lost segments are
+retransmitted as by TCP.
 
-A ``Path`` is the simulated route from one machine to another, and ``path.back`` is the opposite
-route. It decides on delays and losses, and calls ``Flow.attempt`` at the time that the flow has
+The ``Path`` decides on delays and losses, and calls ``Flow.attempt`` at the time that the flow has
 asked for. Acknowledgements are not sent as items: a delivered item counts as acknowledged at once,
 unless the way back is blocked.
 """

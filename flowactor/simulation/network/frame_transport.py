@@ -1,9 +1,4 @@
-"""A transport of whole frames over the same paths and faults, without WebSockets, for speed.
-
-An ``Endpoint`` (``end``) is one side of a simulated TCP connection. Its ``room`` is the free part
-of the send window, ``chunks`` is the unread data, and ``farewell`` is set once the peer has closed.
-While a fault pauses the process, its machine is ``frozen``, and tasks wait on ``thawed``.
-"""
+"""A transport of whole frames over the same paths and faults, without WebSockets, for speed."""
 
 import errno
 from collections.abc import Awaitable, Callable

@@ -1,9 +1,7 @@
 """The whole network: machines, the paths between them, and faults.
 
-A ``Path`` is one direction between two simulated machines, with its latency and active faults. An
-``Endpoint`` is one side of a TCP connection. Its ``doubt`` schedules a keep-alive probe, so that it
-notices a vanished peer. ``break_off`` and ``die`` both break it, but after ``die`` the data in
-flight still arrives.
+``Endpoint.doubt`` schedules a keep-alive probe, so that the endpoint notices a vanished peer.
+``break_off`` and ``die`` both break it, but after ``die`` the data in flight still arrives.
 """
 
 import errno

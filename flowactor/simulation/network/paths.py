@@ -1,7 +1,7 @@
-"""Paths: one direction between two machines, with its latency and faults.
+"""Simulates the latency and the faults of one direction between two machines.
 
-A *flow* is one direction of one TCP connection. All flows from one machine to another share a path.
-A flow keeps its own data, and calls ``wake`` to be told when to deliver it.
+All flows from one machine to another share a path. A flow keeps its own data, and calls ``wake`` to
+be told when to deliver it.
 """
 
 from heapq import heappop, heappush

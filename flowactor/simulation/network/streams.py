@@ -1,9 +1,5 @@
 """Streams and listeners: the network as one process sees it, with the interface that the real
 transport uses.
-
-An ``Endpoint`` (``end``) is one side of a simulated TCP connection. Its ``room`` is the free part
-of the send window, ``chunks`` is the unread data, and ``farewell`` is set once the peer has closed.
-While a fault pauses the process, its machine is ``frozen``, and tasks wait on ``thawed``.
 """
 
 import errno

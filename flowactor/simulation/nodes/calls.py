@@ -1,8 +1,7 @@
 """Updates, promises and imports at node depth, through the client library.
 
-At *node depth*, the simulator runs complete nodes and real clients. Each function here performs
-one action of a scenario (``act``). Most return what the client observed, which the checkers
-later compare with the cluster's state.
+Each function here performs one action of a scenario (``act``). Most return what the client
+observed, which the checkers later compare with the cluster's state.
 """
 
 from collections.abc import Callable

@@ -1,10 +1,8 @@
 """Clients at node depth: the real client library, on machines of their own, over the simulated
 network. Calls on variables are recorded for the checkers.
 
-At *node depth*, the simulator runs whole nodes as in production. An *act* is a request that the
-scenario prescribes, and an *order* is an operator's request to change the groups. The simulation
-cannot finish until ``waiting`` is 0, so every counted request must decrement it, even after an
-error.
+The simulation cannot finish until ``waiting`` is 0, so every counted request must decrement it,
+even after an error.
 
 Clients with even numbers make their calls on variables through ``node.client``, like a program with
 an embedded node. Such writes take a faster path than the writes of remote clients.

@@ -1,16 +1,13 @@
 """A cluster at node depth: machines with clocks, disks and a network, and the node processes on
 them.
 
-At *node depth*, the simulator runs whole nodes as in production. A machine's ``life`` is its
-current process, and ``held`` counts the reasons that keep it from starting. Methods take machine
-numbers, even where the parameter is named ``node``. A machine that joins with an empty disk gets a
-new node id, which ``Checkers.node_of`` returns.
+Methods take machine numbers, even where the parameter is named ``node``. A machine that joins with
+an empty disk gets a new node id, which ``Checkers.node_of`` returns.
 
-The queries decide what must recover after the faults. A machine is *sound* if it must work again,
-and a group is *able* if its sound members can make progress. Excluding too much hides bugs, and
-excluding too little fails correct code. The hard cases concern the *founders*, the initial nodes,
-which learn the ids of each other's disks before they first vote. If a founder loses its disk early,
-another may know only the replacement, and can then never take part.
+The queries decide what must recover after the faults. A group is *able* if its sound members can
+make progress. Excluding too much hides bugs, and excluding too little fails correct code. The hard
+cases concern the founders, which learn the ids of each other's disks before they first vote. If a
+founder loses its disk early, another may know only the replacement, and can then never take part.
 
 A crash is not a cancellation. First the process loses access to everything in one instant: its disk
 becomes a detached copy, its connections break, and its probe ignores it. Only then are its tasks
@@ -84,10 +81,7 @@ CHUNK_BYTES: Final = 4000
 """Size of a snapshot chunk. Larger than at core depth, because here a snapshot is an SQLite file.
 """
 DIRECTORY_VERSION_SECONDS: Final = 0.5
-"""Interval between two *marks* of a data directory, the counters by which peers recognize an old
-copy. It is short, because runs are short. ``Checkers.coverage`` is unrelated, and counts rare
-states.
-"""
+"""Interval between two directory versions. It is short, because runs are short."""
 RESTART_NS: Final = NANOSECONDS
 """Delay before a supervisor restarts a process that ended by itself."""
 

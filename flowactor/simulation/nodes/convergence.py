@@ -1,9 +1,8 @@
 """Checks of an idle cluster against the topology: every group has the planned members, no
 configuration is joint (I35), slots are where the table says, and removed nodes are gone.
 
-The *topology* is the management group's plan of nodes, groups and hash slots. A Raft configuration
-is *joint* while a change of voters is half done. A returned ``CheckFailed`` only means "not yet":
-``recovery`` asks again, and raises it when its deadline has passed.
+A returned ``CheckFailed`` only means "not yet": ``recovery`` asks again, and raises it when its
+deadline has passed.
 """
 
 from collections.abc import Collection

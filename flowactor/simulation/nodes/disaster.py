@@ -3,10 +3,8 @@
 The original cluster first recovers and passes all its usual checks. Then its machines are gone. One
 backup from the fault phase is restored onto a new machine, and two more join it.
 
-A backup's *cut* is the log index at which it has copied each Raft group. ``History`` records the
-applied entries and checks that a cut is consistent. It returns a ``Continuation``, which checks the
-restored cluster from that cut on. A *slot move* transfers a share of the workflow ids from one
-group to another.
+``History`` records the applied entries and checks that a cut is consistent. It returns a
+``Continuation``, which checks the restored cluster from that cut on.
 
 A backup from the middle of a slot move is preferred. Only the checkers of messages and slots follow
 the restored cluster, and it sees no faults.

@@ -1,4 +1,4 @@
-"""One real step body, which takes turns with the simulation.
+"""Runs the body of a real step, which takes turns with the simulation.
 
 The simulation's thread blocks while the body works, so virtual time stands still. The body hands
 control back when it ends, or when it makes a *request*: a crash point, or a call that waits for the

@@ -1,7 +1,6 @@
-"""Crash points: places inside a real step at which the simulator may kill the node.
+"""Lets test code name the moments inside a real step at which the simulator may kill the node.
 
-A *real step* runs unchanged during a simulation, against real test systems. ``OUTSIDE_BODY`` is set
-only in such a step, and connects it to the simulator.
+``OUTSIDE_BODY`` is set only in a real step, and connects it to the simulator.
 """
 
 import math

@@ -1,12 +1,9 @@
 """The real world of one simulated run: the setup function, the lifespan and the step bodies.
 
-With ``--real-steps``, the cluster is simulated, but each step's function (its *body*) runs in a
-real thread or event loop, against systems such as a test database.
-
-``outside_world`` resets those systems, opens the lifespan and installs an ``Outside``.
-Simulated nodes then call ``Outside.perform`` for each attempt, which creates a ``RealBody``.
-While the body works, the simulation's thread blocks in ``Outside.wait``, and calls the
-functions that the body sends it through ``Outside.post``.
+``outside_world`` resets the test systems, opens the lifespan and installs an ``Outside``. Simulated
+nodes then call ``Outside.perform`` for each attempt, which creates a ``RealBody``. While the body
+works, the simulation's thread blocks in ``Outside.wait``, and calls the functions that the body
+sends it through ``Outside.post``.
 """
 
 import inspect

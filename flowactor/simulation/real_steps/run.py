@@ -1,11 +1,10 @@
 """Runs a scenario with real steps, and compares the outside state and the outcomes of the workflows
 against a run without faults.
 
-*Real steps* execute the user's code against test systems, such as a database. The user's *setup
-function* resets these systems, and the *state function* reads them. ``Outside`` records which steps
-ran, crashed or were repeated. The *reference* is the same scenario without faults. For example, if
-a step inserts a row again after a crash, the state has one more row than the reference, and the
-check fails.
+The user's *setup function* resets the test systems, and the *state function* reads them.
+``Outside`` records which steps ran, crashed or were repeated. The *reference* is the same scenario
+without faults. For example, if a step inserts a row again after a crash, the state has one more row
+than the reference, and the check fails.
 
 If the requests only start runs, the reference starts them one after another on one node. It is made
 twice with different seeds, which shows which columns hold generated values. Invariants and the
@@ -124,7 +123,7 @@ def simulate_real(
 
     Args:
         scenario: what to simulate.
-        run: simulates it, with the extra fault of an exhaustive search (a *strike*), if any.
+        run: simulates it, with the strike of an exhaustive search, if any.
         run_plainly: simulates it without a strike.
         references: a cache of the runs without faults. New runs are added to it.
 

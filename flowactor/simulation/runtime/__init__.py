@@ -12,4 +12,7 @@ processes that can be paused, and no access to the real world.
 - Take all randomness from ``Runtime.random``.
 - Inject faults from ``VirtualClock.at``, when no batch of tasks is half done.
 - Record nothing that depends on ``id``, ``hash`` or the order of a set.
+
+``sandbox`` and ``body_watch`` detect escapes. Each kind has a ``Cure``, which is the advice in its
+error message.
 """

@@ -6,14 +6,13 @@ body runs, and in all tasks that the body started, Python's profile hook checks 
 function, and the audit hook is active. The same hook detects the use of connections that were
 opened before the simulation (``open_connections``). The lifespan of the app is watched like a body.
 
-The profile hook makes code several times slower. So it is off during the replay of an activation
-(one turn of a workflow's code) if the run's owner has executed the same code under the hook. A
-replay that behaves differently is still detected, because its commands are compared.
+The profile hook makes code several times slower. So it is off during the replay of an activation if
+the run's owner has executed the same code under the hook. A replay that behaves differently is
+still detected, because its commands are compared.
 
-Such a call is an *escape*, because it makes the simulation depend on more than its seed. For
-example, a step calls ``datetime.now()``. The profile hook ``_Watch.look`` finds the function in
-``_CURES``, which maps it to advice for the user (a ``Cure``). The hook reports the escape to
-the simulation, and raises ``SimulationEscape`` in the step.
+Suppose that a step calls ``datetime.now()``. The profile hook ``_Watch.look`` finds the function in
+``_CURES``. The hook reports the escape to the simulation, and raises ``SimulationEscape`` in the
+step.
 
 ``watch``, ``listen`` and ``rest`` are switches, and do not nest. A *task step* is Trio's term for
 running a task until it next yields. The hooks are switched on and off around each task step of a

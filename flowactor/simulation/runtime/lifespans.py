@@ -3,8 +3,6 @@
 The lifespan of an ordinary app connects to real services, but a test that replaces its steps with
 fakes does not need them. So a lifespan that leaves the simulation or fails is abandoned. That
 becomes an error only when a step asks for its resources.
-
-An *escape* is an attempt of simulated code to use real time, files or sockets.
 """
 
 from collections.abc import AsyncIterator, Callable

@@ -3,8 +3,6 @@
 The sandbox refuses to open one. But a pool that an earlier test has warmed up opens nothing, and
 database drivers written in C do not use Python's sockets. So ``body_watch`` asks this module about
 each call that user code makes, directly or through a library.
-
-A ``Cure`` is the advice in the error message, and also identifies the kind of outside system.
 """
 
 import socket

@@ -1,4 +1,4 @@
-"""Seeded randomness: independent named streams."""
+"""Gives each part of a simulation its own stream of random numbers, derived from the seed."""
 
 from random import Random
 from typing import Final

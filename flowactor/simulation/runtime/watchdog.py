@@ -1,7 +1,7 @@
 """Ends runs that would never end: deadlocks and busy loops.
 
-A *step* here is not a workflow's step. It is one resumption of a Trio task, or one scheduled event.
-Counting these instead of seconds makes a failure reproducible.
+It counts *scheduler steps*: resumptions of Trio tasks, and scheduled events. Counting these instead
+of seconds makes a failure reproducible.
 """
 
 from collections.abc import Callable

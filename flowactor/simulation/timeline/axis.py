@@ -1,8 +1,8 @@
-"""The time axis: virtual time, with long idle stretches shortened.
+"""Shortens the long idle periods on the time axis of a timeline.
 
 If a run waits for two weeks, everything else would shrink to two lines at the edges. So a stretch
-that is longer than much of the rest is drawn as a *break*: a narrow strip with its length written
-on it. ``axis.js`` implements the same rules.
+that is longer than much of the rest is drawn as a break, with its length written on it. ``axis.js``
+implements the same rules.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,8 +1,8 @@
 """Reads the trace lines about faults, phases and the failure of the run.
 
-The timeline draws each fault as a *band* from its start to its end. A fault's trace line has
-three details: its kind, its Python source, and whether it begins or ends. ``WorldReader`` pairs
-the lines by their source. If the end is missing, it uses the end that the scenario planned.
+A fault's trace line has three details: its kind, its Python source, and whether it begins or ends.
+``WorldReader`` pairs the lines by their source. If the end is missing, it uses the end that the
+scenario planned.
 """
 
 from collections import defaultdict, deque

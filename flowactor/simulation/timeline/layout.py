@@ -75,7 +75,8 @@ class LaneBox:
         heads: True if it is the first of its kind.
         y, height: its full extent.
         gutter: height of the space for fault names at its top.
-        bar_y, strip_y, rows_y: tops of its parts.
+        bar_y, strip_y, rows_y: the tops of its main bar, of the strip for single events, and of the
+            rows for overlapping spans.
         size: sizes for this kind of lane.
     """
 

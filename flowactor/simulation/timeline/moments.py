@@ -1,11 +1,4 @@
-"""A timeline as a sequence of sentences, without routine events.
-
-A timeline has a *lane* for each node, run and client. A *span* on a lane has a duration, and a
-*point* is a single event. Their ``form`` refines their ``kind``: a ``role`` span may have the form
-``leader``, for example. A *band* is a fault, and a *break* is an idle period.
-
-An element's ``details`` are positional. ``wording.WORDING`` names the fields of each kind.
-"""
+"""Describes a timeline as a sequence of sentences, without routine events."""
 
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,11 +1,8 @@
 """Reads what nodes did: processes, roles, entries, step bodies and their outside effects.
 
-The input is a simulation's trace, and the output is one horizontal *lane* of the timeline. A
-``Point`` is a single event. A ``Span`` is a period, which is added when it ends. Steps that overlap
-are placed in separate rows.
+Steps that overlap are placed in separate rows.
 
-A span's *form* is the variant of its kind, such as "leader" for a role. ``wording`` reads its
-``details`` by position, so their order must not change. Missing details are padded with "".
+Missing details are padded with "".
 """
 
 from typing import Final

@@ -1,9 +1,4 @@
-"""The interactive page: a single HTML file with the run and the code that draws it.
-
-A *timeline* shows a simulation with time running to the right, and a horizontal *lane* for each
-node, workflow run and client. A *span* has a duration, such as a step, and a *point* is a single
-event. An *arrow* is a message, a *band* is a fault, and a *break* is an idle period that is cut out
-of the time axis.
+"""Renders a timeline as an interactive page, in a single HTML file.
 
 The page's scripts read the result of ``_data``, so its keys must match theirs. To keep the file
 small, spans, points and arrows are stored as one list for each field, their times as differences,

@@ -3,17 +3,6 @@
 Shows the whole run if it fits, otherwise the time before the failure. Notes below the picture list
 what was left out.
 
-A *timeline* shows a simulation with time running to the right, and a horizontal *lane* for each
-node, workflow run and client. A *span* has a duration, such as a step, and a *point* is a single
-event. An *arrow* is a message, a *band* is a fault, and a *break* is an idle period that is cut out
-of the time axis.
-
-``Ink`` collects SVG elements: ``bar`` takes x, y, width, height and corner radius, ``write`` takes
-x, y and text, and ``path`` takes SVG path data. The first argument of each is a CSS class.
-``Scale`` maps nanoseconds to x. Positions and sizes are in pixels.
-
-A lane's key is (kind, number). Its ``LaneBox`` has its vertical position, and ``heads`` is true
-for the first lane of a kind. ``Scale.within`` is like ``Scale.x``, but stays near the window.
 ``cut(text, width, font_size)`` shortens a label. Later elements are drawn over earlier ones.
 """
 

@@ -1,12 +1,4 @@
-"""Turns the trace lines about runs and clients into elements of the timeline.
-
-Each run and each client gets a horizontal *lane*, in order of appearance. A lane contains
-*points* for instant events, such as the start of a run, and *spans* for periods, such as the
-time during which one node owned the run, or the time from a request to its answer.
-
-An element's *form* is the variant of its kind, such as "unanswered". ``wording`` reads its
-``details`` by position, so their order must not change.
-"""
+"""Turns the trace lines about runs and clients into elements of the timeline."""
 
 from typing import Final, NamedTuple
 

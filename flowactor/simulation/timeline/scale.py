@@ -1,8 +1,7 @@
 """Maps virtual time to pixels, and estimates the width of strings. ``drawing.js`` implements the
 same rules.
 
-A *break* is a long period without events, such as a workflow's sleep. It is drawn as a narrow
-strip instead of to scale, and labels must not overlap it.
+Labels must not overlap a break.
 """
 
 from collections.abc import Iterator

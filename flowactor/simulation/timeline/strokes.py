@@ -1,19 +1,5 @@
 """Draws the content of lanes as SVG. ``drawing.js`` does the same for the page.
 
-A *timeline* shows a simulation with time running to the right, and a horizontal *lane* for each
-node, workflow run and client. A *span* has a duration, such as a step, and a *point* is a single
-event. An *arrow* is a message, a *band* is a fault, and a *break* is an idle period that is cut out
-of the time axis.
-
-``Ink`` collects SVG elements: ``bar`` takes x, y, width, height and corner radius, ``write`` takes
-x, y and text, and ``path`` takes SVG path data. The first argument of each is a CSS class.
-``Scale`` maps nanoseconds to x. Positions and sizes are in pixels.
-
-From top to bottom, a ``LaneBox`` has a *gutter* for the names of faults, the main *bar*, a
-*strip* for points, and *rows* for overlapping spans. ``Scale.within`` is like ``Scale.x``, but
-stays near the window. ``Scale.rooms`` and ``room_after`` give the space for text between breaks. A
-span's *form* is the variant of its kind, such as "cut short", whose first word is its CSS class.
-
 The CSS class ``c1`` selects the colour of node 1, and so on. ``number`` formats a coordinate. Spans
 and points must arrive in order of time, because each is only compared with its neighbours. Make any
 change to the drawing in ``drawing.js`` too.

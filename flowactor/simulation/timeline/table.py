@@ -3,9 +3,7 @@
 Each node has a column of one character that shows whether it leads, follows, is down or is paused.
 Messages and applied entries between two rows are summarised in one line.
 
-A *timeline* is the record of a simulated run. Its *arrows* are the messages between nodes, and a
-``Moment`` is a notable event. Consecutive moments with the same ``shape`` are similar enough to
-share a row.
+Consecutive ``Moment`` objects with the same ``shape`` are similar enough to share a row.
 """
 
 import textwrap

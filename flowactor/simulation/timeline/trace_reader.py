@@ -1,8 +1,7 @@
 """Reads a trace, line by line, into the elements of a timeline.
 
 A trace line is (time, machine, kind, details). In lines about runs and clients, the first detail is
-the run id or the client. The timeline has a horizontal *lane* for each node, worker, run and
-client. A *span* is a period on a lane, a *point* is a single event, and a *band* is a fault.
+the run id or the client.
 """
 
 from collections.abc import Sequence

@@ -1,9 +1,7 @@
 """Texts for each kind of element: short labels, a title, and names of its details.
 
-An element of a timeline has a *kind* such as "role", a *form* that refines it such as "leader", and
-a tuple of *details*, in which "" means missing. With the details ``(3, 1)``, the template ``{form}
-of term {0}`` gives "leader of term 3". The positions must match the tuples that ``node_reader`` and
-``run_reader`` build.
+With the details ``(3, 1)``, the template ``{form} of term {0}`` gives "leader of term 3". The
+positions must match the tuples that ``node_reader`` and ``run_reader`` build.
 """
 
 import re

@@ -1,9 +1,8 @@
 """Runs the workers of a simulation, and applies their faults.
 
-A *worker* is a separate program that executes the steps with a certain label. The simulation runs
-the real ``Worker`` class, each on its own simulated machine, whose ``life`` is its current process.
-A *pool* is a node's record of its connected workers and waiting steps. ``WatchedWorker`` is the
-checker's record of one process.
+The simulation runs each real ``Worker`` on its own simulated machine. A *pool* is a node's record
+of its connected workers and waiting steps. ``WatchedWorker`` is the checker's record of one
+process.
 """
 
 import copy

@@ -3,11 +3,11 @@
 Django opens a connection for each thread, and has no limit unless its pool is enabled. So a step
 that is about to connect waits here until there is room. Steps that never connect never wait.
 
-Each database has a ``_Budget``. A step's thread puts a ``_Claim`` into a *line*, the queue for
-steps of that name. ``_admit`` moves claims to ``holders`` while there is room, and closing the
-connection releases the claim. The room follows from the last *reading*, a query for the server's
-limit and usage. A ``Job`` is one attempt of a step, and its ``set_waiting`` stops the clock of its
-timeout. A reading needs a connection, so a claim is sometimes admitted without room, as a *probe*.
+Each database has a ``_Budget``. A step's thread puts a ``_Claim`` into the queue for steps of that
+name. ``_admit`` moves claims to ``holders`` while there is room, and closing the connection
+releases the claim. The room follows from the last *reading*, a query for the server's limit and
+usage. A ``Job`` is one attempt of a step, and its ``set_waiting`` stops the clock of its timeout. A
+reading needs a connection, so a claim is sometimes admitted without room, to probe the server.
 
 ``_admit`` and ``_grant`` need the budget's lock. Other budgets and the garbage collector access
 ``holders`` without that lock, so copy it with ``list`` before iterating.

@@ -1,7 +1,7 @@
 """Keeps a plain step from inheriting anything through a connection of Django's ORM.
 
 Django keeps a connection for each thread, and the threads of steps are reused. So a step gives up
-its connections when it ends. A *plain* step is one that is not async.
+its connections when it ends.
 """
 
 import sys

@@ -1,6 +1,6 @@
 """``pytest --crash-test`` repeats a test with a crash after each effect of each step.
 
-An *effect* is something that a step does to the outside world. Suppose that a step sends an email
+Suppose that a step sends an email
 and then commits a row:
 
 1. ``plugin`` runs the test normally. Each execution of the test is a ``trial``. The ``observers``
@@ -12,10 +12,15 @@ and then commits a row:
 5. The fourth trial crashes after the commit. At the end, ``summary`` compares all ``findings`` with
    those that the project has recorded as known.
 
-A *stand-in* is a mock or a fake that replaces a service. ``mock_effects`` judges its calls, and
+``mock_effects`` judges the calls of a stand-in, and
 ``answers`` repeats its answers for the retry. ``direct`` handles steps and tasks that a test calls
 without a node. ``paths`` skips crashes that earlier tests have covered, and ``watchdog`` ends a
 trial that hangs.
+
+A *store* is a database or a file whose final contents are compared. A *symptom* is one difference
+from the first trial, and a *finding* is a reported problem. The *path* of an attempt is the
+sequence of its effects, with their lines. In a *direct call*, the test calls a step or a task
+without a node. In an *overlap*, an attempt pauses before a write while its retry overtakes it.
 
 No simulator is involved. The user needs to know whether a step can be cut short and run again, and
 an ordinary test already supplies the input, the signals, the mock servers and a clean database. A

@@ -6,7 +6,7 @@ file defines an ``Advice`` for each kind of code, and each ``for_...`` method wo
 one kind of finding.
 
 Other modules tell the kinds of code apart by the identity of their ``Advice``, so the class must
-keep ``eq=False``. A *message* is an effect that is counted, such as an email or a request.
+keep ``eq=False``.
 """
 
 import re

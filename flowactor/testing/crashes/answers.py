@@ -1,7 +1,6 @@
 """Gives a retry the answers that a mock or a fake gave to the crashed attempt.
 
-A *stand-in* is a mock, a fake or a recorded cassette that replaces a service in a test. It was
-written for a test without crashes, so it does not expect a retry. For example:
+A stand-in was written for a test without crashes, so it does not expect a retry. For example:
 
 1. The test sets ``charge.side_effect = [receipt]``, and ends with ``charge.assert_called_once()``.
 2. The step calls ``charge(idempotency_key="k")``, and the crash test kills the attempt.
@@ -69,7 +68,8 @@ class StandInCall:
 
     Attributes:
         identity: equal for the same call in another attempt.
-        source: who answers it. An observer may find that out only during the call.
+        source: who answers it: "fixed", "live" or "service". An observer may find that out only
+            during the call.
         is_recognized: a service would detect a repetition, for example by its idempotency key.
         is_atomic: it counts as one effect, so the stand-ins that it calls are not observed.
         is_read: it changes nothing.

@@ -1,8 +1,5 @@
 """Crashes the steps, tasks and other functions that a test calls without a node.
 
-A *trial* is one execution of the test. An *effect* is a change to the outside world, such as a
-commit, and a *crash point* is the moment after one.
-
 The call dies at its crash point and is made again at once, as a retry would be. The test gets the
 outcome of the second attempt, and its transaction, patches and event loop stay the same.
 
@@ -115,8 +112,8 @@ class _DirectCall:
         """Surround the next attempt, and yield the ``(args, kwargs)`` to call the function with.
 
         An attempt that may crash gets copies, so that its retry sees the arguments as they were at
-        the start. The error of a crashed (*dead*) attempt is swallowed, and the caller's loop
-        continues with the retry.
+        the start. The error of a dead attempt is swallowed, and the caller's loop continues with
+        the retry.
         """
         __tracebackhide__ = True
         attempt = next(self._attempts)
@@ -176,7 +173,7 @@ class _DirectCall:
 def _is_repeatable(function: Any) -> bool:
     """Return True if the function's calls are already crash-tested.
 
-    The mark refers to the function itself, because ``functools.wraps`` would copy a plain flag to
+    The marker refers to the function itself, because ``functools.wraps`` would copy a plain flag to
     other wrappers.
     """
     return getattr(function, "flowactor_repeatable", None) is function

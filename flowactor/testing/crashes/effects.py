@@ -1,6 +1,6 @@
 """Follows what one attempt of a step does to the outside world, and simulates its crash.
 
-An *observer* is a patch on a library, such as an HTTP client. When a step sends a request:
+When a step sends a request:
 
 1. The observer gets the step's ``ObservedAttempt`` from ``current_attempt``.
 2. It describes the request as an ``Effect``, and sends it inside ``attempt.happening(effect)``.
@@ -8,7 +8,7 @@ An *observer* is a patch on a library, such as an HTTP client. When a step sends
    whether this is the point at which to crash.
 4. While the request is sent, the code is *covered*: lower observers, such as the one for sockets,
    do not report it a second time.
-5. If this was the crash point, the attempt is now *dead*.
+5. If this was the crash point, the attempt is now dead.
 
 A dead attempt is not interrupted in the middle of a library, so tests see no half-sent requests.
 ``stopping`` raises ``Crash`` at each further call of its own code, and each further effect raises
@@ -89,9 +89,9 @@ class Patch(Effect):
 
 
 class Recorder(Protocol):
-    """The *trial* that an attempt belongs to: one execution of the test, with or without a crash.
+    """The trial that an attempt belongs to.
 
-    A *stand-in* is a mock or a fake that replaces a service. It is *live* if it runs code.
+    A stand-in is *live* if it runs code.
 
     Attributes:
         real_code: the names of supposed stand-ins that have turned out to have effects inside.

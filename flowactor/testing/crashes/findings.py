@@ -1,7 +1,7 @@
 """Ranks the crash test's findings, and maintains the file of known findings.
 
-A finding is a problem that a crash has revealed, such as lost or repeated work. ``--crash-record``
-saves the current findings in ``crash-findings.txt``, after which only new findings fail a test.
+``--crash-record`` saves the current findings in ``crash-findings.txt``, after which only new
+findings fail a test.
 
 Each line of the file has a key, a tab, and a test that shows the finding. The key names the step
 and the damage, but no source line or test, so it still matches after the code is edited or tests
@@ -25,9 +25,9 @@ NOTE: Final = "note"
 """A finding that cannot happen with the project's settings, and so does not fail a test."""
 KINDS: Final = (LOST, REPEATED, UNTESTED, NOTE)  # in the order in which they are reported
 _HEADER: Final = "# Known findings of flowactor's crash test. Update them with --crash-record.\n"
-# The parts of a key: the kind and place of the crash, the tables of the commit that it follows (if
-# any), and the subject that was damaged, such as a table. For example:
-# "lost: step `ship` after the commit to orders, items: POST /labels".
+# The parts of a key: the kind and location of the crash, the tables of the commit that it follows
+# (if any), and the subject that was damaged, such as a table. For example: "lost: step `ship` after
+# the commit to orders, items: POST /labels".
 _KEY: Final = re.compile(
     r"(?P<crash>\w+: .*?)(?: after the commit to (?P<tables>[^:]*))?: (?P<subject>.*)"
 )

@@ -1,8 +1,8 @@
 """Treats the call of a mock or a fake as an effect, and judges by its name what it does.
 
-A mock or a fake (a *stand-in*) changes nothing that the crash test could inspect. But if a retry
-calls ``mailer.send(...)`` a second time, the real service would send a second email. So the name of
-the function decides how its calls are judged:
+A stand-in changes nothing that the crash test could inspect. But if a retry calls
+``mailer.send(...)`` a second time, the real service would send a second email. So the name of the
+function decides how its calls are judged:
 
 | the name | examples | after a crash |
 | --- | --- | --- |
@@ -16,11 +16,8 @@ A call that raises has had no effect. Code that has an observed effect of its ow
 class of the tests that commits to a database, is not a stand-in. That is known only afterwards, so
 the effect is recorded when the call returns.
 
-Each call also becomes a ``StandInCall``, whose ``source`` decides whether a retry gets the crashed
-attempt's answer. A "fixed" stand-in has only prepared answers, which are replayed. A "live" one
-runs code, and is called again unless the call ``is_recognized`` as a repetition. A "service" is
-always called. ``ENCLOSING`` has the calls that are in progress around the current code, and
-``covered()`` hides a block from all observers.
+``ENCLOSING`` has the calls that are in progress around the current code, and ``covered()`` hides a
+block from all observers.
 
 A change must preserve these rules (see ``tests/ext/crashes/test_names.py`` and
 ``test_crash_test.py``):

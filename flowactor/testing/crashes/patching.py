@@ -1,8 +1,8 @@
 """Wraps the functions of libraries when they are imported, and only under ``--crash-test``.
 
-These are the tools of the *observers*, which report a step's effects on the outside world.
-``replace`` installs any wrapper. ``surround`` puts a context manager around the calls that a step
-makes, ``observe`` reports them as effects, and ``cover`` hides them.
+These are the tools of the observers. ``replace`` installs any wrapper. ``surround`` puts a context
+manager around the calls that a step makes, ``observe`` reports them as effects, and ``cover`` hides
+them.
 
 Of several patches on one function, the last is the outermost. Inside ``observe`` and ``cover``,
 ``current_attempt()`` is None, so inner patches do not see the step.

@@ -1,8 +1,7 @@
 """Keeps the cost of the crash test proportional to the number of paths, rather than of tests.
 
-A fixture or a signal handler may run the same task in hundreds of tests. The *path* of a call is
-the sequence of its effects, with their lines. Once a path has passed all its crashes in a few
-tests, later tests do not crash it again.
+A fixture or a signal handler may run the same task in hundreds of tests. Once a path has passed all
+its crashes in a few tests, later tests do not crash it again.
 
 Whether a crash loses work can depend on a test's data. But a loss needs a retry that skips an
 effect, so a path on which that has happened is crashed in every test. The same goes for a path
@@ -26,8 +25,8 @@ def paths_of(trial: Trial) -> dict[AttemptKey, Hashable]:
     Calls in fixtures have paths of their own, so they never replace the tests of the task itself.
     """
     effects = defaultdict[AttemptKey, Counter[Hashable]](Counter)
-    # A trial is one execution of a test. Each of its points is an effect at which an attempt can be
-    # crashed, and ``attempt_key`` identifies that attempt.
+    # Each of its points is an effect at which an attempt can be crashed, and ``attempt_key``
+    # identifies that attempt.
     for point, site in trial.points.items():
         effects[point.attempt_key][point.kind, without_name(site.what), site.line] += 1
     paths: dict[AttemptKey, Hashable] = {}

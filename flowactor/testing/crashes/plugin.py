@@ -1,24 +1,16 @@
 """The pytest hooks of ``--crash-test``. pytest loads this module only if that option is given.
 
-A *trial* is one execution of a test, with new function-scoped fixtures. For each test:
+For each test:
 
-1. ``pytest_runtest_protocol`` runs the ``first`` trial without faults. It collects the *points* at
-   which a step could crash. A test that fails or runs no step is reported as usual.
+1. ``pytest_runtest_protocol`` runs the ``first`` trial without faults. It collects the crash
+   points. A test that fails or runs no step is reported as usual.
 2. ``_examine`` checks whether the test may be repeated. It must not contact a remote host.
 3. ``_crash`` repeats it without faults, so that the ``Judge`` learns what varies anyway, and then
    once for each chosen point.
 4. pytest gets only the reports of the first trial, which are turned into a failure if a crash has
    done damage that the project has not recorded as known.
 
-A point's ``attempt_key`` identifies its attempt, and its ``kind`` is one of these:
-
-- "effect": a crash after an *effect*, such as a commit or a request.
-- "end": a crash at the end of an attempt that has had no effect.
-- "overlap": the attempt pauses before a write, while its retry overtakes it.
-
-A trial's ``struck`` has the points at which it really crashed. A *symptom* is one difference from
-the first trial, and a *finding* is a reported problem. The *path* of an attempt is the sequence of
-its effects. Throughout this file, ``seconds`` is how long the first trial took.
+Throughout this file, ``seconds`` is how long the first trial took.
 
 A change must preserve these rules (see ``tests/ext/crashes/test_crash_test.py``):
 

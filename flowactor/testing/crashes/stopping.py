@@ -1,6 +1,6 @@
 """Stops a dead attempt at the next call that its own code makes into a library or a fake.
 
-The crash test cannot kill the process, so it only marks an attempt as *dead*, and its code keeps
+The crash test cannot kill the process, so it only marks an attempt as dead, and its code keeps
 running. If the next line calls a library that nobody observes, that call would have an effect that
 a real crash would have prevented. So a hook (``sys.setprofile``) raises ``Crash`` instead.
 

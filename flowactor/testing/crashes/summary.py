@@ -3,9 +3,8 @@
 Each test attaches a ``Result`` to its pytest report, and ``Summary`` collects the results from the
 reports. This also works under pytest-xdist, whose controller receives only the workers' reports.
 
-A finding is a problem that a crash has revealed. Known findings were saved earlier with
-``--crash-record``. The summary lists the new findings, the known findings that no longer occur, and
-everything that could not be checked.
+Known findings were saved earlier with ``--crash-record``. The summary lists the new findings, the
+known findings that no longer occur, and everything that could not be checked.
 """
 
 from collections import Counter

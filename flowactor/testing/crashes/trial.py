@@ -1,4 +1,4 @@
-"""A *trial* is one execution of a test, either without faults or with faults at chosen points.
+"""Executes a test once for the crash test, either without faults or with faults at chosen points.
 
 The first trial is *clean*. It collects every ``FaultPoint`` at which a fault could happen, such as
 "after the second effect of the first attempt of ``ship``". The plugin then repeats the test with a
@@ -9,17 +9,15 @@ the step.
 
 An **overlap** simulates an old attempt that is still running when its retry begins:
 
-1. Attempt 1 is about to write. ``before_write`` *holds* its thread.
+1. Attempt 1 is about to write. ``before_write`` blocks its thread.
 2. The engine is told that the attempt was lost, and starts attempt 2.
 3. When attempt 2 has finished, or after ``OVERLAP_SECONDS``, attempt 1 continues with its write.
 
-Each trial records the messages that were sent and the final contents of databases and files
-(*stores*), which ``verdicts`` compares with the clean trial.
+Each trial records the messages that were sent and the final contents of the stores, which
+``verdicts`` compares with the clean trial.
 
-An *effect* is a write to a store, or a message such as an email, a request or a call of a
-*stand-in* (a mock or a fake). In a *direct call*, the test calls a step or task without a node. A
-``attempt_key`` is an ``AttemptKey``. Effects, lines and outcomes arrive here as strings, and
-``EffectSite``, ``innermost_line`` and ``CallOutcome`` interpret them for ``verdicts``.
+Effects, lines and outcomes arrive here as strings, and ``EffectSite``, ``innermost_line`` and
+``CallOutcome`` interpret them for ``verdicts``.
 
 A change must preserve these rules (see ``tests/ext/crashes/test_crash_test.py``):
 
@@ -199,8 +197,7 @@ class Trial:
         real_code: the names of supposed stand-ins that have turned out to have effects inside.
         real_savepoints: the calls in which releasing an SQL savepoint does not count as a commit.
         store_notes: what observers remember about each store, by its identity.
-        answers_reads: a retry's reads get their earlier answers, even from a *live* stand-in, which
-            runs code instead of giving prepared answers.
+        answers_reads: a retry's reads get their earlier answers, even from a live stand-in.
     """
 
     def __init__(
@@ -346,9 +343,7 @@ class Trial:
         return evolve(failure, retryable=not is_last, retry_after_ns=0, retry_at_ns=0)
 
     async def _let_held_attempt_finish(self, attempt_key: AttemptKey) -> None:
-        """If the attempt at ``attempt_key`` has overtaken a held attempt, let the held one
-        finish.
-        """
+        """If this attempt has overtaken a held attempt, let the held one finish."""
         held: Any = self._held
         if (
             held is not None

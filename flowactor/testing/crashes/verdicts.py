@@ -1,22 +1,19 @@
 """Compares a trial that had a fault with the trials that had none, and words the report.
 
-A *trial* is one execution of a test. A ``Judge`` starts from the first trial, which had no fault:
+A ``Judge`` starts from the first trial, which had no fault:
 
 1. ``learn`` compares it with another trial without faults. Whatever differs between the two, such
    as a generated id, is left out of later comparisons.
 2. ``symptoms`` examines a trial with a crash. It compares how often each message was sent, what the
-   messages contained, the final tables and files (*stores*), and the outcome of the test.
+   messages contained, the final contents of the stores, and the outcome of the test.
 3. Each symptom is classified. If a step marks an order as notified and then sends an email, a crash
    in between makes the retry skip the email, which is a *loss*. In the opposite order, the retry
    sends a second email, which is a *repetition*.
 4. ``report`` describes the symptoms, and suggests fixes from ``advice``.
 
-**Terms.** An *effect* is a write to a store, or a *message*: an email, a request, or a call of a
-*stand-in* (a mock or a fake). ``what`` is an effect's description, and an ``EffectSite`` adds the
-user's line. An effect is *harmless* if it may be repeated, for example because the user has said
-so. In a *direct call*, the test calls a step or task itself, without a node. A ``State`` maps the
-name of each table or file to its rows. ``trial.error`` says why the test has failed, and
-``trial.stuck`` why the retry kept failing or never ended. Both are empty otherwise.
+``what`` is an effect's description, and an ``EffectSite`` adds the user's line. An effect is
+*harmless* if it may be repeated, for example because the user has said so. A ``State`` maps the
+name of each table or file to its rows.
 
 Suppose that a step usually has the effects A, B and C. It crashes after A, and its retry does only
 C. Then ``trial.struck`` maps the crash point to A, ``trial.prevented()`` is B and C, and
@@ -619,8 +616,8 @@ def _times(count: int) -> str:
 # -- findings -------------------------------------------------------------------------------------
 
 
-# A *finding* is a reported problem. Except for ``kind_of``, the public functions below require a
-# trial in which exactly one fault has struck.
+# Except for ``kind_of``, the public functions below require a trial in which exactly one fault has
+# struck.
 
 
 def _report_keys(trial: Trial, symptoms: list[Symptom]) -> set[object]:

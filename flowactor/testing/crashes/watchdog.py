@@ -11,9 +11,6 @@ repetition, and intervenes in two stages:
 
 To interrupt a blocked test, it sends a signal whose handler raises ``Crash``. That works only if
 the test runs in the main thread.
-
-A *dead* attempt has had its simulated crash, but its code may still be executing. ``trial.alive``
-has all attempts that are executing, including dead ones.
 """
 
 import asyncio

@@ -1,14 +1,11 @@
 """The ASGI application: checks the caller and the request, and lets an operation answer.
 
-An *operation* is one route of the API. ``Api._answer`` takes a request through these stages: find
+An ``Operation`` is one route of the API. ``Api._answer`` takes a request through these stages: find
 its operation, authorize the caller, read the parameters and the body, and call the operation.
 Errors become the JSON responses in ``problems``. The *document* is the OpenAPI description.
 
 Two kinds of token occur here. A login token identifies a caller. The token of a promise is the last
 part of ``PROMISE_PATH``, and lets a webhook resolve that promise without a login.
-
-``visitors.logins`` is None if there are no login tokens. ``account.types`` has the workflow types
-to which an account is limited, and is empty for an account without such a limit.
 """
 
 import logging

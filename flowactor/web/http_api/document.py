@@ -1,4 +1,4 @@
-"""The OpenAPI 3.1 document of a list of operations."""
+"""Describes the operations of the HTTP API in an OpenAPI 3.1 document."""
 
 import re
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,4 @@
-"""The stream of a run as server-sent events."""
+"""Sends the stream of a run to an HTTP client as server-sent events."""
 
 from functools import partial
 from http import HTTPStatus

@@ -9,6 +9,8 @@ page only shows the progress. The script adds keyboard shortcuts, and reloads th
 seconds to patch what has changed. It matches elements by name and ``id``, so rows and forms that
 come and go need an ``id``.
 
+``visit.asked`` and ``visit.number`` read URL parameters, and return "" or 0 for a missing one.
+
 Invariants:
 
 1. Templates escape all values. No page has an inline script or style.

@@ -1,8 +1,8 @@
-"""The keyed actors of one type, in the order of their keys.
+"""The page that lists the keyed actors of one type, in the order of their keys.
 
-``visit.asked`` reads a URL parameter. ``page(0)`` only counts the matches, as (type, status,
-number), and ``count_max=0`` skips the count. The status "" means any status. ``kinds.actors`` has
-the types whose code the nodes have, but stored actors may have other types.
+``page(0)`` only counts the matches, as (type, status, number), and ``count_max=0`` skips the count.
+The status "" means any status. ``kinds.actors`` has the types whose code the nodes have, but stored
+actors may have other types.
 """
 
 from collections import Counter

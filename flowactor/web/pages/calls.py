@@ -1,9 +1,8 @@
 """The pages that start a run, call a signal, an update or a query, and answer a promise.
 
-``visit.asked`` reads a URL parameter. ``open_form`` builds a form and submits it on a POST. It
-returns the form to show, or the response after a successful call. The dashboard asks a node for the
-handlers of a type. If no node can tell, ``unknown`` has the reason, and the user types the
-handler's name.
+``open_form`` builds a form and submits it on a POST. It returns the form to show, or the response
+after a successful call. The dashboard asks a node for the handlers of a type. If no node can tell,
+``unknown`` has the reason, and the user types the handler's name.
 """
 
 from collections.abc import Sequence

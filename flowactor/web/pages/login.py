@@ -1,4 +1,4 @@
-"""Logging in with a token, and out."""
+"""The pages for logging in with a token, and for logging out."""
 
 from http import HTTPStatus
 

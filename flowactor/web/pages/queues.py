@@ -1,4 +1,4 @@
-"""Queues with their depth and limits, and schedules with their next and past times."""
+"""The pages that show queues with their depth and limits, and schedules with their times."""
 
 from datetime import UTC, date, datetime
 from typing import Final

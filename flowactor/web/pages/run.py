@@ -1,8 +1,7 @@
 """The page of a run, and the actions on it.
 
-``visit.asked`` and ``visit.number`` read URL parameters, and return "" or 0 for a missing one. A
-retry creates a *fork*: a new run that reuses the results of this run. ``action.fits`` tells whether
-an action applies to a run, and ``page.ended`` is None while the run is open.
+``action.fits`` tells whether an action applies to a run, and ``page.ended`` is None while the run
+is open.
 """
 
 from collections.abc import Iterator

@@ -1,12 +1,9 @@
-"""The list of runs. Keyed actors have their own page.
+"""The page that lists and searches runs. Keyed actors have their own page.
 
 ``wanted`` is the filter in the URL, and ``kinds`` has the workflow and actor types that the visitor
 may see. A search returns a page of runs and the ``counts`` of all matches as (type, status,
 number), which are lower bounds unless ``is_exact``. ``page(0)`` only counts. ``FAILING`` is a
 filter, not a stored status, so it needs a search of its own.
-
-``wanted.q`` is the text in the search box. It has either search terms, such as
-``type=Order status=failed``, or the beginning of an id, such as ``order-1`` (``is_prefix``).
 """
 
 import re

@@ -1,4 +1,6 @@
-"""The line of user code that issued a command: ``module:function:line``. For diagnostics only."""
+"""Finds the line of user code that issued a command, as ``module:function:line``. For diagnostics
+only.
+"""
 
 import sys
 from functools import cache

@@ -53,6 +53,6 @@ def cause_of(message: Message, depth: int, repeat: object = 0) -> HandlerCause:
         return HandlerCause(("end", message.cause, message.workflow_id, repeat), depth)
     kind = "update" if isinstance(message, UpdateReceived) else "signal"
     if message.cause or isinstance(message, Reminder):
-        # After a restore, the same place in the sender's code may send other arguments.
+        # After a restore, the same call in the sender's code may send other arguments.
         return HandlerCause((kind, message.name, message.cause, repeat), depth, message.arguments)
     return HandlerCause((kind, message.name, message.id, repeat), depth)

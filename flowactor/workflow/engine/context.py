@@ -1,8 +1,8 @@
-"""The scheduler that is currently running. ``fa.sleep(1)`` in user code finds its run here.
+"""Lets the functions that workflow code calls find the scheduler of their run.
 
-It is set during one activation or query, and never across an ``await`` of the node's event loop.
-The interpreter is synchronous, so one slot serves all runs of a thread. Step bodies in other
-threads do not see it.
+The current scheduler is set during one activation or query, and never across an ``await`` of the
+node's event loop. The interpreter is synchronous, so one slot serves all runs of a thread. Step
+bodies in other threads do not see it.
 """
 
 import threading

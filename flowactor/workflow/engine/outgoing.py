@@ -1,22 +1,16 @@
 """Tracks the messages that a run has sent to other runs until they are answered.
 
-A message can get two responses. Its *answer* says whether it was accepted or rejected. Some
-messages also get a *reply* later, such as the result of a child workflow or of an update.
-
 At most ``MESSAGES_UNANSWERED_MAX`` messages of a run wait for an answer at once. Further senders
 block, and continue in order as the answers arrive.
 
-An *activation* delivers some events to the workflow code and records the commands that it issues. A
-*replay* executes the code again, and must get the same commands in the same activations. So the
-keys, the moments at which senders block, and the sizes in ``emit`` may change only for runs of a
-new *level*, which is the version of the rules that a run keeps from its start.
+A replay must get the same commands in the same activations. So the keys, the moments at which
+senders block, and the sizes in ``emit`` may change only at a new level.
 
 For example, a task awaits an update of another run. ``key`` names the message, and ``send`` issues
 a ``Send`` command and keeps a ``SentMessage``. The task waits in its ``waiting``, until the
 interpreter passes the answer and the reply to ``receive``.
 
-A *fork* is a new run that reuses the finished work of another run, its *origin*. Call ``claim``
-before ``send``, so that a fork does not deliver a finished message again.
+Call ``claim`` before ``send``, so that a fork does not deliver a finished message again.
 """
 
 from typing import TYPE_CHECKING, Any, Final, Self

@@ -1,4 +1,4 @@
-"""Read-only views of workflow objects, for queries and validators.
+"""Keeps queries and validators from changing the objects of a workflow.
 
 Their code only ever gets real copies, so it behaves as in plain Python. To keep the usual reads
 cheap, an expression such as ``len(self.orders)`` or ``self.by_id[key].total`` is evaluated on the
@@ -9,7 +9,7 @@ changes one through an attribute, the change is undone and reported.
 
 For example, when a query evaluates ``self.by_id[key].lines``:
 
-1. ``self`` is the *view*, an empty instance of a subclass that intercepts reads (``_view_class``).
+1. ``self`` is an empty instance of a subclass that intercepts reads (``_view_class``).
 2. ``_Copies.for_reader`` sees that a subscript comes next, and returns a ``_Lookup`` for the dict.
 3. The ``_Lookup`` finds the real item, and returns a placeholder with a copy of only its ``lines``.
 4. After the query, that copy is compared with its original to detect a change.

@@ -1,9 +1,8 @@
 """Replays a history, so that a standby can catch up or new code can be tested against old runs.
 
 A history has two kinds of rows that matter here. ``Arrived`` puts a numbered event into the run's
-inbox. ``Advance`` records an *activation*: the events that the code consumed, directly or by
-``InboxRef``, and the commands that it issued. A replay delivers the same events and compares the
-commands.
+inbox. ``Advance`` has the events that the code consumed, directly or by ``InboxRef``, and the
+commands that it issued. A replay delivers the same events and compares the commands.
 """
 
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,6 @@
 """Validates the updates of a run, runs their handlers and issues their answers.
 
-An *update* is a message whose caller waits for the handler's result. Its optional *validator* can
-refuse it by raising an error. The *owner* is the node that currently executes the run.
+An update's optional *validator* can refuse it by raising an error.
 
 The owner runs an update's validator before writing to the log, because a refused update should
 leave no trace. It runs it again right before the handler, because the run can change in between.

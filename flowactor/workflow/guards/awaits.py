@@ -26,9 +26,7 @@ also stay open in whichever task of the node happens to run the code. The schedu
 awaitables that reach it. The libraries reject everything else themselves, because the driver hides
 its event loop (``CallUserCode``), and this module translates their errors.
 
-A run keeps the *level* (the version of the rules) at which it started, and its history must replay
-unchanged. So the branches for older levels must stay, and a change that workflow code can observe
-needs a new level. That includes the wording of these errors.
+Even the wording of these errors may change only at a new level.
 
 The tests are ``test_forgotten_awaits.py``, ``test_every_await.py`` and ``test_foreign.py`` in
 ``tests/workflow/guards``.

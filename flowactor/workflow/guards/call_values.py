@@ -11,9 +11,8 @@ Each function is analyzed once. The results are stored by bytecode offset, so a 
 needs a lookup of its ``f_lasti``. In this module, a ``step`` is a bytecode instruction.
 
 These results decide whether a run fails, so a replay must get the same ones. That is why there are
-two similar analyses: ``_loss`` is the rule for runs that started below level 6 (the version of the
-rules that a run keeps), and ``_use`` and ``_drops`` are the rule for later runs. Steps that are not
-async also use ``_loss``.
+two similar analyses: ``_loss`` is the rule for runs that started below level 6, and ``_use`` and
+``_drops`` are the rule for later runs. Steps that are not async also use ``_loss``.
 
 ``tests/workflow/guards/test_every_await.py`` tests the checks that use these results.
 """

@@ -5,9 +5,9 @@ command, and records that number. Standbys and replays stop at the recorded numb
 recorded end.
 
 ``while not self.done: await fa.sleep(0)`` never really waits, and would keep one owner after
-another busy. A *turn* is a resumed task, or an await that returns immediately. The code is stopped
-without running ``except`` and ``finally``, and the failed run still answers queries. A loop without
-any ``await`` is interrupted by ``cluster.user_code.watchdog`` instead.
+another busy. Each resumed task counts as a turn, and so does an await that returns immediately. The
+code is stopped without running ``except`` and ``finally``, and the failed run still answers
+queries. A loop without any ``await`` is interrupted by ``cluster.user_code.watchdog`` instead.
 
 Level 1 had no such limit. Its histories replay with a limit that is 100 times higher. In a level 1
 group the owner parks the run instead of failing it, because older nodes would follow it into the

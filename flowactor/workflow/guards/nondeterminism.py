@@ -8,9 +8,6 @@ In tests and simulations (a ``strict`` interpreter) such a call raises an error:
 production the call may be harmless, for example in a log line, so each line is only reported once:
 see ``warn_of_calls``. The hook is slow, so production installs it only for the first activations of
 each workflow class.
-
-An *activation* is one batch of events that the workflow code handles. A *converter* is a user's
-function that the codec calls to store or restore a custom type.
 """
 
 import logging

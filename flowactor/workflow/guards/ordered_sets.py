@@ -1,12 +1,8 @@
-"""The functions that rewritten code calls (see ``set_order``).
+"""Iterates over sets in a fixed order, on behalf of the code that ``set_order`` has rewritten.
 
 Python's order of a set differs between processes, which would break replays. So workflow code is
 recompiled: ``for x in team`` becomes ``for x in ordered(team)``, ``f"{team}"`` uses
 ``shown(team)``, and ``team.pop()`` becomes ``pop_of(team)()``.
-
-A run keeps the *level* (the version of the rules) at which it started, and its history must replay
-unchanged. So the branches for older levels must stay, and a change that workflow code can observe
-needs a new level.
 
 These helpers affect only built-in sets in workflow code. They replace a set with a stand-in, such
 as a sorted iterator, which only ever goes to Python's own functions. Their parameter ``level`` is

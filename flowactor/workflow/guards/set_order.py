@@ -22,9 +22,8 @@ version. Recompiling all dependencies would parse much of Django or pandas at ev
 **Costs.** The first ``App`` parses the workflow files, and each loop makes one extra call, which a
 debugger steps into. For code that is not covered, an embedded node can only warn.
 
-**What a change must preserve.** A run keeps the *level* (the version of the rules) at which it
-started. Ordering more or fewer functions at an existing level would break the replay of its
-histories. The tests are in ``tests/workflow/guards/test_set_order.py``.
+**What a change must preserve.** Ordering more or fewer functions at an existing level would break
+the replay of its histories. The tests are in ``tests/workflow/guards/test_set_order.py``.
 """
 
 import ast
@@ -119,8 +118,8 @@ def _compile_again(function: types.FunctionType, level: int) -> bool:
     known_level = _ORDERED_FROM.get(function)
     if known_level is not None and known_level <= level:
         return known_level > 0
-    # Each helper has two global names, one for each level (the version of the rules that a run
-    # keeps). So renaming is enough to move a compiled function to the earlier level.
+    # Each helper has two global names, one for each level. So renaming is enough to move a compiled
+    # function to the earlier level.
     code = function.__code__ if known_level else _with_ordered_sets(function)
     if code is not None:
         function.__globals__.update(HELPERS)

@@ -16,9 +16,9 @@ A helper is also given the called function, because only at run time can it tell
 from a user's function of that name.
 
 A rewrite must not add or remove a function, a lambda or a closure variable, because ``set_order``
-pairs the old and new code objects. Ordering sets in a new place changes replays, so its helper must
-check a new *level* (the version of the rules that a run keeps). The suffix ``_6`` marks the helpers
-that act only from level 6 on.
+pairs the old and new code objects. Ordering sets in another kind of expression changes replays, so
+its helper must check a new level. The suffix ``_6`` marks the helpers that act only from level 6
+on.
 """
 
 import ast

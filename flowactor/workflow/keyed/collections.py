@@ -1,8 +1,6 @@
 """``Map`` and ``Log``: collections of an actor with a row for each entry.
 
-An actor's state is stored as *rows*: pairs of bytes, sorted by key, where an empty value means no
-row. A collection has a *head* with its length, and a row for each entry under the *packed* key,
-which is the key encoded as sortable bytes. Heads and packed keys are a stored format.
+Heads and packed keys are a stored format.
 
 For each message, ``CollectionRows.load`` makes a new ``Map`` from the head alone. ``self.stock["a"]
 += 1`` then reads one row into ``Map._used``. After the handler, ``store`` encodes everything in
@@ -14,13 +12,12 @@ class from the first of these sources that applies, and otherwise yields the pla
 1. ``_key_type``, the type that the attribute's annotation declares.
 2. ``_given``, the original objects of the keys that were added since loading.
 3. ``_type_of_shapes``, a type that is rebuilt from the head. An annotation inside ``__init__``
-   exists only in source code, which a node may lack. So the head of such a map lists the *shapes*
-   of its keys: a class name, or a list of shapes for a tuple.
+   exists only in source code, which a node may lack. So the head of such a map lists the shapes of
+   its keys.
 
-A message runs under the rules of the *level* (the cluster's feature version) at which it began,
-also in a replay. The three checks of the level are independent, and must stay: ``TYPED_MAP_KEYS``
-restores the classes of keys, ``DESCRIBED_VALUES`` adds ``_classes`` to the head, and
-``NAMED_VALUES`` adds ``_shapes``.
+The three checks of the level are independent, and must stay: ``TYPED_MAP_KEYS`` restores the
+classes of keys, ``DESCRIBED_VALUES`` adds ``_classes`` to the head, and ``NAMED_VALUES`` adds
+``_shapes``.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
@@ -272,7 +269,7 @@ def is_unused(collection: Map[Any, Any] | Log[Any]) -> bool:
 
 @frozen
 class CollectionRows:
-    """The rows of the collection in one attribute. Its *head* is ``{"entries": n}``, and for a
+    """The rows of the collection in one attribute. Its head is ``{"entries": n}``, and for a
     ``Log`` also has ``"first"``. If the type of the keys is not declared, the head also describes
     the enums and named tuples among them, under the names of these classes. If that type
     depends on source code, the head has the shapes of the keys (see ``key_types``).

@@ -1,7 +1,4 @@
-"""The decorator for actor classes.
-
-Replays compare error messages, so ``worded`` gives older runs the earlier form of a phrase.
-"""
+"""The decorator for actor classes."""
 
 import typing
 from collections.abc import Callable

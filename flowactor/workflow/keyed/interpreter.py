@@ -1,16 +1,14 @@
 """The interpreter of a keyed actor: it handles the messages of the inbox one after another.
 
-An *activation* consumes some events and returns commands, which are recorded together. It may
-handle many messages. A message that ends at once records its ``EndMessage`` without a
-``BeginMessage``. One that waits, for example for a step, records a ``BeginMessage`` and blocks the
-later messages. Only this unfinished message is ever replayed.
+An activation may handle many messages. A message that ends at once records its ``EndMessage``
+without a ``BeginMessage``. One that waits, for example for a step, records a ``BeginMessage`` and
+blocks the later messages. Only this unfinished message is ever replayed.
 
 Each message is interpreted like a short run, on a new object that is built from the stored rows. A
 failed handler therefore changes no state, and actors need no supervision strategies. Updates are
 validated in their turn, because the state is not known earlier. No second node runs an actor's
 code at the same time, so only the simulator checks it for determinism in that way.
 
-A *level* is a version of the rules, which rises when the cluster is upgraded.
 Since level 6, ``BeginMessage`` and ``EndMessage`` record the level at which the message began. Its
 code runs under the rules of that level, also in a replay. Messages that began earlier run under the
 rules of level 4.

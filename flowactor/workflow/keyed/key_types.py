@@ -5,8 +5,7 @@ a row. The declared type turns it back into an enum member, a named tuple, a ``b
 of another subclass.
 
 An annotation inside ``__init__`` exists only in the source code. So such a ``Map`` also records the
-*shapes* of its keys, which take the place of the annotation where the source is missing. A shape is
-the name of a class, an empty string for a plain type, or a list of shapes for a tuple.
+shapes of its keys, which take the place of the annotation where the source is missing.
 """
 
 import ast

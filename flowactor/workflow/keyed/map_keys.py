@@ -3,8 +3,6 @@
 Rows are stored in byte order, so a map can be iterated in key order without loading all of it. The
 first byte gives the type. Integers have a fixed width and are offset by ``_ZERO``, so that negative
 numbers sort first. Stored actors depend on this format.
-
-Replays compare error messages, so ``worded`` gives older runs the earlier form of a phrase.
 """
 
 from typing import Any, Final, get_origin

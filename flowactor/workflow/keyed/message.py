@@ -1,13 +1,13 @@
-"""One message or query of an actor. To the scheduler, a message is a short run of its own.
+"""Runs the handler of one message or query of a keyed actor. To the scheduler, a message is a short
+run of its own.
 
-An actor's state is stored as *rows* of bytes. ``_run`` builds a new object from them, calls the
-handler, and collects the changed rows. ``_last_command`` puts those changes into one ``EndMessage``
-command, or drops them if the handler has failed. So a message changes the state atomically.
+``_run`` builds a new object from the actor's rows, calls the handler, and collects the changed
+rows. ``_last_command`` puts those changes into one ``EndMessage`` command, or drops them if the
+handler has failed. So a message changes the state atomically.
 
-A message is a signal, an update, a reminder (an actor's timer), or the end of a child
-(``ReplyReceived``). ``rows.lost`` is set if this code cannot read the state. The message is then
-not consumed, and the actor is parked. From the base class come ``_scheduler``, which runs the
-tasks, and ``_root``, which starts the main task and keeps its error.
+A message is a signal, an update, a reminder, or the end of a child (``ReplyReceived``). From the
+base class come ``_scheduler``, which runs the tasks, and ``_root``, which starts the main task and
+keeps its error.
 """
 
 from collections.abc import Mapping

@@ -1,8 +1,7 @@
 """A cache of one actor's stored state, which is loaded in pages as the code needs it.
 
-The state consists of *rows*: pairs of a key and a value, both bytes, sorted by key. An empty value
-means that the row does not exist. A *page* has all rows in a range of keys. The cache remembers
-which ranges it has loaded, so it also knows which keys are absent without reading again.
+A *page* has all rows in a range of keys. The cache remembers which ranges it has loaded, so it also
+knows which keys are absent without reading again.
 
 The workflow thread receives the first 64 rows with the request, and waits for the engine to read
 any other page (``UserCode.in_engine``). Restarting the handler instead would take quadratic time.

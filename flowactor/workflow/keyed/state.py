@@ -3,8 +3,7 @@
 Every message and every query gets a new object. So it makes no difference whether the actor has
 been in memory, and a message that fails leaves nothing behind.
 
-*Rows* are the actor's stored keys and values. An ordinary attribute is a single row. A ``Map`` or a
-``Log`` has a *head* row with its bookkeeping, and a row for each *entry*. For each message:
+For each message:
 
 1. ``ActorObject`` calls the user's ``__init__``, and overwrites the attributes that have rows.
 2. The handler runs on ``ActorObject.instance``.

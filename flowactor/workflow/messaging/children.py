@@ -1,16 +1,11 @@
-"""Children: runs that another run starts, and that end with it unless it says otherwise.
+"""Lets workflow code start child runs, which end with their parent unless it says otherwise.
 
-A start is a message in the parent's outbox. Its *answer* says whether the child was created, and
-its *reply* brings the child's outcome. ``start_child`` waits for the answer, and ``execute_child``
-for the reply. The child's ids are derived from the message's key, so every replay gets the same
-ids.
+A start is a message in the parent's outbox. The answer says whether the child was created, and the
+reply brings its outcome. ``start_child`` waits for the answer, and ``execute_child`` for the reply.
+The child's ids are derived from the message's key, so every replay gets the same ids.
 
 Cancelling ``execute_child`` spares a child that is to be abandoned. Otherwise cancelling the parent
 would defeat that policy.
-
-A run keeps the *level* (the version of the rules) at which it started, and its history must replay
-unchanged. So the branches for older levels must stay, and a change that workflow code can observe
-needs a new level.
 """
 
 from collections.abc import Callable

@@ -3,9 +3,6 @@
 ``execute_child``, ``update`` and ``result`` wait for the final reply, and hear about the delivery
 only if it is refused, which saves an activation. The interpreter limits the number of unanswered
 messages, because the wait must be the same in every replay.
-
-The *answer* says whether the target has accepted the message. The *reply* comes later, and has the
-outcome, such as the result of a child or of an update.
 """
 
 from collections.abc import Callable

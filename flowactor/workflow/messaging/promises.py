@@ -1,6 +1,6 @@
-"""Promises: values that the outside world gives to a run.
+"""Lets workflow code wait for a value from the outside world, through a promise.
 
-A promise's *key* is part of its token and of the history. A replay must derive the same key, so
+A promise's key is part of its token and of the history. A replay must derive the same key, so
 neither formula in ``promise`` may change. The level at which the run started selects the formula.
 """
 

@@ -1,4 +1,4 @@
-"""Streams: values from a run to any number of readers."""
+"""Lets a run and its steps send a stream of values to any number of readers."""
 
 from typing import Any, Final, Generic, TypeVar, overload
 

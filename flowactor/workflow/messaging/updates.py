@@ -1,4 +1,4 @@
-"""Updates: methods that change a run and answer their caller."""
+"""Declares update handlers: methods that change a run and answer their caller."""
 
 import inspect
 from collections.abc import Callable, Iterable

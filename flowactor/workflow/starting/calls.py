@@ -1,9 +1,7 @@
-"""``Call``: a start that is described, not made. And the options that every start takes.
+"""Describes a start that is made later (``Call``), and the options that every start takes.
 
-A ``Call`` has a ``filing`` (search attributes and retention) and a ``place`` (queue, key and
-priority). Its encoded arguments may be wrapped in the caller's ``fa.context``, and may have a
-*description* of their classes, with which newer code can read them after those classes have
-changed. A described value consists of ``HEAD``, the value and the description.
+A call's encoded arguments may be wrapped in the caller's ``fa.context``, and may have a
+description. A described value consists of ``HEAD``, the value and the description.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -82,7 +80,7 @@ class Call:
     result_type: Any
     # A ``version`` of 0 means the newest version, and a ``timeout_ns`` of 0 means no timeout.
     version: int = 0
-    filing: Filing | None = None
+    filing: Filing | None = None  # its search attributes and retention
     timeout_ns: int = 0
     place: QueuePlace | None = None
     # If it is set, repeating the start with the same id gives the same run id, even after a

@@ -1,7 +1,4 @@
-"""Checks of the values that describe queues and schedules.
-
-Replays compare error messages, so ``worded`` gives older runs the earlier form of a phrase.
-"""
+"""Validates the arguments with which users declare queues and schedules."""
 
 import datetime as dt
 import re

@@ -1,4 +1,4 @@
-"""The times of a cron expression in a time zone, for schedules and for the timers of flows.
+"""Computes the times of a cron expression in a time zone, for schedules and the timers of flows.
 
 ``cronsim`` finds the matching wall-clock times. This module converts them to UTC, so the rule for
 daylight saving time is the same for five and six fields, and for clock changes of any size.

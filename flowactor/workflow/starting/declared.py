@@ -1,7 +1,7 @@
 """Turns the queues and schedules of an app into what its nodes declare.
 
 Built-in actors manage each queue and schedule. A ``Declaration`` has the encoded arguments of their
-signal ``declare``. The app's *release* number decides between conflicting declarations.
+signal ``declare``. The app's release number decides between conflicting declarations.
 """
 
 from collections.abc import Iterable, Iterator

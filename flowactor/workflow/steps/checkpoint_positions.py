@@ -1,17 +1,17 @@
 """Finds out which recorded calls a step skips when it resumes from a heartbeat.
 
-A *checkpoint* is the recorded result of a call inside a step. It is found by the name of the call
-and its number among the calls of that name. Suppose that a step calls ``fetch(page)`` in a loop,
-sends a heartbeat after each page, and crashes after pages 0 to 2. The next attempt reads the
-heartbeat and begins with ``fetch(3)``. That is its first call, but it must get number 3, or it
-would receive the result for page 0. ``resumed_index`` chooses that number.
+A checkpoint is found by the name of its call and its number among the calls of that name. Suppose
+that a step calls ``fetch(page)`` in a loop, sends a heartbeat after each page, and crashes after
+pages 0 to 2. The next attempt reads the heartbeat and begins with ``fetch(3)``. That is its first
+call, but it must get number 3, or it would receive the result for page 0. ``resumed_index`` chooses
+that number.
 
 From level ``CHECKPOINT_POSITIONS`` on, the heartbeats of a step with checkpoints say how many calls
 of each name had returned, and each checkpoint notes the heartbeat before it and a digest of its
 arguments. The counts say where a resumed loop continues. The digests reveal a body that repeats
 calls although it has read its heartbeat, such as the setup before its loop.
 
-This data is the *note* of a heartbeat or checkpoint. Notes are inside the payloads, so they are
+This data is in the notes of heartbeats and checkpoints. Notes are inside the payloads, so they are
 recorded and encrypted together with them. Nodes convert them for older workers.
 
 **What a change must preserve.** A wrong number gives a call another call's result. The tests are in

@@ -1,4 +1,5 @@
-"""Checkpoints: ``fa.compute`` in the body of a step. Later attempts reuse the recorded results.
+"""Records the results of ``fa.compute`` in the body of a step. Later attempts reuse the recorded
+results.
 
 A call's key consists of its name, the number of earlier calls with that name, and the key of the
 enclosing call: ``plan``, ``plan#1``, ``plan#1/search``. Each task of a LangGraph graph counts
@@ -6,9 +7,9 @@ like an enclosing call (``graph_tasks``).
 
 **Resuming.** A step fetches pages 0 to 2, sends a heartbeat after each, and crashes. The next
 attempt reads the heartbeat and begins at page 3, so its first call must get the key ``fetch#3``.
-For that, a heartbeat carries a *position*: its own number (the *beat*) and the counts by name. A
-checkpoint carries its *origin*: the beat before it, and digests of its arguments. Both are *notes*
-attached to the payload. Keys are stored, so their format must not change.
+For that, a heartbeat's note has a *resume position*: its own number (``beat``) and the counts by
+name. A checkpoint's note has the number of the heartbeat before it, and digests of its arguments.
+Keys are stored, so their format must not change.
 
 There are two digests. One covers the simple arguments, and helps a resumed attempt to number its
 calls (``checkpoint_positions``). The other covers the call's data more fully (``call_data``). A

@@ -1,8 +1,8 @@
 """Keeps the engine from freeing the objects that the function of a ``compute`` has captured.
 
-The engine is the node's event loop. It must run no user code, not even a ``__del__``, which could
-block it. But it passes that function from the workflow's thread to a step's thread, and may hold
-the last reference if the run ends meanwhile. So it only gets a handle:
+The engine must run no user code, not even a ``__del__``, which could block it. But it passes that
+function from the workflow's thread to a step's thread, and may hold the last reference if the run
+ends meanwhile. So it only gets a handle:
 
 1. Any thread drops the last reference to the handle, which puts its function on a list.
 2. The workflow's thread empties that list when it creates the next handle.

@@ -1,4 +1,4 @@
-"""Heartbeats: a long step says that it is alive, and how far it is."""
+"""Lets a long step report that it is alive, and how far it has got."""
 
 from typing import TypeVar
 

@@ -1,4 +1,4 @@
-"""The resources that the steps of a node share: connection pools, clients, models.
+"""Opens the resources that the steps of a node share: connection pools, clients, models.
 
 The lifespan is entered in the loop of the async steps, because connection pools belong to one loop.
 Each additional Trio loop opens its own resources, and plain functions use the first loop's.

@@ -1,7 +1,6 @@
 """The checkers' own record of what a power cut would leave of a node's log.
 
-The *hard state* is Raft's term, vote and commit index. ``Restored`` is what a starting replica has
-read from its disk. The numbered invariants are listed in ``docs/internals/packages/simulation.md``.
+``Restored`` is what a starting replica has read from its disk.
 """
 
 from attrs import Factory, define

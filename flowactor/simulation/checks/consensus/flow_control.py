@@ -1,10 +1,7 @@
-"""The flow-control checker: how much a leader may send before it is acknowledged.
+"""Checks that a leader does not send too much before it is acknowledged.
 
 Counts independently, from each core's events and messages, what the rule
 *inflight_bounded_in_bytes* limits. A violation has no visible effect until memory is full.
-
-A *core* is one node's Raft state machine, and its *window* is the limit on unacknowledged appends
-to one peer.
 """
 
 from collections import deque

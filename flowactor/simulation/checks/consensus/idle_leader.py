@@ -1,4 +1,4 @@
-"""The idle-leader checker: a leader with nothing in progress has no overdue work (I26, I36).
+"""Checks that a leader with nothing in progress has no overdue work (I26, I36).
 
 Work that a leader forgets is usually done by accident later: the next entry has a time stamp that
 fires all timers, the next commit checks for silent nodes. So this checker looks at every tick of a

@@ -1,15 +1,12 @@
-"""The leadership checker: who may keep leading, who may disturb a leader, and whose silence counts.
+"""Checks who may keep leading, who may disturb a leader, and whose silence counts.
 
-A *core* is one node's Raft state machine. In each *step*, it takes events (messages, clock ticks,
-finished writes) and returns effects (messages and a write). ``stepped`` first updates the node's
-``_NodeView`` from the events, and then checks the effects against that view. For example, if no
-majority has answered a leader for ``ELECTION_TICKS_MAX`` ticks and it still leads, the check fails.
+``stepped`` first updates the node's ``_NodeView`` from the events, and then checks the effects
+against that view. For example, if no majority has answered a leader for ``ELECTION_TICKS_MAX``
+ticks and it still leads, the check fails.
 
-A *pre-vote* asks whether a node would win an election, without changing any term. A node *owns* the
-runs that it executes, and the leader may reassign them after ``LEASE_TICKS`` of silence. The
-numbered invariants are listed in ``docs/internals/packages/simulation.md``.
+The leader may reassign a node's runs after ``LEASE_TICKS`` of silence.
 
-It counts ticks and messages independently of the cores. It checks the rules
+The checker counts ticks and messages independently of the cores. It checks the rules
 *check_quorum_steps_down*, *stalled_disk_loses_leadership*, *disruptive_server_ignored*,
 *prevote_carries_term* and *leader_waits_a_lease_before_reassigning*. Violations rarely corrupt
 anything, but they keep a cluster from making progress (I38, I40).

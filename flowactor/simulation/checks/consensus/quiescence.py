@@ -1,8 +1,7 @@
 """Checks that a quiet Raft group wakes up in bounded time (I16).
 
-A group with nothing to do goes *quiet*: its replicas stop ticking and sending heartbeats. They
-must wake up when a process that they rely on fails. For example, a quiet follower must wake up
-after its leader's crash, or there would be no election.
+Quiet replicas must wake up when a process that they rely on fails. For example, a quiet follower
+must wake up after its leader's crash, or there would be no election.
 
 Quiet replicas take no steps, so the other checkers do not see them. While any replica is quiet,
 this checker polls the processes that it relies on, and its timers (I26).

@@ -1,20 +1,15 @@
-"""The consensus checker: observes every step of every Raft core, for all nodes of a group together.
+"""Checks the safety of Raft (I1 to I14), by observing every step of every core in a group.
 
-A *core* is one node's Raft state machine. In each *step*, it takes events and returns effects. From
-these, the checker keeps two records for each node. The ``_View`` mirrors the memory of its process,
-and the ``SyncedLog`` in ``disks`` has what would survive a power cut. For example, a write extends
+The checker keeps two records for each node. The ``_View`` mirrors the memory of its process, and
+the ``SyncedLog`` in ``disks`` has what would survive a power cut. For example, a write extends
 ``view.log`` at once, waits in ``view.writing`` as (write, tick), and reaches ``disks`` with
 ``WritePersisted``. A follower that acknowledges it before then violates I10.
 
-Log indexes begin at 1, so entry ``i`` is ``view.log[i - 1]``. ``view.emitted`` is the last index
-handed over to be applied, and ``view.counted`` is the configuration whose majority counts in this
-step. ``view.may_lead`` is true if the node votes in any configuration that may be in force.
-``Members.at`` and ``Members.latest`` give (index, configuration). *Marks* count the rare states
-that a simulation has reached.
+Log indexes begin at 1, so entry ``i`` is ``view.log[i - 1]``. ``Members.at`` and ``Members.latest``
+give (index, configuration).
 
-I1 to I14 refer to the list of invariants in ``docs/internals/packages/simulation.md``. Leaders,
-committed entries and logs are this checker's own records; no node ever reads them. The cost of a
-check is proportional to what the step changed.
+Leaders, committed entries and logs are this checker's own records; no node ever reads them. The
+cost of a check is proportional to what the step changed.
 """
 
 from collections import deque
@@ -82,7 +77,8 @@ class ConsensusChecker:
     Args:
         voters: the founders, if known; otherwise the first founder that starts defines them.
         coverage: counts rare states.
-        write_ticks_max: how long a leader may wait for its disk; decides between two marks.
+        write_ticks_max: how long a leader may wait for its disk; decides between two coverage
+            counters.
 
     Attributes:
         committed: all committed entries, from index 1.
@@ -640,8 +636,8 @@ class ConsensusChecker:
                 raise CheckFailed("I8", f"leader {node} counts entry {index} on {peer}: missing")
 
     def _look_for_figure_8(self, view: _View, events: Sequence[RaftEvent]) -> None:
-        """Set a mark when a quorum holds an entry of an older term, which must not be committed by
-        counting. Figure 8 of the Raft paper shows this situation.
+        """Count the cases in which a quorum holds an entry of an older term, which must not be
+        committed by counting. Figure 8 of the Raft paper shows this situation.
         """
         for event in events:
             if type(event) is Receive and isinstance(event.message, AppendReply):

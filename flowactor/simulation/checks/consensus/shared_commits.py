@@ -1,9 +1,8 @@
-"""The shared-commit checker: a follower with waiting clients learns of commits as soon as possible.
+"""Checks that a follower with waiting clients learns of commits as soon as possible.
 
-The *driver*, the code around a node's Raft core, asks the leader to share its commit index with
-followers on which somebody waits. A follower commits only entries that an append covers, so the
-leader may first have to wait for an acknowledgement. If it forgets the request meanwhile, every
-answer takes until the next heartbeat.
+The driver asks the leader to share its commit index with followers on which somebody waits. A
+follower commits only entries that an append covers, so the leader may first have to wait for an
+acknowledgement. If it forgets the request meanwhile, every answer takes until the next heartbeat.
 
 For example, the leader is asked to share commit index 7 with a follower whose log ends at 6.
 The checker records that 7 is *owed*. Once the follower has acknowledged entry 7, the leader

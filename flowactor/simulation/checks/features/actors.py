@@ -4,9 +4,8 @@ An actor's state is a set of key-value rows. The checker keeps its own copy in a
 and applies the writes of each ``EndMessage`` command to it. ``check_state`` compares that copy
 with the rows that a node has stored.
 
-An *activation* runs the actor's code on new events until it waits again. Actors have no standby
-replicas that would notice nondeterministic code. So ``check_activation`` repeats each
-activation in a new interpreter, starting from the checker's copy, and expects the same
+Actors have no standby replicas that would notice nondeterministic code. So ``check_activation``
+repeats each activation in a new interpreter, starting from the checker's copy, and expects the same
 commands.
 """
 
@@ -100,8 +99,8 @@ def state_rows(state: dict[bytes, bytes]) -> StateRows:
 def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], bool]) -> None:
     """I70: messages are handled one at a time and in order, each from the state that the one before
     left. Handling one again gives the same answer and the same changes. ``keeps`` tells whether
-    the failed message with a given number is stored for redelivery, which older versions of the
-    group's rules (*levels*) do not do. This also applies the activation to ``book``.
+    the failed message with a given number is stored for redelivery, which older levels do not do.
+    This also applies the activation to ``book``.
     """
     advance = fact.advance
     pairs = zip(advance.consumed, fact.events, strict=True)

@@ -8,9 +8,8 @@ does not count as having arrived.
 I61: a promise is settled at most once. At most one client is told that its answer was the first,
 and the run got the value of that client.
 
-``keys.opened`` decrypts and decompresses the values in a record. The last column of a stored row is
-its encoded record. ``machine.updates.find`` returns an update's answer, a pending update, or None
-if the id is unknown.
+``keys.opened`` decrypts and decompresses the values in a record. ``machine.updates.find`` returns
+an update's answer, a pending update, or None if the id is unknown.
 """
 
 from collections import Counter

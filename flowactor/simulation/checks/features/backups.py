@@ -1,8 +1,7 @@
 """Checks that a backup is a state that a power failure of all machines could have left.
 
-A backup contains each group's log up to some index. Together, these indexes are its *cut*. The
-cut must not include an effect without its cause, such as a message that was handled in one
-group but not yet sent in the other.
+A backup's cut must not include an effect without its cause, such as a message that was handled in
+one group but not yet sent in the other.
 
 ``History`` records what each log entry did to messages, runs and hash slots. To check a backup,
 it replays the entries up to the cut, in their original order, into fresh checkers (a

@@ -1,7 +1,6 @@
 """Checks that new runs go to idle nodes (the rule *work_follows_capacity*).
 
-A run is *busy* if it has an owner, is not held, and has unread events or a running step. The
-checker counts busy runs itself, so that it also notices mistakes in the state machine's counts.
+The checker counts busy runs itself, so that it also notices mistakes in the state machine's counts.
 """
 
 from collections import Counter
@@ -39,7 +38,7 @@ def check_balance(entry: Entry, outcome: Applied, machine: Machine) -> None:
     Only entries that do nothing but start runs for clients are checked. Other entries may
     change the load, so the state afterwards would not show the load at the time of the choice.
     """
-    # Older versions of the replicated rules (*levels*) do not promise this.
+    # Older levels do not promise this.
     if machine.level < BALANCED_OWNERS:
         return
     opened = {each.run_id for each in outcome.notices if isinstance(each, notices.RunOpened)}

@@ -1,7 +1,6 @@
 """Checks that values which are stored as differences remain readable (invariant I82).
 
-To save space, a history may store a value as a *delta*: its difference from an earlier value,
-the *base*. This is safe only under two conditions:
+To save space, a history may store a value as a delta. This is safe only under two conditions:
 
 - No visible history row refers to a row that is deleted or obsolete.
 

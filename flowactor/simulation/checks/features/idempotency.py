@@ -1,4 +1,4 @@
-"""The checker of idempotency keys (I62).
+"""Checks that requests with the same idempotency key take effect only once (I62).
 
 All acknowledged requests with the same key and id had the same arguments, and all such starts got
 the same run. Only one such cancellation had an effect.

@@ -5,12 +5,6 @@
 - I51: no child is left, or ended, against its policy.
 - I52: in an idle cluster every message was handled, and no run waits for an answer or for the
   outcome of a run that has ended.
-
-A *lane* is the ordered channel from one run to one target. An *answer* says whether the target
-accepted a message, and a *reply* carries a result. For example, when a run starts a child, the
-answer says whether the child started, and the reply is the child's outcome.
-
-``send.wanted`` says which answers reach the sender's code: none, only a refusal, or any.
 """
 
 from collections import defaultdict, deque

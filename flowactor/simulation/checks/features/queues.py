@@ -3,9 +3,8 @@
 ``check_queues`` runs when the cluster is idle. Each queue's counts must equal the number of
 runs and steps that really wait in it or hold one of its slots.
 
-``check_idle_slots`` checks the runs that a log entry has changed. A *parked* run is one that
-cannot continue until a problem is fixed. A *job* is a run that consists of a single step, and a
-*task* is a job that returns its slot during each backoff. These must not hold a slot:
+``check_idle_slots`` checks the runs that a log entry has changed. A background task is a job that
+returns its slot during each backoff. The following must not hold a slot:
 
 - a step of a parked run, or of a paused run that has moved to a new owner;
 
@@ -13,10 +12,7 @@ cannot continue until a problem is fixed. A *job* is a run that consists of a si
 
 - a task whose retry is not due yet.
 
-A run's *hold* lists why it may not execute. ``hold.queue`` is set until its queue admits it, and
-``is_in_line`` means that nothing else holds it. ``is_aside`` means that it has returned its slot
-and wants no new one yet. A step is queued if its command has a ``place``. Each rule applies only
-from the *level* (the version of the replicated rules) that introduced it.
+Each rule applies only from the level that introduced it.
 """
 
 from collections import Counter

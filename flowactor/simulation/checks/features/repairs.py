@@ -1,8 +1,5 @@
 """Checks pauses, delayed starts and forks, across all groups.
 
-A run is *held* while it may not execute, for example because it is paused or delayed. A *fork*
-is a new run that starts with part of the history of another run, its *origin*.
-
 - I90: a held run has no activation, and begins no attempt of a step.
 
 - I91: the results that a fork copies equal those of its origin, and their steps do not run

@@ -3,9 +3,6 @@
 The indexes must agree with each run's attributes and retention, and a deleted run must leave no
 rows behind. A run must be indexed under the queue in its history, and its saved first input must be
 the input that it was started with.
-
-``machine.find("", run_id)`` looks a run up by its run id alone. The last column of a row is its
-encoded record.
 """
 
 from collections.abc import Collection
@@ -34,7 +31,7 @@ def check_retention(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
 
 
 def _check_indexes(group: ExecutionGroup) -> None:
-    """Compare the indexes with each run's *filing*, which has its attributes and retention."""
+    """Compare the indexes with each run's filing."""
     rows = group.state
     machine = group.machine
     for run_id, _, data in rows.scan("filings"):

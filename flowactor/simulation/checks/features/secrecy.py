@@ -6,7 +6,7 @@ field that the engine has forgotten to encrypt.
 
 It also searches the contents of zlib streams. It sees each log entry when it is appended, each row
 at core depth, each write to a file at node depth, and each backup. With ``Sealing(encrypt=False)``
-it only counts the markers, which shows that the workload reaches all those places.
+it only counts the markers, which shows that the workload reaches all those media.
 """
 
 import re

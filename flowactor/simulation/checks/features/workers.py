@@ -1,13 +1,10 @@
 """The checker of workers: their slots, results and leases, and the wait for them (I100 to I103).
 
-A worker is a separate process that executes steps for the nodes. Each execution, called a
-*body*, occupies some of the worker's concurrency slots. A node *claims* a body for as long as
-it waits for the result. An unclaimed body may keep running for one *lease* period, so that the
-run's next owner can *adopt* it instead of starting the step again.
+A node claims a body for as long as it waits for the result. An unclaimed body may keep running
+for one lease period, so that the run's next owner can adopt it instead of starting the step
+again.
 
-A body's ``outcome`` is None while it runs, and bytes if it has succeeded. It can have an outcome
-and still occupy slots, because a cancelled thread keeps running. ``taken.is_returned`` tells when
-the slots are free. ``Begin`` is the node's message that assigns an attempt.
+``Begin`` is the node's message that assigns an attempt.
 """
 
 from collections.abc import Mapping

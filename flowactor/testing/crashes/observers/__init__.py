@@ -1,7 +1,10 @@
-"""One observer for each library or protocol. Each has a function ``install``.
+"""Lets ``pytest --crash-test`` see the effects of a step, and crash the step after each of them.
 
-An *observer* patches a library so that ``pytest --crash-test`` sees the side effects of a step, and
-can crash the step after each of them.
+There is one observer for each library or protocol, and each has a function ``install``.
+
+An observer gets the step's ``ObservedAttempt`` from ``current_attempt``, and reports each
+``Effect`` to it. ``attempt.die()`` crashes the attempt without raising, and ``attempt.check()``
+then raises ``Crash``. Code inside ``covered()`` is hidden from all observers.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""aiosqlite calls ``sqlite3`` in the connection's own thread, which has to know the attempt."""
+"""Lets the crash test follow an attempt into the thread in which aiosqlite calls ``sqlite3``."""
 
 from collections.abc import Callable
 from contextvars import copy_context

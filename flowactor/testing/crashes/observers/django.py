@@ -8,10 +8,6 @@
 
 ``install`` puts the context managers below around Django's methods. Each gets the current attempt
 and then the method's arguments, and the method runs at its ``yield``.
-
-``attempt.may_repeat`` means that a fault is aimed at the attempt, so only then is cleanup needed.
-``attempt.die()`` marks it as crashed without raising, and ``attempt.check()`` then raises
-``Crash``. The functions in ``after_death`` run, last one first, when a crashed body has ended.
 """
 
 import inspect

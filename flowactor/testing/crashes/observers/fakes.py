@@ -14,7 +14,7 @@ could see its calls but not answer them. Fakes are looked for at two times:
 ``begin`` returns None if the call is not observed, and otherwise ``(call, recording)``.
 ``call.make(recording, function)`` records the effect, and calls ``function`` unless the earlier
 answer is replayed (``call.is_answered``). ``call.earlier`` is the same call in the crashed attempt,
-or None. A fake must never be wrapped twice, so wrappers have the mark ``flowactor_stand_in``.
+or None. A fake must never be wrapped twice, so wrappers have the attribute ``flowactor_stand_in``.
 """
 
 import functools
@@ -35,7 +35,7 @@ from flowactor.workflow.definition import DEFINITION
 _PROTOCOLS: Final = ("__call__", "__enter__", "__exit__", "__aenter__", "__aexit__")
 """Other special methods are left alone, because ``repr`` and ``==`` use them."""
 _NOT_FAKES: Final = (DEFINITION, "_meta", "__table__", "model_fields", "acks_late", "subTest")
-"""The marks of workflows, models, Celery tasks and test cases."""
+"""The attributes that identify workflows, models, Celery tasks and test cases."""
 # ``find_fakes`` does not search instances of the classes of these modules, except for small dicts.
 _OPAQUE: Final = ("builtins", "flowactor.", "unittest.", "mock.", "logging", "functools", "typing")
 _SEARCH_DEPTH: Final = 3

@@ -5,12 +5,11 @@ has been written. Single writes raise no audit event, so the second point is rea
 attempt's next effect or at its end. When an attempt dies, its open files are redirected to the null
 device, so that their buffers are lost as in a real crash.
 
-For comparing executions of a test (*trials*), a file is treated like a database *table* with one
-row for each line. ``report-17.csv`` becomes the table ``the file report-*.csv``.
+For comparing trials, a file is treated like a database table with one row for each line.
+``report-17.csv`` becomes the table ``the file report-*.csv``.
 
 ``attempt.happens(effect)`` reports a crash point. It raises ``Crash`` only if the attempt was
-already dead, so the operation at the crash point still takes place. The attempt calls the functions
-in ``on_death`` at the crash, and those in ``after_death`` when the crashed body has ended.
+already dead, so the operation at the crash point still takes place.
 
 A change must preserve these rules (the cases are in ``tests/ext/crashes/apps/files.py``):
 

@@ -1,7 +1,6 @@
-"""Code that the observers of HTTP clients share.
+"""Decides which HTTP requests are effects, for the observers of all HTTP clients.
 
-A *message* is an effect that must happen as often with a crash as without one. Messages with the
-same *key* count once.
+Messages with the same ``key`` count once.
 
 Each request that writes is a message. PUT and DELETE are idempotent by definition, so their path
 is their key. A server is trusted to honor an idempotency key. Some POST requests only read: GraphQL

@@ -1,4 +1,6 @@
-"""Subprocesses. Starting one is a crash point, but what it does is invisible."""
+"""Lets the crash test observe subprocesses. Starting one is a crash point, but what it does is
+invisible.
+"""
 
 import os
 import sys

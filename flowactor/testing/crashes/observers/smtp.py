@@ -1,4 +1,4 @@
-"""Email through ``smtplib`` and aiosmtplib."""
+"""Lets the crash test observe the emails that are sent through ``smtplib`` and aiosmtplib."""
 
 import email
 import email.policy

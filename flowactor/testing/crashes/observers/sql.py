@@ -1,11 +1,8 @@
 """Follows the transactions of a connection, for the observers of all SQL drivers.
 
-The crash test crashes a step after each *effect*. For a database, that is a commit of writes, or a
-write outside a transaction. A driver's observer runs each statement inside ``statements``, which
-classifies it by its text. When the attempt dies, its uncommitted work is rolled back.
-
-A crashed (*dead*) attempt keeps running until it is stopped, for example by ``attempt.check()``,
-which raises ``Crash``. Code inside ``covered()`` is hidden from all observers.
+For a database, an effect is a commit of writes, or a write outside a transaction. A driver's
+observer runs each statement inside ``statements``, which classifies it by its text. When the
+attempt dies, its uncommitted work is rolled back.
 
 Many tests wrap everything in a transaction that they roll back at the end, so the step never really
 commits. Such a transaction is *inherited*. In Django's ``TestCase``, for example:

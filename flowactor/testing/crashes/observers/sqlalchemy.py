@@ -7,10 +7,7 @@ SQLAlchemy closes a connection after a ``BaseException``, which would lose a dat
 a session may roll back the whole transaction of the test. Neither is needed, because the driver's
 observer rolls back what the step did.
 
-A session's transaction with a ``parent`` is a nested one, and is left alone. An attempt ``is_dead``
-once it has crashed, and ``attempt.check()`` then raises ``Crash``. ``may_repeat`` means that a
-crash is aimed at it. Its lists ``before_body`` and ``before_retry`` take async functions, and
-``after_death`` takes synchronous ones.
+A session's transaction with a ``parent`` is a nested one, and is left alone.
 """
 
 import sys

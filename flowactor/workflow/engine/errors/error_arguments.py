@@ -1,4 +1,4 @@
-"""Exceptions as arguments of steps: ``async def bill_by_mail(order: Order, error: Exception)``.
+"""Lets steps take exceptions as arguments, as in ``bill_by_mail(order: Order, error: Exception)``.
 
 An exception is encoded like the failure of a step, without its traceback.
 """

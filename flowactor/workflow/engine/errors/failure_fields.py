@@ -1,7 +1,7 @@
 """Reduces the fields of an exception to what can be stored.
 
 An exception may refer to anything, such as a socket or a huge response, but its failure must still
-be recorded. So a part that cannot be encoded is replaced with a *description* such as
+be recorded. So a part that cannot be encoded is replaced with a placeholder such as
 ``"<Connection>"``, and a part that is too large with one such as ``"<str of 90000 bytes>"``.
 
 ``fitting`` is the current algorithm. ``fitting_or_none``, with ``_cut`` and ``_storable``, remains

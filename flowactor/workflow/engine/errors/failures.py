@@ -18,21 +18,11 @@ also have ``args``, the members of a group, and a dict ``__restore__`` with thes
 - ``shown``: how such values appeared in the message, so that the rebuilt error prints the same.
 - ``http``, ``validation``: HTTP requests and responses, and the entries of a Pydantic error.
 - ``built-in``: attributes that a built-in constructor sets, such as ``errno``.
-- ``nested``: fields that contain exceptions, each replaced by a *marker*: [type, message, details].
-
-A run keeps the *level* (the version of the rules) at which it started, and its history must replay
-unchanged. So the branches for older levels must stay, and a change that workflow code can observe
-needs a new level.
+- ``nested``: fields that contain exceptions, each replaced by a marker: [type, message, details].
 
 Levels are tested in three ways. The encoder's ``level`` is given by its caller. ``level_in_effect``
 replaces it with the run's level inside workflow code. The decoder uses ``has_level``, which tests
 the run's level, and is always true outside workflow code.
-
-``CALL.source`` is set while a node decodes a failure from an untrusted caller. ``payload_guard``
-must then approve any code of the class before it runs.
-
-``CALL.is_request`` is set while a client encodes a request. ``note_sent`` then remembers that this
-process has itself sent the class.
 
 The tests are in ``tests/workflow/engine``: ``test_error_fields.py``, ``test_library_errors.py``,
 ``test_nested_errors.py`` and ``test_wrapped_errors.py``.

@@ -4,8 +4,7 @@ Django's ``ValidationError``, for example, has lists of further errors, and one 
 contains the error itself. Such a field is stored twice. The ordinary form has descriptions in place
 of these parts, for older runs and clients. The second form has a marker for each exception.
 
-A *description* is a placeholder string such as ``"<ValueError>"`` (see ``failure_fields``). A
-*marker* is a dict ``{"__error__": encoded}``, from which the exception can be rebuilt.
+A *marker* is a dict ``{"__error__": encoded}``, from which the exception can be rebuilt.
 """
 
 import sys

@@ -1,7 +1,7 @@
 """Preserves the message of an error whose arguments cannot be stored. Since level 9.
 
 Suppose that a step raises ``RuntimeError(connection)``. The connection cannot be stored, so
-``failure_fields`` replaces it with a *description* such as ``"<Connection>"``. Python builds the
+``failure_fields`` replaces it with a placeholder such as ``"<Connection>"``. Python builds the
 message from the error's arguments each time, so the workflow would see a different message.
 
 To prevent that, ``shown_parts`` records the ``str`` and the ``repr`` of each replaced part, and

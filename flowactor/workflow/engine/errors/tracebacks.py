@@ -1,4 +1,4 @@
-"""Tracebacks as values, recorded where an exception is caught and shown where it is raised again.
+"""Records a traceback where an exception is caught, and restores it where it is raised again.
 
 A rebuilt exception gets a real ``__traceback__``. So ``traceback.print_exc()``, ``logging`` and
 debuggers show where it happened, and its notes and causes stay as they were. Frames of flowactor

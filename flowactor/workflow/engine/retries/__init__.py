@@ -1,6 +1,6 @@
 """Lets the retry of a failed run reuse the work that the run had finished.
 
-A *retry* here is a fork that repairs a failed run, which is its *origin*. Further attempts of a
+Further attempts of a
 single step are a different subject: see ``machine.execution.steps``.
 
 - ``error_sources`` and ``cleanups`` record, when a run fails, where its retry has to begin.
@@ -10,4 +10,14 @@ single step are a different subject: see ``machine.execution.steps``.
   that compares only arguments.
 - ``retry_questions`` asks an operator about a doubtful call.
 - ``kept_arguments`` guards the idempotency keys that a retry keeps.
+
+Suppose that a payroll pays and then mails Ann, Bob and Cid, and that paying Bob has failed.
+
+- An *item* is one unit of the workflow's work, here a person.
+- The *values* of a call are the strings and numbers by which it may name its item.
+- A *repair* is the stretch in which a task makes the calls that the error had skipped, such as the
+  mail to Bob.
+- A *rival* of a new call is a finished call that it may stand for, and whose work it would then do
+  twice. A *doubt* arises if the rule cannot tell.
+- A *strict* retry also asks before it reuses a closing call.
 """

@@ -4,16 +4,14 @@ Suppose that ``check("cid")`` failed, and the run then finished ``pay_all(["ann"
 retry reaches ``pay_all(["ann", "bob", "cid"])``. That call names the repaired item, so it looks
 like new work, but it would pay Ann and Bob twice.
 
-A *batch* is a list, a set or the keys of a dict in the arguments of a call.
+A batch of items is a list, a set or the keys of a dict in the arguments of a call.
 
 The *repaired item* is the item of the call that had failed: Cid, in the example. Its *companions*
 are the other elements of its batch: Ann and Bob. Elements are compared by their *names*, which are
-the strings and numbers inside them. The *values* of a call (``item_values``) are the parts of its
-data that may identify an item.
+the strings and numbers inside them.
 
-Calls of one step or message have the same ``kind``. ``has_work`` means that executing a call again
-would repeat an effect. A change must err towards reporting an overlap, which only makes the retry
-ask. ``tests/features/repair/test_batch_property.py`` tests retries of batches.
+A change must err towards reporting an overlap, which only makes the retry ask.
+``tests/features/repair/test_batch_property.py`` tests retries of batches.
 """
 
 from collections.abc import Container, Iterator, Sequence

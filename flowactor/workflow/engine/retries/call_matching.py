@@ -1,8 +1,8 @@
 """The rule by which a retry, or a script that is executed again, recognizes its earlier calls.
 
-A payroll calls ``pay`` and then ``mail`` for Ann, Bob and Cid, who are its *items*. Paying Bob
+A payroll calls ``pay`` and then ``mail`` for Ann, Bob and Cid, who are its items. Paying Bob
 fails, and the run raises that error at its end. The retry begins before ``pay("bob")``, with a list
-of the *earlier calls* that the failed run made from there on:
+of the earlier calls that the failed run made from there on:
 
     the retry calls    the earlier call    so the call
     pay("bob")         had failed          is repeated, which begins a repair
@@ -10,11 +10,7 @@ of the *earlier calls* that the failed run made from there on:
     pay("cid")         had finished        gets the recorded result, which ends the repair
     mail("cid")        had finished        gets the recorded result
 
-A *repair* is thus the stretch in which a task makes the calls that the error had skipped. A call
-names its item by its *values*, such as the strings in its arguments (``item_values``). A *rival* of
-a new call is a finished call that it may stand for, and whose work it would then do twice. A
-*closing call*, such as a final report, finished after the error and is not another item's work. A
-*strict* retry asks before it reuses one. The rules are:
+The rules are:
 
 1. A call matches the equal earlier call, if there was only one. A repair cannot skip ahead to it.
 2. Any other call runs if it has no rival, or if it belongs to the repair: it has a value of the
@@ -39,25 +35,12 @@ impossible, because its calls depend on results that do not exist yet. Always re
 calls would rewind cursors. Accounting for every finished call would stop each job that has an
 ``if errors: alert()``.
 
-**The fields of a call.** ``EarlierCall`` describes both earlier and new calls:
-
-- ``key`` is (task path, name, occurrence). The path of a branch extends its parent's path.
-- ``number`` is an earlier call's index in the list, so ``number + 1`` is the call after it.
-- ``kind`` is equal for all calls of one step, or all messages with one name.
-- ``outcome`` is set only if the call has completed.
-- ``is_reused``: it has completed, or has a child run that the retry can wait for.
-- ``has_work``: it is reused or has checkpoints, so a fresh execution would repeat an effect.
-- ``is_handling``: the code made it while handling an error, as cleanup.
-- ``is_unique``: the failed run made no equal call.
-- ``role``: after an error, it was another item's work, or a closing call.
-- ``needs_decision``: the retry is strict, so it asks before it reuses this closing call, or puts
-  the items of this cleanup into another batch.
-- ``target`` is the receiver of a message, or ``ANY_TARGET`` for a child with a generated id.
+``EarlierCall`` describes both earlier and new calls, and explains their fields.
 
 **Names in this file.** ``new`` is the call that the retry is making, ``known`` is the ``Evidence``
-about it, and ``cursor`` is the *cursor* of its task: how far the task has got among the earlier
-calls. ``following`` is the earlier call that came next at that cursor, and ``failed`` is the failed
-call that is being repaired. ``x.key[0]`` is the path of the task that made ``x``.
+about it, and ``cursor`` says how far its task has got among the earlier calls. ``following`` is the
+earlier call that came next at that cursor, and ``failed`` is the failed call that is being
+repaired. ``x.key[0]`` is the path of the task that made ``x``.
 
 For each new call, the caller uses ``judge``, then ``resolve`` if there is a doubt, and finally
 ``note_call`` and ``take``. A change must err towards a doubt: a needless question costs time, but a

@@ -10,7 +10,7 @@ Suppose that this code fails to load "eu", and is retried::
     await publish("sales")
 
 ``load("us")`` is the work of *another item*, and the retry can reuse it. ``publish("sales")`` is a
-*closing call*: it ran without the rows of "eu", so it may have to run again. A call belongs to
+closing call: it ran without the rows of "eu", so it may have to run again. A call belongs to
 another item if one of these is true for each earlier failure, and is a closing call otherwise:
 
 - It names an item of the failed step, and not the item that has failed.
@@ -22,10 +22,8 @@ loop shows as a site that recurs. So a client can list the closing calls before 
 without the workflow's source. Where the history is too short to show a loop, a call counts as a
 closing call, which costs a question but does no harm.
 
-In an ``EarlierCall``, ``key`` is (task path, name, occurrence), and ``kind`` is (name, whether it
-is a message). ``outcome`` is set only if the call has completed, and ``is_handling`` marks cleanup,
-which the code did while handling an error. A change must err towards ``CLOSING``, because a retry
-reuses the result of an ``OTHER_ITEM`` without asking.
+A change must err towards ``CLOSING``, because a retry reuses the result of an ``OTHER_ITEM``
+without asking.
 """
 
 from bisect import bisect_left

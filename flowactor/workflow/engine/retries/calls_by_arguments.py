@@ -1,7 +1,6 @@
 """Matches a fork's calls with the calls of its origin by their arguments alone.
 
-A retry creates a new run, the *fork*, which reuses the finished work of an earlier run, its
-*origin*. If the origin finished ``pay("ann")``, the fork's first ``pay("ann")`` gets that result.
+If the origin finished ``pay("ann")``, the fork's first ``pay("ann")`` gets that result.
 
 This is the rule of level 8, and of ``matching="arguments"``. It can give a result to another item's
 call, so other retries use ``earlier_calls``.

@@ -1,23 +1,14 @@
 """Applies the rule of ``call_matching`` to the calls of a retry, and the operator's decisions.
 
-A retry is a new run that gets a list of the failed run's steps and messages, the *earlier calls*.
-An *activation* delivers some events to the workflow code, and is recorded as a unit.
+A match is ``EQUAL``, ``CHOSEN`` (an operator reuses it despite other values), or ``CHANGED`` (the
+new call runs in its place).
 
-A key is (task path, name, occurrence). An earlier call has an ``outcome`` only if it completed. It
-``is_kept`` if it was made before the point where the retry begins, and is executed again. A match
-is ``EQUAL``, ``CHOSEN`` (an operator reuses it despite other values), or ``CHANGED`` (the new call
-runs in its place).
+``Matching.left`` has the unmatched calls by number.
 
-An earlier call ``is_reused`` if it completed, or has a child run that the retry can wait for. It
-``has_work`` if it is reused or has checkpoints. It ``is_known`` if its history recorded contexts
-and cleanup, which older versions did not. ``Matching.left`` has the unmatched calls by number, and
-``scheduler.recorded`` is None except in a replay.
+This module connects the rule to the tasks of a running workflow. For example, when a retry awaits
+``pay("cid")``:
 
-After repeating a failed call, a task is in a *repair*: it makes the calls that the error had
-skipped. A *doubt* arises if a new call may or may not repeat finished work. This module connects
-the rule to the tasks of a running workflow. For example, when a retry awaits ``pay("cid")``:
-
-1. ``claim`` looks for the equal calls of the failed run, which is the retry's *origin*.
+1. ``claim`` looks for the equal calls of the retry's origin.
 2. ``Matching.judge`` picks the finished one, and the step's command gets a note with its number.
 3. The state machine completes the step with the earlier result, and no attempt is started.
 
@@ -280,8 +271,8 @@ class EarlierCalls:
     def _report_reuse(self, key: StepKey, call: EarlierCall, *, is_intended: bool) -> None:
         """Log the first reused call of each step, and its first undecided closing call.
 
-        A *closing* call, such as a final report, first ran without the repaired work. The reuse
-        ``is_intended`` if an operator's decision or the step's ``after_repair`` covers it.
+        The reuse ``is_intended`` if an operator's decision or the step's ``after_repair`` covers
+        it.
         """
         may_be_outdated = call.role is CallRole.CLOSING and not is_intended
         _, name, _ = key

@@ -1,12 +1,10 @@
 """Reads from a recorded call the values by which a retry recognizes the call's item.
 
-A workflow never declares its items, so a retry only has the *values* of each call: the numbers and
-strings in its arguments, its context and its target. ``pay(Person("bob"), 100)`` has the values
-``'bob'`` and ``100``. Each value is kept as its ``repr``. Booleans and None cannot name an item,
-and are left out.
+A workflow never declares its items, so a retry only has the numbers and strings in each call's
+arguments, context and target. ``pay(Person("bob"), 100)`` has the values ``'bob'`` and ``100``.
+Each value is kept as its ``repr``. Booleans and None cannot name an item, and are left out.
 
-An *item* is one unit of a workflow's work, such as one person in a loop of payments. The *target*
-is the workflow id to which a message goes, and is empty for a step.
+The *target* is the workflow id to which a message goes, and is empty for a step.
 """
 
 from collections.abc import Iterator, Mapping

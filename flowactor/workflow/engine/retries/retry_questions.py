@@ -1,9 +1,7 @@
 """Describes a doubtful call, so that a person can decide about it without reading the history.
 
-The retry of a failed run reuses that run's finished calls. A call is *doubtful* if it may or may
-not repeat one of them, its *rival*. The person answers "reuse" or "rerun". A *closing* call, such
-as a final report, certainly repeats its rival, but first ran without the repaired work. The
-*elements* of a batch are the items that its arguments list.
+The person answers "reuse" or "rerun". A closing call certainly repeats its rival, but first ran
+without the repaired work. The *elements* of a batch are the items that its arguments list.
 
 A question shows both calls, where they differ, and which item each belongs to. If the calls are
 overlapping batches, neither answer is right, and it says what to do instead.

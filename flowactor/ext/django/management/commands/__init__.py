@@ -1,1 +1,1 @@
-"""Found by Django."""
+"""The commands that flowactor adds to ``manage.py``."""
