@@ -288,3 +288,18 @@ def test_a_client_can_be_patched():
         with mock.patch.object(client, name, "patched"):
             assert getattr(client, name) == "patched"
         assert getattr(client, name) == before
+
+
+@pytest.mark.parametrize("setting", ["gc.set_threshold(5000, 7, 9)", "gc.disable()", "gc.freeze()"])
+def test_imports_leave_the_settings_of_the_garbage_collector_alone(setting):
+    """No collection interrupts them."""
+    program = f"""if True:
+        import gc, flowactor as fa
+        settings = lambda: (gc.get_threshold(), gc.isenabled(), gc.get_freeze_count() > 1000)
+        {setting}
+        before, phases = settings(), []
+        gc.callbacks.append(lambda phase, _: phases.append(phase))
+        fa.run
+        assert settings() == before and phases.count("start") < 10, (settings(), len(phases))
+    """
+    subprocess.run([sys.executable, "-c", program], timeout=120, check=True)

@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from flowactor._support.lazy_classes import LazyDecorator
+
 __all__ = ["fast_frozen"]
 
 if TYPE_CHECKING:
     from attrs import frozen as fast_frozen
 else:
-    fast_frozen = attrs.define(unsafe_hash=True, on_setattr=attrs.setters.NO_OP)
+    fast_frozen = LazyDecorator(attrs.define(unsafe_hash=True, on_setattr=attrs.setters.NO_OP))

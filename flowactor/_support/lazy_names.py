@@ -11,9 +11,11 @@ A package that re-exports names therefore lists its imports for type checkers on
 Anything that runs workflow code calls ``import_everything`` first.
 """
 
+import gc
 import os
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import cache, cached_property
 from importlib import import_module
 from importlib.util import find_spec
@@ -26,6 +28,7 @@ FIRST_USE: Final = RLock()
 can deadlock on Python's import locks, and one of them then fails. A fork waits for this lock too,
 so that the child does not inherit half of an import.
 """
+_MANY_OBJECTS: Final = 10_000
 
 
 def _release_in_child() -> None:
@@ -36,6 +39,26 @@ def _release_in_child() -> None:
 os.register_at_fork(
     before=FIRST_USE.acquire, after_in_parent=FIRST_USE.release, after_in_child=_release_in_child
 )
+
+
+@contextmanager
+def _importing() -> Iterator[None]:
+    """Take ``FIRST_USE``, and postpone garbage collection. Imports create many objects that stay,
+    and the collector would scan them again and again.
+    """
+    with FIRST_USE:
+        thresholds = gc.get_threshold()
+        gc.set_threshold(0)
+        try:
+            yield
+        finally:
+            new_objects, _, _ = gc.get_count()
+            if new_objects > _MANY_OBJECTS and not gc.get_freeze_count():
+                # This moves all objects to the oldest generation without scanning them.
+                gc.freeze()
+                gc.unfreeze()
+            if not gc.get_threshold()[0]:  # otherwise another thread has chosen new thresholds
+                gc.set_threshold(*thresholds)
 
 
 class Extra(NamedTuple):
@@ -88,7 +111,7 @@ class _Package:
             if name in self.sources:
                 if not self._public:  # the caller is being imported, and must not wait for the lock
                     return self._import(name)
-                with FIRST_USE:
+                with _importing():
                     return self._import(name)
             is_package = "__path__" in self._namespace
             if is_package and name.isidentifier() and find_spec(f"{self._name}.{name}"):
@@ -160,6 +183,6 @@ def import_everything() -> None:
     Afterwards no use of a name starts an import. In workflow code an import would be reported as
     blocking or as file access, and on a node's event loop it would delay heartbeats.
     """
-    with FIRST_USE:
+    with _importing():
         for package in _PACKAGES:  # the list grows as more packages are imported
             package.import_all()

@@ -17,8 +17,7 @@ has its own cluster id.
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.backups.manifest import (
     MANIFEST,
     Backup,

@@ -13,8 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.backups.manifest import Backup, GroupCopy, Part
 from flowactor.backups.parts import decode_entries, read_part
 from flowactor.cluster.restoring_copies import (

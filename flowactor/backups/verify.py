@@ -9,8 +9,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing
 from typing import Any, Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.backups.cells import cells_with
 from flowactor.backups.manifest import Backup
 from flowactor.backups.parts import read_part

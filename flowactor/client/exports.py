@@ -20,8 +20,9 @@ from hashlib import blake2b
 from typing import Any, Final
 from urllib.parse import quote
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.escaping import escaped_json
 from flowactor.codec.record_layouts import record

@@ -4,8 +4,8 @@ from typing import Any
 
 import sniffio
 import trio
-from attrs import frozen
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.client.client import Client
 from flowactor.concurrency.bridge import has_mock_clock
 from flowactor.errors import WorkflowMisuse

@@ -9,8 +9,9 @@ from contextlib import suppress
 from typing import Final
 
 import anyio
-from attrs import Factory, evolve, frozen
+from attrs import Factory, evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.client.calls.built_in_actors import BuiltInActors
 from flowactor.client.client import Client
 from flowactor.client.connection.request_sender import expect

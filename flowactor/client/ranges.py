@@ -4,8 +4,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import cast
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import InvalidInput
 from flowactor.machine.retention.attributes import Attribute, Attributes, encode_attributes
 from flowactor.protocol.selection import OPERATORS, Bound

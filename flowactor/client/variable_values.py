@@ -2,8 +2,7 @@
 
 from typing import Any, Generic, TypeVar
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads import api as payloads
 from flowactor.protocol.requests import VariableView
 

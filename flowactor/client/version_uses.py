@@ -3,8 +3,7 @@
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.protocol.selection import VersionCount
 
 

@@ -37,8 +37,9 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from attrs import Factory, frozen
+from attrs import Factory
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.concurrency import Promise
 from flowactor.errors import ConfigurationError, Refused, StorageRefused
 from flowactor.identity import ClusterId, NodeId

@@ -30,8 +30,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from typing import Self
 
-from attrs import Factory, evolve, frozen
+from attrs import Factory, evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.bootstrap import (
     NodeIdentity,
     check_not_from_backup,

@@ -21,8 +21,8 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 import trio
-from attrs import frozen
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.codec.records import encode
 from flowactor.errors import InvalidInput, Refused, Unavailable

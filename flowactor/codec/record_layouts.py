@@ -17,6 +17,7 @@ import enum
 import types
 import typing
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from operator import attrgetter
 from typing import Any, Final, TypeVar
 
@@ -39,13 +40,9 @@ BY_CLASS: Final[dict[type, "RecordLayout"]] = {}
 
 @attrs.define
 class RecordLayout:
-    """How a record class maps to an array. Whatever depends on type hints is computed on first use.
+    """How a record class maps to an array. Whatever depends on its fields is computed on first use.
 
     Attributes:
-        names: the fields, in order.
-        required: how many of them have no default.
-        added: the defaults of the trailing fields that were declared with ``since``.
-        get: returns the values of a record's fields.
         recurs: equal records occur often, so decoded records are cached and shared.
         resolved: ``resolve`` has filled in ``encoders``, ``decoders`` and ``flat``.
         encoders, decoders: the index and function for each field that needs converting or checking.
@@ -55,16 +52,32 @@ class RecordLayout:
 
     tag: int
     cls: type
-    names: tuple[str, ...]
-    required: int
-    added: tuple[Any, ...]
-    get: Callable[[Any], tuple[Any, ...]]
     recurs: bool
     resolved: bool = False
     encoders: list[tuple[int, Convert]] = attrs.Factory(list)
     decoders: list[tuple[int, Convert]] = attrs.Factory(list)
     flat: list[frozenset[type]] = attrs.Factory(list)
     accepted: set[tuple[type, ...]] = attrs.Factory(set)
+
+    @cached_property
+    def names(self) -> tuple[str, ...]:
+        """The fields, in order."""
+        return tuple(field.name for field in attrs.fields(self.cls))
+
+    @cached_property
+    def required(self) -> int:
+        """How many of the fields have no default."""
+        return sum(field.default is attrs.NOTHING for field in attrs.fields(self.cls))
+
+    @cached_property
+    def added(self) -> tuple[Any, ...]:
+        """The defaults of the trailing fields that were declared with ``since``."""
+        return _added_defaults(self.cls)
+
+    @cached_property
+    def get(self) -> Callable[[Any], tuple[Any, ...]]:
+        """A function that returns the values of a record's fields."""
+        return _getter(self.names)
 
     def hints(self) -> list[Any]:
         """Return the types of the fields."""
@@ -118,17 +131,11 @@ def record(tag: int, *, recurs: bool = False) -> Callable[[type[T]], type[T]]:
     """
 
     def register(cls: type[T]) -> type[T]:
-        fields = attrs.fields(cls)  # type: ignore[arg-type]  # the decorator sits on attrs classes
-        names = tuple(field.name for field in fields)
         if tag in BY_TAG and BY_TAG[tag].cls.__qualname__ != cls.__qualname__:
             raise AssertionError(
                 f"tag {tag} of {cls.__name__} belongs to {BY_TAG[tag].cls.__name__}"
             )
-        required = sum(field.default is attrs.NOTHING for field in fields)
-        layout = RecordLayout(
-            tag, cls, names, required, _added_defaults(cls), _getter(names), recurs
-        )
-        BY_TAG[tag] = BY_CLASS[cls] = layout
+        BY_TAG[tag] = BY_CLASS[cls] = RecordLayout(tag, cls, recurs)
         return cls
 
     return register

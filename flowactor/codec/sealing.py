@@ -52,8 +52,8 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
 import cbor2
-from attrs import frozen
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.blob_ids import find_blob_ids
 from flowactor.codec.deltas import DEPTH_MAX, apply_delta, base_number, make_delta
 from flowactor.codec.payloads.context_envelope import without_context

@@ -3,7 +3,9 @@
 from collections.abc import Awaitable, Callable
 from typing import Any, Generic, Literal, TypeVar
 
-from attrs import field, frozen
+from attrs import field
+
+from flowactor._support.lazy_classes import frozen
 
 C = TypeVar("C")
 

@@ -4,7 +4,7 @@ import enum
 from collections.abc import Iterator
 from typing import Final
 
-from attrs import frozen
+from flowactor._support.lazy_classes import frozen
 
 _MERMAID_CODES: Final = {
     "#": "#35;",

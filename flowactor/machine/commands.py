@@ -12,9 +12,10 @@ for diagnostics and never compared: moving a line is not a determinism violation
 
 import enum
 
-from attrs import field, frozen
+from attrs import field
 
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload, StateRows
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import StepKey, TimerKey

@@ -7,9 +7,8 @@ For example, a workflow that calls one step and then sleeps consumes ``RunStarte
 
 import enum
 
-from attrs import frozen
-
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey, TimerKey

@@ -12,9 +12,8 @@ replicas that differ.
 from hashlib import blake2b
 from typing import Final
 
-from attrs import frozen
-
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since

@@ -9,8 +9,7 @@ entry is therefore defined by the level at its position, on every node and forev
 from collections.abc import Iterator
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.errors import StorageRefused
 from flowactor.identity import describe_version

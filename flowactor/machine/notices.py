@@ -9,9 +9,8 @@ Notices are only hints: actors read the state itself from the machine, by positi
 they are no longer in the state.
 """
 
-from attrs import frozen
-
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.identity import NodeId, RunId, SessionId, Slot, StepKey, TimerKey
 from flowactor.machine.commands import Send
 from flowactor.machine.events import RunEvent

@@ -2,9 +2,8 @@
 
 import enum
 
-from attrs import frozen
-
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, RunId
 from flowactor.levels import OVERLOAD_RETRIES, UPDATES

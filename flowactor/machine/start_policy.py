@@ -4,8 +4,7 @@ level 4.
 
 import enum
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.machine.replies import RunStatus
 

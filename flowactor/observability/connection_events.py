@@ -2,7 +2,7 @@
 client does not have to import all the others.
 """
 
-from attrs import frozen
+from flowactor._support.lazy_classes import frozen
 
 
 @frozen

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 
 import attrs
-from attrs import frozen
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.escaping import escaped
 from flowactor.identity import GroupId, NodeId, RunId
 from flowactor.limits import NANOSECONDS

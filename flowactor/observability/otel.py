@@ -20,10 +20,10 @@ from functools import lru_cache
 from importlib.metadata import version
 from typing import Any
 
-from attrs import frozen
 from opentelemetry import trace
 from opentelemetry.context import Context
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.machine.execution.traces import TraceContext
 from flowactor.observability.spans import (
     CANCELLED,

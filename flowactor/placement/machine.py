@@ -10,8 +10,9 @@ rows.
 from hashlib import blake2b
 from typing import Any, TypeVar, assert_never, cast
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.identity import GroupId, NodeId, SessionId
 from flowactor.machine.clients.sessions import Sessions, SessionState

@@ -2,8 +2,7 @@
 hints; the state itself is authoritative.
 """
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.identity import GroupId, NodeId, SessionId
 from flowactor.placement.replies import ManagementReply
 from flowactor.placement.terms import MoveId

@@ -9,8 +9,7 @@ based on (term, epoch, version, phase), so a late or repeated one changes nothin
 
 import enum
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId, SessionId, Slot
 from flowactor.levels import AGREED_LEVEL

@@ -53,8 +53,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from types import MappingProxyType
 
-from attrs import field, frozen
+from attrs import field
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.identity import GroupId, NodeId
 from flowactor.placement.settings import Settings
 

@@ -13,8 +13,7 @@ still needs both voters until it has shrunk.
 
 from collections.abc import Iterable, Iterator
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.old_wording import worded
 from flowactor.identity import GroupId, NodeId
 from flowactor.levels import MACHINES

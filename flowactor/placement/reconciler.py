@@ -23,8 +23,9 @@ group 0 may be outdated after a restart.
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from attrs import field, frozen
+from attrs import field
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.identity import GroupId, NodeId
 from flowactor.levels import MACHINES
 from flowactor.machine.migration.moves import MigrationPhase

@@ -1,7 +1,6 @@
 """Replies of the management machine. They are records, as they are sent to clients."""
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import GroupId, NodeId
 from flowactor.machine.replies import Done, Rejected

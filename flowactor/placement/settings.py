@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 import attrs
-from attrs import frozen
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.levels import MACHINES
 

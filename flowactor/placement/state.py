@@ -11,8 +11,9 @@ from functools import cached_property
 from itertools import groupby
 from typing import Final
 
-from attrs import Factory, define, frozen
+from attrs import Factory, define
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.limits import SLOTS
 from flowactor.placement.settings import Settings

@@ -3,8 +3,7 @@
 import enum
 from typing import NewType
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 
 MoveId = NewType("MoveId", int)

@@ -9,8 +9,7 @@ then makes a cut: all leaders briefly pause their writes and report their last l
 together with its log entries up to that index, gives the group's state at the same instant.
 """
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import ClusterId, GroupId, NodeId

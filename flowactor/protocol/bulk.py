@@ -5,8 +5,9 @@ A bulk operation is itself a run of a built-in workflow, so it continues after a
 
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput

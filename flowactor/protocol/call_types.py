@@ -2,8 +2,7 @@
 
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.json.typed_input import TypedInput
 from flowactor.codec.record_layouts import record
 from flowactor.levels import CALL_TYPES

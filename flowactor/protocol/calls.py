@@ -5,8 +5,7 @@ A request that ends in ``Json`` has its arguments as JSON text instead.
 
 from typing import Any
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.api import payload_to_json
 from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload, StateRows
 from flowactor.codec.record_layouts import record

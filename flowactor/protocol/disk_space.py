@@ -2,9 +2,8 @@
 
 from typing import Final
 
-from attrs import frozen
-
 from flowactor._support.disk_reserve import reserve_of
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.limits import (
     DISK_WARNING_BYTES_MAX,

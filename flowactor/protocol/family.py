@@ -1,7 +1,6 @@
 """The parent, the children and the undelivered messages of a run, as clients see them."""
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 
 

@@ -3,8 +3,9 @@
 import enum
 from collections.abc import Iterable
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.levels import TASK_NAMES
 

@@ -6,8 +6,7 @@ The node that gets one with ``everywhere`` asks all others, and joins the answer
 from collections.abc import Iterable
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
 from flowactor.levels import INSPECTION, LOGS_BY_TYPE, MACHINES

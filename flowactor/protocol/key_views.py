@@ -1,7 +1,6 @@
 """The encryption keys that each node has, and their problems. No secret leaves a node."""
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.codec.sealing import Sealer
 from flowactor.identity import NodeId

@@ -1,7 +1,6 @@
 """The questions of a rolling restart: is a node ready, and is it safe to stop it?"""
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
 from flowactor.levels import MACHINES, NODE_CHECKS

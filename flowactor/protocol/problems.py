@@ -12,8 +12,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Final, Literal, assert_never
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.identity import NodeId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.forks.decisions import doubtful_call

@@ -1,7 +1,6 @@
 """The clients' view of pauses, delays and forks."""
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.machine.forks.plan import ForkedFrom
 

@@ -11,9 +11,10 @@ JSON, which the node validates and converts.
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from attrs import evolve, frozen
+from attrs import evolve
 
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload

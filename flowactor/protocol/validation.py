@@ -271,7 +271,9 @@ def _check(name: str, value: Any, kind: type) -> None:
 
 
 def check_request_class(cls: type) -> None:
-    """Assert that a request class declares everything that nodes need to accept it safely."""
+    """Assert that a request class declares everything that nodes need to accept it safely.
+    A test calls this for all requests, because it would slow down the start of every process.
+    """
     name = cls.__name__
     assert hasattr(cls, "needs"), f"{name} must declare who may send it: needs = Role.OPERATOR"
     assert name in _FIRST_RELEASE or getattr(cls, "level", 1) != 1, (
@@ -530,7 +532,3 @@ def _text_of(error: BaseException) -> str:
     """The type and text of any exception, shortened, even if its ``__str__`` fails."""
     failure = encode_failure(error)
     return f"{failure.error_type.removeprefix('builtins.')}: {failure.message}"
-
-
-for _request_class in typing.get_args(Body):
-    check_request_class(_request_class)

@@ -1,7 +1,6 @@
 """Lists the cluster's variables, so that ``flowactor check`` can read each of them."""
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.levels import DESCRIBED_VALUES
 from flowactor.security import Role

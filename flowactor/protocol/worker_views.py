@@ -7,8 +7,9 @@ the reports up. Since level 6.
 from collections import Counter
 from collections.abc import Iterable
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
 from flowactor.levels import OVERLOAD_REPORTS, WORKERS

@@ -16,8 +16,7 @@ with. A *value* is a payload (``bytes``), or JSON text (``str``) if ``Join`` ask
 
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.levels import ATTEMPT_DETAILS, AWAITED_CLEANUP

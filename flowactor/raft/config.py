@@ -2,9 +2,10 @@
 
 from itertools import pairwise
 
-from attrs import Factory, frozen
+from attrs import Factory
 
 from flowactor import limits
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import ConfigurationError, StorageCorrupt
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Configuration

@@ -1,7 +1,6 @@
 """The members of a group, and the snapshot that replaces deleted entries (thesis 4 and 5)."""
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.errors import ConfigurationError

@@ -2,9 +2,10 @@
 
 import enum
 
-from attrs import Factory, define, frozen
+from attrs import Factory, define
 
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Configuration, Snapshot
 from flowactor.raft.entries import Entry

@@ -4,9 +4,8 @@ The core does no I/O. It asks its driver for I/O through ``Effects``, and learns
 these events. A ``token`` is a number that the caller chooses to recognize its answer.
 """
 
-from attrs import frozen
-
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Configuration, Snapshot
 from flowactor.raft.entries import Entry

@@ -1,8 +1,7 @@
 """The messages between Raft nodes, and the records that they store."""
 
-from attrs import frozen
-
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Snapshot

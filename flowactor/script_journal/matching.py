@@ -31,8 +31,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final, assert_never
 
-from attrs import define, evolve, frozen
+from attrs import define, evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.context_envelope import (
     NO_CONTEXT,
     context_of,

@@ -36,8 +36,9 @@ from contextlib import suppress
 from functools import cache
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import InvalidInput
 from flowactor.machine.commands import Likeness
 from flowactor.machine.events import CallDecided, CallRole, EarlierCall

@@ -12,8 +12,9 @@ restricted to some workflow types::
 import enum
 from typing import Final, Self
 
-from attrs import field, frozen
+from attrs import field
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import Forbidden, InvalidInput
 
 

@@ -22,8 +22,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import ConfigurationError, FlowactorError, Refused
 from flowactor.limits import CERTIFICATE_WARNING_SECONDS, NANOSECONDS
 from flowactor.security.accounts import Account, Role

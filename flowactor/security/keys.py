@@ -5,8 +5,9 @@ from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Final
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import ConfigurationError
 
 KEY_BYTES: Final = 32

@@ -19,8 +19,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.security.accounts import Account, Role
 from flowactor.security.files import FileState, file_state, text_of

@@ -15,8 +15,9 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final
 
-from attrs import define, evolve, frozen
+from attrs import define, evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor._support.thread_errors import keep_running, log_thread_error
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.errors import ConfigurationError, WorkerLost, WorkflowMisuse

@@ -17,8 +17,9 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import StepFailed
 from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure, Frame

@@ -39,9 +39,9 @@ from pathlib import Path
 from typing import Final
 
 import trio
-from attrs import frozen
 
 from flowactor._support.fork_safety import hide_from_forks
+from flowactor._support.lazy_classes import frozen
 from flowactor.concurrency import Promise, single_error
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import Overloaded, Refused, Unavailable

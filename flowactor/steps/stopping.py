@@ -29,8 +29,9 @@ from contextvars import ContextVar
 from typing import Final
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor._support.python_exit import at_start_of_exit
 from flowactor.errors import Unavailable
 from flowactor.levels import ONLY_FAILURES_COUNT

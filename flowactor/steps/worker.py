@@ -22,9 +22,10 @@ from pathlib import Path
 from threading import Event
 from typing import Any, Final, NoReturn, Self
 
-from attrs import evolve, frozen
+from attrs import evolve
 
 from flowactor._support.garbage import GrowthCollector
+from flowactor._support.lazy_classes import frozen
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError
 from flowactor.steps.django_connections import invoke_like_a_request

@@ -3,8 +3,7 @@
 from collections.abc import Callable, Generator
 from typing import Any, Final, Generic, TypeVar
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import WorldError
 from flowactor.ports import Worker
 

@@ -11,8 +11,9 @@ from struct import error as PackError  # noqa: N812  # a class, whatever its nam
 from typing import Any, Final, Self
 from zlib import crc32
 
-from attrs import astuple, define, frozen
+from attrs import astuple, define
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.errors import MalformedDataError, StorageCorrupt
 from flowactor.identity import GroupId, NodeId

@@ -23,8 +23,8 @@ from contextlib import AbstractContextManager, closing
 from typing import Any, Final
 
 import apsw
-from attrs import frozen
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import StorageFull
 from flowactor.storage.background_jobs import Work
 from flowactor.storage.open_database import transaction

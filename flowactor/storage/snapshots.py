@@ -22,9 +22,9 @@ from typing import Any, Final
 from zlib import crc32
 
 import apsw
-from attrs import frozen
 
 from flowactor._support.disk_reserve import check_reserve
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import StorageCorrupt, WorldError
 from flowactor.ports import Disk, File, Worker
 from flowactor.storage.background_jobs import Slices, Work, ask

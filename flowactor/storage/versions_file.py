@@ -14,8 +14,9 @@ from collections.abc import Mapping
 from typing import Any, Final, Self
 from zlib import crc32
 
-from attrs import Factory, frozen
+from attrs import Factory
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import StorageCorrupt
 from flowactor.identity import NodeId
 from flowactor.ports import Disk

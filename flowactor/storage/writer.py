@@ -17,8 +17,9 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Protocol
 
-from attrs import define, frozen
+from attrs import define
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import StorageCorrupt, StorageError, StorageFull, StoragePoisoned
 from flowactor.identity import GroupId
 from flowactor.limits import NANOSECONDS

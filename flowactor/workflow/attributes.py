@@ -2,8 +2,7 @@
 
 import datetime as dt
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
 from flowactor.limits import ATTRIBUTES_MAX, RETENTION_SECONDS_MIN

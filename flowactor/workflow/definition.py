@@ -13,9 +13,10 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial
 from typing import Any, Final, Literal, ParamSpec, Protocol, Self, TypeVar, overload
 
-from attrs import field, frozen
+from attrs import field
 
 from flowactor._support.lazy_annotations import read_annotations, read_signature, set_annotations
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.old_wording import worded
 from flowactor.errors import ConfigurationError, InvalidInput, NotFound
 from flowactor.workflow.engine.context import inside

@@ -10,8 +10,9 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from attrs import field, frozen
+from attrs import field
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import ConfigurationError
 from flowactor.transport.addresses import is_loopback, parse_address
 from flowactor.workflow.scopes import span_seconds

@@ -12,8 +12,7 @@ origin finished after that point. ``"checked"`` is the ordinary matching.
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.client.bulk import BulkOperation
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.exports import ExportedHistory

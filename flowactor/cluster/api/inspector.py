@@ -5,8 +5,9 @@ from contextlib import suppress
 from typing import Final
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.api.node_checks import NodeChecks
 from flowactor.cluster.runs.recent_logs import RecentLogs
 from flowactor.cluster.workers.connected import WorkerPool

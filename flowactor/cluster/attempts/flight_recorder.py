@@ -43,8 +43,7 @@ from contextlib import contextmanager
 from struct import Struct
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.attempts.crash_isolation import IsolationTrial, Trials
 from flowactor.errors import StorageError
 from flowactor.identity import GroupId, RunId

@@ -3,8 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.machine.failures import Failure
 from flowactor.steps import Outcome
 from flowactor.workflow import StepCall, StepInfo

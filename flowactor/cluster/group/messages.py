@@ -6,9 +6,10 @@ so that many proposals can share one log entry.
 
 from collections.abc import Callable, Sequence
 
-from attrs import Factory, define, frozen
+from attrs import Factory, define
 
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.concurrency import Promise
 from flowactor.identity import NodeId
 from flowactor.limits import BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX

@@ -7,8 +7,7 @@ committed when the round began. After a short round, it lacks only what was comm
 
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.limits import NANOSECONDS, TICK_SECONDS
 
 _PAUSE_NS: Final = round(TICK_SECONDS * NANOSECONDS)

@@ -18,8 +18,7 @@ from collections.abc import Sequence
 from itertools import count
 from typing import Final, Protocol, assert_never
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.runs.replay_history import HistoryPages
 from flowactor.cluster.user_code import (
     Activate,

@@ -33,8 +33,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.catching_up import CatchUp

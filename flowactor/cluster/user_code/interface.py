@@ -11,9 +11,10 @@ that the engine recognizes those that it must discard.
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import NamedTuple, Protocol, TypeVar, TypeVarTuple
 
-from attrs import Factory, frozen
+from attrs import Factory
 
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.user_code.untyped_calls import Receivers
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import FlowactorError, UnsealError

@@ -25,8 +25,9 @@ from threading import Thread, get_ident
 from typing import Any, Final, Protocol
 
 import trio
-from attrs import define, frozen
+from attrs import define
 
+from flowactor._support.lazy_classes import frozen
 from flowactor._support.stack_frames import current_frames, user_line
 from flowactor.codec.payloads.converter_registry import is_in_converter
 from flowactor.codec.payloads.value_classes import is_announcing

@@ -19,9 +19,10 @@ from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
 from flowactor._support.lazy_annotations import read_signature
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.fields import field_names
 from flowactor.codec.payloads.types import (

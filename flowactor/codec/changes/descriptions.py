@@ -65,8 +65,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final
 
 import cbor2
-from attrs import frozen
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.cbor import load_one, load_unchecked
 from flowactor.codec.changes.classes import Names, names_of
 from flowactor.codec.changes.envelope import tail_of

@@ -8,8 +8,7 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.json.api import decode_api_json
 from flowactor.codec.json.schema import Schema, Schemas
 from flowactor.codec.payloads import api as payloads

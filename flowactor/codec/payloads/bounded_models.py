@@ -12,8 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.guard import may_vary, schema_nodes
 from flowactor.codec.payloads.input_work import FAILED_ATTEMPT, MODEL_FIELDS, InputWork, size_of

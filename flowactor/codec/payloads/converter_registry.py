@@ -19,9 +19,9 @@ from collections.abc import Callable, Mapping
 from types import FrameType
 from typing import Any, Final
 
-from attrs import frozen
 from cbor2 import CBORTag
 
+from flowactor._support.lazy_classes import frozen
 from flowactor._support.stack_frames import frames_from
 from flowactor.codec.json.untyped import VALUE_KEY
 from flowactor.codec.payloads.forms import NO_FIRST_FORM, annotated

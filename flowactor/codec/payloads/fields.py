@@ -17,9 +17,9 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Optional, TypeVar
 
 import attrs
-from attrs import frozen
 
 from flowactor._support.lazy_annotations import read_annotations
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.types import (
     TypeMismatch,
     bare,

@@ -15,7 +15,9 @@ import types
 from collections.abc import Sequence
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
+
+from flowactor._support.lazy_classes import frozen
 
 _BUILTINS: Final = frozenset({"hash", "isinstance", "type", "NotImplemented"})
 

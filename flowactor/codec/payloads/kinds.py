@@ -28,8 +28,7 @@ import zoneinfo
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.guard import OBJECT_HOOKS, check_methods, has_large_exponent
 from flowactor.codec.payloads.types import (

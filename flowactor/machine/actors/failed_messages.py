@@ -23,8 +23,9 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId

@@ -27,8 +27,9 @@ from hashlib import blake2b
 from itertools import pairwise
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.record_layouts import record
 from flowactor.identity import (

@@ -2,8 +2,7 @@
 
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.limits import ACTOR_IDLE_SECONDS, NANOSECONDS
 from flowactor.machine.commands import BeginMessage

@@ -4,8 +4,7 @@ The failure handler is the workflow given as ``App(on_failure=...)``. When a run
 is parked, the state machine reports that by starting the handler.
 """
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
 from flowactor.levels import FAILING_STEPS

@@ -22,8 +22,9 @@ from collections.abc import Sequence
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, Self
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.machine.actors.state import ACTORS
 from flowactor.machine.commands import BeginMessage, Command, EndMessage, Send
 from flowactor.machine.events import RunEvent

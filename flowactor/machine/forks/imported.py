@@ -1,7 +1,6 @@
 """The records that a client sends to import a run. ``imports`` has the rules."""
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import NodeId

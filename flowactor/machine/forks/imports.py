@@ -19,8 +19,7 @@ from functools import partial
 from typing import Final
 from zlib import crc32
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since

@@ -17,8 +17,9 @@ earlier run moves to ``past_runs``, so that it still migrates with its slot.
 
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.codec.records import decode
 from flowactor.identity import RunId, StepKey, slot_of

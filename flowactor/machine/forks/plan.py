@@ -21,8 +21,9 @@ is 8.
 
 from typing import Any, Final, TypeVar, cast
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since, without_later_fields
 from flowactor.identity import RunId, StepKey, TimerKey

@@ -17,8 +17,7 @@ inherit less than the 16 MiB that a step may record.
 from hashlib import blake2b
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record

@@ -14,8 +14,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey

@@ -23,8 +23,7 @@ they retry, but not how many other signals arrive. An imported run has no signal
 from hashlib import blake2b
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since

@@ -7,8 +7,7 @@ Each stream has one ``StreamHead`` row, and one ``StreamValue`` row for each val
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId

@@ -13,8 +13,9 @@ could not accept them.
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId

@@ -5,8 +5,7 @@ This is shown to operators only. No rule depends on it.
 
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.commands import Send

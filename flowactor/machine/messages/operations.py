@@ -11,8 +11,7 @@ here is just a string that is never used again. No session is stored.
 from bisect import bisect_right
 from operator import itemgetter
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId, SessionId, Slot
 from flowactor.levels import MESSAGES

@@ -7,8 +7,7 @@ preconditions are checked when it is applied (see ``moves``).
 
 from hashlib import blake2b
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since

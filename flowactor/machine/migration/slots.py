@@ -12,8 +12,7 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Any, Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.identity import GroupId, Slot, slot_of
 from flowactor.limits import SLOTS
 from flowactor.machine.replies import Moved

@@ -1,7 +1,6 @@
 """The record in which an app declares a queue or a schedule."""
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.levels import APP_ROLLBACKS, REVISED_SCHEDULES

@@ -19,8 +19,9 @@ for admission in the owner would make a waiting step occupy a task, and lose its
 from hashlib import blake2b
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import StepKey
 from flowactor.limits import QUEUE_PRIORITY_MAX

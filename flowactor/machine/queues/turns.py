@@ -15,8 +15,9 @@ trips per child. A single group that handles its messages at once needs none of 
 
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.machine.messages.kinds import Address, TellQueue

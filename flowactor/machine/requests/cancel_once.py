@@ -5,8 +5,7 @@ the id may belong to a new run, which must not be cancelled. So the group rememb
 cancellation, together with the run that it reached.
 """
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.levels import REPEATABLE_CANCELLATIONS
 from flowactor.machine.replies import Done, Rejected, Reply

@@ -8,8 +8,7 @@ A claim names a workflow id rather than a run. A retry that was interrupted afte
 be repeated, and the group of that id lets only one of the attempts start.
 """
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.levels import CLAIMED_RETRIES
 from flowactor.machine.replies import Done, Rejected, Reply

@@ -12,8 +12,7 @@ classes. ``actors.resumed`` restarts a keyed actor's idle timer, and does nothin
 from abc import ABC, abstractmethod
 from typing import ClassVar, Final, Literal, get_args
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.errors import InvalidInput
 from flowactor.identity import ACTOR_VERSION

@@ -22,8 +22,9 @@ comes from a client, so a malformed one must be refused and must never raise.
 
 from typing import TYPE_CHECKING
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.levels import ACCOUNTED_RETRIES, CLAIMED_RETRIES, FAITHFUL_FORKS, RESUMED_STEPS

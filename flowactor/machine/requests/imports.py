@@ -5,8 +5,7 @@ validates each piece before proposing it. Each reply tells the client how many r
 so repeating a piece is harmless. The run becomes visible only with the last piece.
 """
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain

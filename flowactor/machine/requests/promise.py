@@ -1,7 +1,6 @@
 """The request that answers a promise."""
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.levels import UPDATES

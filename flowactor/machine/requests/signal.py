@@ -9,8 +9,7 @@ Two fingerprints ``contradict`` each other only if both exist and can be compare
 
 from typing import TYPE_CHECKING
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import UNIQUE_ID_PREFIX

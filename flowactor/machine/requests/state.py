@@ -2,8 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.replies import Rejected
 from flowactor.machine.state import RunState

@@ -5,8 +5,7 @@ with an ``AnswerUpdate`` command. The update's id makes retries safe: an id that
 already answered is not delivered again.
 """
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.levels import FINGERPRINTS, TRACES, UPDATES

@@ -1,8 +1,7 @@
 """The requests that change cluster variables."""
 
-from attrs import frozen
-
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.machine.replies import Done, Rejected, Reply, Written

@@ -7,8 +7,9 @@ for runs that never continue as new.
 
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.limits import ACTOR_ANSWER_SECONDS, NANOSECONDS

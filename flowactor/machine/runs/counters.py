@@ -16,8 +16,7 @@ A ``RunPart`` loads, writes and digests one field of ``RunState``. Change these 
 from collections.abc import Iterator
 from typing import Any, Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords

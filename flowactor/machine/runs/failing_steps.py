@@ -22,8 +22,9 @@ left the queue.
 from collections.abc import Callable
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import TASK_TYPE, RunId, StepKey
 from flowactor.machine.execution.timers import DueKind, DueQueue

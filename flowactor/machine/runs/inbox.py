@@ -7,8 +7,9 @@ arguments leave memory, and are read from that row when they are needed.
 from collections.abc import Iterator
 from typing import Any, Final, cast
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.sealing import plain_size
 from flowactor.identity import RunId

@@ -15,8 +15,7 @@ queue. After changing any other field, call ``put``, or the change is lost at a 
 from collections.abc import Iterator
 from typing import Any, Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId, StepKey

@@ -18,8 +18,9 @@ import typing
 from collections.abc import Callable
 from typing import Annotated, Any, Final, TypeVar
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.payloads.bytes_kinds import BytesKind
 from flowactor.codec.record_layouts import BY_CLASS

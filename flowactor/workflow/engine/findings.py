@@ -9,8 +9,9 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice
 from typing import Any, Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.changes.classes import with_alias_advice
 from flowactor.codec.changes.compared_values import (
     ABSENT,

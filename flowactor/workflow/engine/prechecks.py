@@ -9,8 +9,7 @@ below, and ``precheck`` computes the answer.
 
 from typing import Any, Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.json.typed_input import typed_input
 from flowactor.codec.payloads import api as payloads

@@ -10,9 +10,8 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from attrs import frozen
-
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import MalformedDataError
 from flowactor.machine.commands import Command
 from flowactor.machine.events import RunEvent, RunStarted

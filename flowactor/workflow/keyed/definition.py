@@ -5,9 +5,10 @@ from collections.abc import Callable
 from dataclasses import InitVar
 from typing import Any, ClassVar, Final, TypeVar, overload
 
-from attrs import field, frozen
+from attrs import field
 
 from flowactor._support.lazy_annotations import read_signature
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.old_wording import worded
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import ACTOR_VERSION

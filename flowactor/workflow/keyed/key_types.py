@@ -22,8 +22,7 @@ from functools import lru_cache
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 from uuid import UUID
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.fields import is_generated
 from flowactor.codec.payloads.types import find_imported, type_name
 

@@ -20,8 +20,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.changes.classes import Names, doubt, match_names, moved_field, names_of
 from flowactor.codec.changes.descriptions import description_of_keys
 from flowactor.codec.changes.differences import Differences

@@ -16,8 +16,9 @@ from copy import deepcopy
 from functools import lru_cache
 from typing import Any, Final, Optional
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import ACTIVE, blob_advice

@@ -13,9 +13,9 @@ from itertools import groupby, takewhile
 from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from attrs import frozen
 from cronsim import CronSim, CronSimError
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import InvalidInput
 from flowactor.workflow.starting.cron_spelling import (
     FIELDS,

@@ -10,8 +10,7 @@ import warnings
 from collections.abc import Mapping
 from typing import Any, Final, TypeVar
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.levels import AMBIGUOUS_KEYWORDS

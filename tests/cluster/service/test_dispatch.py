@@ -1,4 +1,4 @@
-"""A request that is only partly added to flowactor fails at import, with advice."""
+"""A request that is only partly added to flowactor fails at import or here, with advice."""
 
 from typing import get_args
 
@@ -71,7 +71,8 @@ def test_a_request_declares_its_role_and_level_and_has_limited_fields():
     class Unlimited(AddNote):
         tags: frozenset[str]
 
-    check_request_class(AddNote)
+    for cls in (AddNote, *get_args(Body)):
+        check_request_class(cls)
     for cls, advice in ((NoRole, "needs = "), (DefaultLevel, "level = "), (Unlimited, r"\.tags")):
         with pytest.raises(AssertionError, match=advice):
             check_request_class(cls)

@@ -7,8 +7,7 @@ import typing
 from collections.abc import Callable
 from typing import Any
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.payloads.types import TypeMismatch, bare, expected, is_tuple, is_union
 from flowactor.machine.failures import Failure

@@ -63,8 +63,9 @@ from functools import cached_property
 from typing import Final, Literal
 
 import cbor2
-from attrs import define, frozen
+from attrs import define
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.compact_form import comparable
 from flowactor.machine.commands import Likeness
 from flowactor.machine.events import CallDecided, CallRole, EarlierCall
