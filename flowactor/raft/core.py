@@ -240,8 +240,8 @@ class Raft:
         durable = state.durable
         state.effects.write = durable.flush(state.term, state.vote, state.commit, log, state.ticks)
         # These messages, such as votes, wait until this node's term and vote are on disk.
-        if state.held:
-            self._release_held()
+        if state.awaiting_sync:
+            self._send_synced()
         role = state.role
         if isinstance(role, Follower):
             follower.answer(state, role)
@@ -268,15 +268,17 @@ class Raft:
         if role.quiet_round:
             quiescence.settle(state, role)
 
-    def _release_held(self) -> None:
+    def _send_synced(self) -> None:
         """Send the held messages if term and vote are durable. Drop messages from earlier terms."""
         state = self._state
-        current = [(peer, message) for peer, message in state.held if message.term == state.term]
+        current = [
+            (peer, message) for peer, message in state.awaiting_sync if message.term == state.term
+        ]
         if state.term_is_durable:
             state.effects.messages.extend(current)
-            state.held.clear()
+            state.awaiting_sync.clear()
         else:
-            state.held = current
+            state.awaiting_sync = current
 
     def _emit_committed(self) -> None:
         """Emit entries that are committed and durable here (rule *restart_emits_nothing_twice*)."""

@@ -37,7 +37,7 @@ class RaftState:
         deleted: (term, index) of the last entry of a log that this node deleted.
         quiet: the group is idle, and this node ignores ticks (see ``quiescence``).
         restoring: a snapshot whose write is in flight. Nothing is emitted until it is durable.
-        held: messages that depend on the current term and vote, which are not durable yet.
+        awaiting_sync: messages that depend on the current term and vote, which are not durable yet.
         effects: the effects of the current step.
     """
 
@@ -60,7 +60,7 @@ class RaftState:
     election_ticks: int = 1
     quiet: bool = False
     restoring: Snapshot | None = None
-    held: list[tuple[NodeId, Message]] = Factory(list)
+    awaiting_sync: list[tuple[NodeId, Message]] = Factory(list)
     effects: Effects = Factory(Effects)
 
     def send(self, peer: NodeId, message: Message) -> None:
@@ -71,7 +71,7 @@ class RaftState:
         """Send a message once the current term and vote are durable, and drop it if the term ends
         before (rules *vote_is_durable_before_reply*, *term_durable_before_its_entries*).
         """
-        self.held.append((peer, message))
+        self.awaiting_sync.append((peer, message))
 
     @property
     def term_is_durable(self) -> bool:
@@ -119,8 +119,10 @@ class RaftState:
                 self.effects.refused.append((request.token, RefusalReason.NOT_LEADER))
         if not isinstance(self.role, Follower):
             self.restart_election_clock()
-            self.held = [
-                (peer, message) for peer, message in self.held if not isinstance(message, Vote)
+            self.awaiting_sync = [
+                (peer, message)
+                for peer, message in self.awaiting_sync
+                if not isinstance(message, Vote)
             ]
         self.role = Follower()
         self.quiet = False

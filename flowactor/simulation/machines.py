@@ -1,9 +1,9 @@
 """Applies faults to the machines of a simulated cluster, at both depths.
 
 The simulator calls ``begin`` and ``end`` for each fault. Faults can overlap, so ending one must
-leave the others in effect: ``held`` counts the reasons why a process is down, and ``_broken`` lists
-the active faults of each disk. After the fault phase, ``heal`` names the machines that must work
-again.
+leave the others in effect: ``down_reasons`` counts the reasons why a process is down, and
+``_broken`` lists the active faults of each disk. After the fault phase, ``heal`` names the machines
+that must work again.
 """
 
 from abc import ABC, abstractmethod
@@ -95,11 +95,11 @@ class Host(Protocol):
     Attributes:
         lost: True if the machine can never serve again: its disk is damaged, or the cluster refuses
             its replaced disk.
-        held: number of reasons that keep its process from starting.
+        down_reasons: number of reasons that keep its process from starting.
     """
 
     lost: bool
-    held: int
+    down_reasons: int
 
     @property
     def clock(self) -> NodeClock:
@@ -258,19 +258,19 @@ class Machines(ABC, Generic[M]):
         self.pace = SendingPace()  # a low rate only serves to let faults interrupt transfers
         for node, machine in self.machines.items():
             if node not in nodes:
-                machine.held += 1
+                machine.down_reasons += 1
                 self.pause(node)
 
     # -- faults -----------------------------------------------------------------------------------
 
     def take_down(self, node: int, why: str, *, power_cut: bool = False) -> None:
         """Kill the node and keep it down until ``restart``."""
-        self.machines[node].held += 1
+        self.machines[node].down_reasons += 1
         self.kill(node, why, power_cut=power_cut)
 
     def restart(self, node: int) -> None:
         """Release one hold and start the node if it was the last."""
-        self.machines[node].held -= 1
+        self.machines[node].down_reasons -= 1
         self.start(node)
 
     def begin(self, one: Fault | Change) -> None:

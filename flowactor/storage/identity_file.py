@@ -208,8 +208,8 @@ def _refuse_orphan(disk: Disk) -> None:
     """Raise ``StorageRefused`` if a directory without an identity contains a log or a state."""
     has_log = disk.exists(LOG_FILE)
     if has_log or any(map(is_file_of_group, disk.names())):
-        held = f"a log ({LOG_FILE})" if has_log else "the state of a group"
+        contents = f"a log ({LOG_FILE})" if has_log else "the state of a group"
         raise StorageRefused(
-            f"{disk.describe()} holds {held} but no identity ({IDENTITY_FILE}):"
+            f"{disk.describe()} holds {contents} but no identity ({IDENTITY_FILE}):"
             f" restore that file; {KEEP}"
         )

@@ -37,10 +37,10 @@ class ClusterVariable(Generic[T]):
         Raises:
             NotFound: the variable was never set, or was deleted.
         """
-        held = self.read()
-        if held.version == 0:
+        latest = self.read()
+        if latest.version == 0:
             raise NotFound(f"no variable {self.name!r}")
-        value: Any = held.value
+        value: Any = latest.value
         return value  # type: ignore[no-any-return]  # None is a value too, if T says so
 
     def read(self) -> Versioned[T]:
@@ -83,14 +83,14 @@ class ClusterVariable(Generic[T]):
                 # ``found.kept`` collects the stored fields that the current classes lack.
                 # ``replacement_of`` writes them back, and ``check`` raises if one would be lost.
                 with noting_differences() as found:
-                    held = versioned(view, self._type)
-                value = function(held.value)
+                    latest = versioned(view, self._type)
+                value = function(latest.value)
                 where = f"variable {self.name!r}"
                 encode = partial(self._encode, value)
                 stored = view.value or b""
                 data = payloads.replacement_of(stored, encode, self._type, where, found.kept)
                 found.kept.check(where)
-                if self._store_if(held.version, data):
+                if self._store_if(latest.version, data):
                     return value
             except BaseException:
                 self._sender.end_update(self.name, ticket)

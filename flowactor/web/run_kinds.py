@@ -1,7 +1,7 @@
 """Tells workflow runs from keyed actors, which have separate pages.
 
-``cluster.level`` is the feature level that all nodes support. From ``RANGE_SEARCHES`` on, a search
-can ask for actors or workflows directly. Below it, the search must list their types.
+From level ``RANGE_SEARCHES`` on, a search can ask for actors or workflows directly. Below it, the
+search must list their types.
 """
 
 from collections.abc import Mapping

@@ -188,7 +188,7 @@ class Bodies:
         """Return the newest running body of a step. Any thread may call this."""
         return self._bodies.get(key)
 
-    def held(self) -> tuple[str, ...]:
+    def adoptable_keys(self) -> tuple[str, ...]:
         """Return the keys of the bodies and results that can be adopted, which each beat lists."""
         self._forget_results()
         return (*(key for key, body in self._bodies.items() if is_adoptable(body)), *self._results)

@@ -127,11 +127,13 @@ class Link:
         self._count += 1
         self._beats.append((self._count, trio.current_time()))
         self._was_idle = self._is_idle
-        self.send(Beat(self._count, self._bodies.held(), self.is_draining))
+        self.send(Beat(self._count, self._bodies.adoptable_keys(), self.is_draining))
 
     @property
     def _is_idle(self) -> bool:
-        return not (self.is_draining or self._taken or self._bodies.is_busy or self._bodies.held())
+        return not (
+            self.is_draining or self._taken or self._bodies.is_busy or self._bodies.adoptable_keys()
+        )
 
     def beat_soon(self) -> None:
         """Send the next beat early. Many calls in a row cause one beat."""

@@ -62,7 +62,9 @@ def context(
     """
     merged = _merged({} if values is None else values, more)
     scheduler = ACTIVE.scheduler
-    with in_context(merged) if scheduler is None else _held_by(scheduler.task or scheduler, merged):
+    with (
+        in_context(merged) if scheduler is None else _stored_in(scheduler.task or scheduler, merged)
+    ):
         yield
 
 
@@ -121,7 +123,7 @@ def in_context(values: Context) -> Iterator[None]:
 
 
 @contextmanager
-def _held_by(holder: _Holder, values: Context) -> Iterator[None]:
+def _stored_in(holder: _Holder, values: Context) -> Iterator[None]:
     """Replace the context of workflow code for the duration of the block."""
     before = holder.values
     holder.values = values
@@ -134,7 +136,7 @@ def _held_by(holder: _Holder, values: Context) -> Iterator[None]:
 def resuming_context(values: Context) -> AbstractContextManager[None]:
     """Replace the context of the running workflow code with one that it had earlier."""
     scheduler = ACTIVE.scheduler
-    return _NOTHING if scheduler is None else _held_by(scheduler.task or scheduler, values)
+    return _NOTHING if scheduler is None else _stored_in(scheduler.task or scheduler, values)
 
 
 def receiving(scheduler: _Holder, arguments: bytes) -> AbstractContextManager[None]:
@@ -142,7 +144,7 @@ def receiving(scheduler: _Holder, arguments: bytes) -> AbstractContextManager[No
     already. Handler tasks that start inside the block keep the result.
     """
     given = context_of(arguments)
-    return _held_by(scheduler, {**scheduler.values, **given}) if given else _NOTHING
+    return _stored_in(scheduler, {**scheduler.values, **given}) if given else _NOTHING
 
 
 def attach_context(arguments: bytes) -> bytes:

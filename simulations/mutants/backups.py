@@ -24,7 +24,7 @@ RULE: Final = "backup_is_one_instant"
 @mutant(
     backup_cut.release, rule=RULE, workload=SLOW_LINK, seeds=12, without=(GroupActor.pause_writes,)
 )
-async def cut_without_a_hold(
+async def cut_without_a_pause(
     original: Original, group: GroupActor[Any], term: int, index: int, seconds: float
 ) -> Any:
     """Leaders report the end of their logs, continue to append, and confirm only their terms."""

@@ -42,7 +42,7 @@ def held_operations_lost(
 ) -> None:
     """A leader drops what waits for the entry under way. Only the retries of clients hide it."""
     original(entry, batch, applied)
-    entry._held.operations.clear()
+    entry._deferred.operations.clear()
 
 
 @mutant(

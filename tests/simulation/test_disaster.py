@@ -19,7 +19,7 @@ def test_disaster_needs_node_depth():
 @pytest.mark.long
 def test_inconsistent_cut_is_found():
     """A backup without a hold has a message that was handled, but never sent."""
-    mutant = backups.cut_without_a_hold
+    mutant = backups.cut_without_a_pause
     with mutant.applied():
         outcomes = (simulate(mutant.workload.draw(n), Depth.NODE) for n in range(mutant.seeds))
         failure = next(outcome.failure for outcome in outcomes if outcome.failure)

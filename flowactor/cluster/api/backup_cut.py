@@ -57,26 +57,26 @@ def all_groups(topology: Topology) -> tuple[GroupId, ...]:
 
 async def cut(leaders: Mapping[GroupId, NodeId], ask: AskLeader) -> dict[GroupId, int] | NoCut:
     """Make one attempt. Return the last index of each group, or why there is no cut."""
-    held = await _pause_all(leaders, ask)
+    paused = await _pause_all(leaders, ask)
     confirmed: dict[GroupId, Held | NoCut] = {}
 
     async def release(group: GroupId, end: Held) -> None:
         confirmed[group] = await ask(ReleaseWrites(group, leaders[group], end.term, end.index))
 
     async with trio.open_nursery() as nursery:
-        for group, end in held.items():
+        for group, end in paused.items():
             if isinstance(end, Held):
                 nursery.start_soon(release, group, end)
     ends: dict[GroupId, Held] = {}
     for group in sorted(leaders, key=lambda group: group in confirmed):  # a failed hold first
-        answer = confirmed.get(group, held[group])
+        answer = confirmed.get(group, paused[group])
         if isinstance(answer, NoCut):
             return NoCut(f"group {group}: {answer.reason}")
         ends[group] = answer
     # The cut of group 0 lies between its two answers. Ids are never used again, so if both answers
     # list the same groups and no id was assigned in between, the cut lists these groups too.
     management = ends.get(MANAGEMENT_GROUP)
-    if management is None or management != held[MANAGEMENT_GROUP]:
+    if management is None or management != paused[MANAGEMENT_GROUP]:
         return NoCut(_CHANGED)
     if set(management.groups) != set(leaders):
         return NoCut(_CHANGED)
@@ -86,15 +86,15 @@ async def cut(leaders: Mapping[GroupId, NodeId], ask: AskLeader) -> dict[GroupId
 async def _pause_all(
     leaders: Mapping[GroupId, NodeId], ask: AskLeader
 ) -> dict[GroupId, Held | NoCut]:
-    held: dict[GroupId, Held | NoCut] = {}
+    paused: dict[GroupId, Held | NoCut] = {}
 
     async def pause_one(group: GroupId) -> None:
-        held[group] = await ask(HoldWrites(group, leaders[group]))
+        paused[group] = await ask(HoldWrites(group, leaders[group]))
 
     async with trio.open_nursery() as nursery:
         for group in leaders:
             nursery.start_soon(pause_one, group)
-    return held
+    return paused
 
 
 # -- on a leader ----------------------------------------------------------------------------------

@@ -50,7 +50,7 @@ from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.cluster.user_code import UserCode
 from flowactor.cluster.workers.connected import WorkerPool
-from flowactor.cluster.workers.remote_attempts import NotHeld, RemoteAttempt
+from flowactor.cluster.workers.remote_attempts import NotAdoptable, RemoteAttempt
 from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut, UnsealError
@@ -524,7 +524,7 @@ class StepRunner:
 
         If a worker was running the body for an earlier owner, this node may adopt that body instead
         of starting another. The loop asks for a worker again if the chosen worker did not begin the
-        attempt (``NotHeld``), or if there is no room for a result once a worker is free.
+        attempt (``NotAdoptable``), or if there is no room for a result once a worker is free.
         """
         while (current := due()) is not None:
             if not self.large_values.has_room_for_results:
@@ -558,7 +558,7 @@ class StepRunner:
                     if isinstance(outcome, Failure):
                         workers.expect_retry(key, attempt + 1)
                     return outcome
-            except NotHeld:
+            except NotAdoptable:
                 reports.alive_at = math.inf  # no heartbeat is expected until a body begins
                 workers.expect_retry(key, attempt)
             finally:

@@ -38,7 +38,7 @@ from flowactor.machine.entries import encode_batch
 from flowactor.ports import Clock
 from flowactor.raft import Entry
 
-_HELD_NS_MAX: Final = round(HELD_SECONDS_MAX * NANOSECONDS)
+_DEFERRED_NS_MAX: Final = round(HELD_SECONDS_MAX * NANOSECONDS)
 _RESUMED: Final = -1
 
 
@@ -61,7 +61,7 @@ class NextEntry:
 
     def __init__(self, clock: Clock) -> None:
         self._clock: Final = clock
-        self._held = BatchInput()
+        self._deferred = BatchInput()
         self._bytes = 0  # the size of the held operations
         self._last_index = 0  # the entry that was appended last
         self._last_count = 0  # how many operations were appended with it
@@ -95,15 +95,15 @@ class NextEntry:
         """Take the operations out of ``batch``, because a backlog goes first."""
         self._take(batch)
         self.is_holding = bool(self._bytes)
-        self._until_ns = self._clock.monotonic_ns() + _HELD_NS_MAX
+        self._until_ns = self._clock.monotonic_ns() + _DEFERRED_NS_MAX
 
     def _take(self, batch: BatchInput) -> None:
         """Move all operations from ``batch`` to the held ones."""
-        held = self._held
+        deferred = self._deferred
         self._bytes += sum(map(len, batch.operations)) + sum(map(len, batch.forwarded))
-        held.operations += batch.operations
-        held.forwarded += batch.forwarded
-        held.senders |= batch.senders
+        deferred.operations += batch.operations
+        deferred.forwarded += batch.forwarded
+        deferred.senders |= batch.senders
         batch.operations = []
         batch.forwarded = []
         batch.senders = {}
@@ -112,9 +112,9 @@ class NextEntry:
         """Take the operations out of ``batch`` if they should wait. Otherwise insert all held
         operations at its front.
         """
-        held = self._held
-        lingers = self._awaited and _count(held) + _count(batch) < self._awaited
-        if _count(held) + _count(batch) > PORTION_OPERATIONS_MAX:
+        deferred = self._deferred
+        lingers = self._awaited and _count(deferred) + _count(batch) < self._awaited
+        if _count(deferred) + _count(batch) > PORTION_OPERATIONS_MAX:
             self._release_portion(batch, applied)
             return
         has_entry_in_flight = applied < self._last_index
@@ -123,9 +123,9 @@ class NextEntry:
             return
         self._take(batch)
         if not must_wait or self._bytes >= HELD_BYTES_MAX:
-            batch.operations, batch.forwarded = held.operations, held.forwarded
-            batch.senders = held.senders
-            self._held = BatchInput()
+            batch.operations, batch.forwarded = deferred.operations, deferred.forwarded
+            batch.senders = deferred.senders
+            self._deferred = BatchInput()
             self._bytes = 0
         self.is_holding = bool(self._bytes)
 
@@ -137,15 +137,15 @@ class NextEntry:
         self.defer(batch)
         if applied >= self._last_index:
             # Own and forwarded operations get half each, plus whatever the others leave unused.
-            held = self._held
+            deferred = self._deferred
             half = PORTION_OPERATIONS_MAX // 2
             portion = 2 * half
-            own_count = min(len(held.operations), max(half, portion - len(held.forwarded)))
+            own_count = min(len(deferred.operations), max(half, portion - len(deferred.forwarded)))
             forwarded_count = portion - own_count
-            batch.operations = held.operations[:own_count]
-            batch.forwarded = held.forwarded[:forwarded_count]
-            del held.operations[:own_count], held.forwarded[:forwarded_count]
-            batch.senders = dict(held.senders)
+            batch.operations = deferred.operations[:own_count]
+            batch.forwarded = deferred.forwarded[:forwarded_count]
+            del deferred.operations[:own_count], deferred.forwarded[:forwarded_count]
+            batch.senders = dict(deferred.senders)
             self._bytes -= sum(map(len, batch.operations)) + sum(map(len, batch.forwarded))
 
     def left_ns(self) -> int:
@@ -154,7 +154,7 @@ class NextEntry:
 
     def appended(self, index: int, batch: BatchInput) -> None:
         """Record that the operations of ``batch`` were appended to the log, up to ``index``."""
-        self._last_index, self._until_ns = index, self._clock.monotonic_ns() + _HELD_NS_MAX
+        self._last_index, self._until_ns = index, self._clock.monotonic_ns() + _DEFERRED_NS_MAX
         self._last_count = _count(batch)
         self._awaited = 0
         if batch.senders:
@@ -170,7 +170,7 @@ class NextEntry:
         if self.waiting_for(index):
             # Begin to linger for the follow-ups of this entry's operations.
             count = self._last_count
-            self._awaited = _count(self._held) + count * LINGER_SHARE
+            self._awaited = _count(self._deferred) + count * LINGER_SHARE
             seconds = min(count * LINGER_SECONDS_EACH, LINGER_SECONDS_MAX)
             self._until_ns = self._clock.monotonic_ns() + round(seconds * NANOSECONDS)
         return self._waiting.pop(index, ())

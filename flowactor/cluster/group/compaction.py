@@ -39,7 +39,7 @@ class Compaction:
         return evolve(self, bytes_max=share) if 0 < share < self.bytes_max else self
 
     def target(
-        self, size: LogSize, applied: int, peers: Iterable[PeerStatus], held_index: int | None
+        self, size: LogSize, applied: int, peers: Iterable[PeerStatus], retained_index: int | None
     ) -> int | None:
         """The index up to which the log may be deleted, or None if it is small enough. The caller
         must not delete above the durable index of the state.
@@ -49,7 +49,8 @@ class Compaction:
             applied: the applied index of this node.
             peers: the followers, on a leader. Entries that live followers lack are kept: sending
                 them is cheaper than sending a snapshot.
-            held_index: the index of a snapshot in transfer; its receiver needs the entries above.
+            retained_index: the index of a snapshot in transfer; its receiver needs the entries
+                above.
         """
         times = self._times(size)
         if times <= 1:
@@ -62,7 +63,7 @@ class Compaction:
             # kept. A follower that is behind the start of the log needs a snapshot anyway.
             matches = [peer.match_index for peer in alive]
             needed = [match for match in matches if match >= size.first_index or not match]
-            target = min([target, *needed, *([] if held_index is None else [held_index])])
+            target = min([target, *needed, *([] if retained_index is None else [retained_index])])
         return target if target >= size.first_index else None
 
     def _times(self, size: LogSize) -> float:

@@ -176,7 +176,7 @@ class SnapshotSender:
         self._allowance = transfer_rate().tick_bytes_max  # bytes left to send in this tick
 
     @property
-    def held_index(self) -> int | None:
+    def retained_index(self) -> int | None:
         """Receivers of a snapshot need the log above this index."""
         return self._copying_index if self._prepared is None else self._prepared.snapshot.index
 

@@ -132,11 +132,11 @@ class Snapshots:
         if status.role is Role.LEADER:
             self._sender.tick(peers)
         size = self._log.size(self._group)
-        held_index = self._sender.held_index
+        retained_index = self._sender.retained_index
         for index in kept:
-            held_index = index if held_index is None else min(index, held_index)
+            retained_index = index if retained_index is None else min(index, retained_index)
         # The index up to which the policy wants to delete entries, or None if it wants nothing.
-        target = self._compaction.target(size, applied, peers.values(), held_index)
+        target = self._compaction.target(size, applied, peers.values(), retained_index)
         if target is None:
             return False
         state = self._states.current

@@ -121,7 +121,7 @@ class _Link:
     Attributes:
         remote: the worker's address. A variable called ``remote`` is a ``RemoteAttempt`` instead.
         attempts: the attempts that were granted to the worker, by their number on this connection.
-        held: the idempotency keys in the worker's last beat.
+        adoptable_keys: the idempotency keys in the worker's last beat.
         heard_at: when the worker was last heard, by Trio's clock. Its lease counts from then.
         requests: how many requests for checkpoints have no answer yet.
         is_waiting: the node is checking a message, so it cannot hear the worker.
@@ -133,7 +133,7 @@ class _Link:
         self.outbox: Final = SendQueue(sys.maxsize)  # nothing may be dropped; offers bound its size
         self.taker: Taker[RemoteAttempt] = Taker(join, account, self.send)
         self.attempts: dict[int, RemoteAttempt] = {}
-        self.held: set[str] = set()
+        self.adoptable_keys: set[str] = set()
         self.requests = 0
         self.is_waiting = False
         self.warned_steps: Final[set[str]] = set()
@@ -366,7 +366,7 @@ class WorkerPool:
         if may_adopt and attempt > 1 and remote.holder != "":
             is_expected = self._retries.pop(key, None) == attempt
             for link in self._links:
-                if key in link.held and self._adopt(link, remote):
+                if key in link.adoptable_keys and self._adopt(link, remote):
                     return remote
             self._repeated[key] = remote
             if not is_expected:
@@ -408,7 +408,8 @@ class WorkerPool:
         """Send an attempt to the worker that holds its body, if that worker may have it."""
         if not link.taker.suits(remote.kind) or remote.holder not in (None, link.taker.identity):
             return False
-        link.held.discard(remote.key)  # the worker is not asked again before its next beat
+        # The worker is not asked again before its next beat.
+        link.adoptable_keys.discard(remote.key)
         self._stop_waiting(remote)
         link.taker.number += 1
         remote.grant(link, link.taker.number, adopts=True)
@@ -567,7 +568,7 @@ class WorkerPool:
         """Let the worker adopt the attempts whose bodies it holds, and answer its beat."""
         if abs(beat.count) > 2 * REQUEST_NUMBER_MAX:
             raise MalformedDataError("the count of a beat must fit into 64 bits")
-        link.held = set(beat.keys)
+        link.adoptable_keys = set(beat.keys)
         if beat.is_draining:
             self._stop_offering(link)
         if self._repeated:

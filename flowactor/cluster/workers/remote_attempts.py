@@ -92,7 +92,7 @@ CountAttempt = Callable[[StepCall, StepInfo, str, int], None]
 _OUTCOMES: Final[dict[type, str]] = {bytes: "completed", Failure: "failed", type(None): "timed_out"}
 
 
-class NotHeld(Exception):  # not an error: the attempt waits for a worker again
+class NotAdoptable(Exception):  # not an error: the attempt waits for a worker again
     """The worker did not begin the attempt: it was lost first, or had no such body to adopt."""
 
 
@@ -236,7 +236,7 @@ class RemoteAttempt:
         ``ended`` is called in every case. Cancelling this does not stop the body: ``close`` does.
 
         Raises:
-            NotHeld: the body did not run.
+            NotAdoptable: the body did not run.
         """
         begun = trio.current_time()
         name = "cancelled"
@@ -452,7 +452,7 @@ class RemoteAttempt:
         if not self.is_adoption:
             raise MalformedDataError("Unknown is only for an adoption")
         self._detach()
-        self._answer.fail(NotHeld())
+        self._answer.fail(NotAdoptable())
 
     def on_lost(self, reason: str) -> None:
         """Fail the attempt because its connection has ended. If it had not begun, it can wait for
@@ -462,7 +462,7 @@ class RemoteAttempt:
         is_stopping = self._link is not None and self._link.taker.is_draining
         self._detach()
         if self.info is None and self.may_adopt:
-            self._answer.fail(NotHeld())
+            self._answer.fail(NotAdoptable())
         else:
             text = f"worker {self.worker} was lost while it ran step {self.kind.step}: {reason}"
             was_cut_off = (

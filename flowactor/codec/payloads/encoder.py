@@ -22,8 +22,6 @@ recursive. Several threads may do that at once, so the list is filled in a singl
 **Side effects.** ``CALL`` is the thread's state for the current payload. ``findable``, ``_noted``
 and ``note_member`` add classes and enum members to ``CALL.named``, from which the payload's
 description is built. Without that entry, a later change to the class could go unnoticed.
-``CALL.is_request`` means that a client is encoding. ``CALL.kept`` holds the stored fields that the
-current classes lack, which are written back with their objects so that a rollback loses no data.
 
 ``tests/codec/payloads/test_equal_or_refused.py`` checks that values come back equal, and
 ``tests/codec/shortcuts/test_generated_code.py`` compares this module with the generated writers.

@@ -15,9 +15,7 @@ start carries a ``Rerun``, which says whose work it repeats:
 
 In the functions below, ``parent`` or ``fork`` is the address of the start: the sending run, and the
 ``key`` of its call. A child's run id is ``id_of_message(parent's run id, key)``, so the id of the
-origin's child can be computed. ``Rerun.original`` is the run that first did the work,
-``Rerun.kept`` has the keys of the starts before the fork point, and a ``Starter`` records who
-started a run.
+origin's child can be computed. A ``Starter`` records who started a run.
 
 **What a change must preserve.** A wrong attachment silently returns another run's result, and a
 wrong replacement repeats finished work. An open run is never replaced. An attachment must answer

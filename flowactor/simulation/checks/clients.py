@@ -265,8 +265,8 @@ def final_reads(
         at_ns: a time after all answers of the history.
     """
     return [
-        ObservedCall(-node, number, key, "read", (), at_ns, at_ns, held.get(key, Held(None, 0)))
-        for node, held in sorted(replicas.items())
+        ObservedCall(-node, number, key, "read", (), at_ns, at_ns, stored.get(key, Held(None, 0)))
+        for node, stored in sorted(replicas.items())
         for number, key in enumerate(sorted(keys), 1)
     ]
 

@@ -7,7 +7,6 @@ A move of slots passes through FREEZE, COPY, ACTIVATE and FORGET, and the slot t
 entering ACTIVATE. An aborted move goes to THAW and DISCARD instead.
 
 A node is *gone* once it has left, was removed or was declared lost. It stays in ``topology.nodes``.
-``topology.reports`` has what the groups have reported about their actual members.
 """
 
 from collections.abc import Callable, Iterator

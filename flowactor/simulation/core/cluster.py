@@ -242,7 +242,7 @@ class CoreCluster(Machines[CoreHost]):
         here, and makes the machine lost for good.
         """
         machine = self.machines[node]
-        if machine.life is not None or machine.lost or machine.held:
+        if machine.life is not None or machine.lost or machine.down_reasons:
             return
         if machine.disk.damaged:
             machine.lost = True

@@ -25,7 +25,7 @@ class CoreHost:
         lives: number of processes so far.
         lost: True if no process can start here any more: the disk is damaged, or the cluster
             refuses its replaced disk.
-        held: number of faults that keep the process from starting.
+        down_reasons: number of faults that keep the process from starting.
         memory: the buffer in which the node's flight recorder keeps recent events.
     """
 
@@ -44,5 +44,5 @@ class CoreHost:
         self.life: NodeProcess | None = None
         self.lives = 0
         self.lost = False
-        self.held = 0
+        self.down_reasons = 0
         self.memory = bytearray(MEMORY_BYTES)

@@ -135,7 +135,7 @@ class SectorFile:
             for sector in range(first, stop):
                 start = (sector - first) * SECTOR_BYTES
                 # Padded to a whole sector, even if the file ended earlier.
-                held = before[start : start + SECTOR_BYTES].ljust(SECTOR_BYTES, b"\0")
-                dirty.setdefault(sector, bytes(held))
+                old_sector = before[start : start + SECTOR_BYTES].ljust(SECTOR_BYTES, b"\0")
+                dirty.setdefault(sector, bytes(old_sector))
         self._replaced.clear()
         return dirty

@@ -94,7 +94,7 @@ class NodeHost:
         lives: number of processes so far.
         lost: True if the machine can never serve again: its disk is damaged, or the cluster refuses
             its replaced disk.
-        held: number of faults that keep its process from starting.
+        down_reasons: number of faults that keep its process from starting.
         seeds: the machines through which it joins (not random seeds); empty for a founder.
         core: set if it stands for an extra process that ``--cores`` starts on its first seed.
             Such a process is a node of its own, so it is simulated as a separate machine.
@@ -110,7 +110,7 @@ class NodeHost:
         self.life: SimulatedProcess | None = None
         self.lives = 0
         self.lost = False
-        self.held = 0
+        self.down_reasons = 0
         self.seeds: tuple[int, ...] = ()
         self.core: Core | None = None
         self.retires = False
@@ -166,7 +166,7 @@ class NodeCluster(Machines[NodeHost]):
         self.network: Final = Network(runtime.time, runtime.random("network"), nodes=count)
         machines = {number: NodeHost(number, runtime) for number in range(1, count + 1)}
         for number in range(nodes + 1, count + 1):
-            machines[number].held = 1  # until its ``Join``
+            machines[number].down_reasons = 1  # until its ``Join``
         pace = draw_pace(runtime.random("pace"), CHUNK_BYTES)
         super().__init__(machines, self.network, checkers, pace)
         self._level_of: Final = level_of
@@ -389,7 +389,7 @@ class NodeCluster(Machines[NodeHost]):
     def start(self, node: int) -> None:
         """See ``Machines``."""
         machine = self.machines[node]
-        if machine.life is not None or machine.held:
+        if machine.life is not None or machine.down_reasons:
             return
         machine.lives += 1
         runtime = self._runtime
@@ -614,7 +614,7 @@ class NodeCluster(Machines[NodeHost]):
                 if target := self._checkers.node_of(node):
                     self.remove(NodeId(target))
             case Restart(node=node):
-                machine.held += 1
+                machine.down_reasons += 1
                 self._stop(node, change.drain)
             case Replace(node=node, seeds=seeds):
                 self.lose_disk(node)

@@ -50,9 +50,9 @@ class RecordedVariable(ClusterVariable[int]):
     async def read(self) -> Versioned[int]:
         """See ``ClusterVariable``."""
         invoked_ns = self._now_ns()
-        held = await super().read()
-        self._record_read(invoked_ns, Held(held.value, held.version))
-        return held
+        versioned = await super().read()
+        self._record_read(invoked_ns, Held(versioned.value, versioned.version))
+        return versioned
 
     async def set(self, value: int) -> int:
         """See ``ClusterVariable``."""
@@ -83,10 +83,12 @@ class RecordedVariable(ClusterVariable[int]):
         self._update_ns = self._now_ns()
         return await super().update(noting)
 
-    def _record_read(self, invoked_ns: int, held: Held) -> None:
-        self.answer = held
+    def _record_read(self, invoked_ns: int, versioned: Held) -> None:
+        self.answer = versioned
         self._history.append(
-            ObservedCall(*self._caller, self.name, "read", (), invoked_ns, self._now_ns(), held)
+            ObservedCall(
+                *self._caller, self.name, "read", (), invoked_ns, self._now_ns(), versioned
+            )
         )
 
     async def _change(

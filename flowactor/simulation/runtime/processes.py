@@ -24,8 +24,8 @@ class Processes:
 
     def __init__(self) -> None:
         # For each paused machine, the tasks that are ready to run.
-        self._held: Final[dict[int, list[trio.lowlevel.Task]]] = {}
-        self._watch: Final = _Watch(self._held)
+        self._paused_tasks: Final[dict[int, list[trio.lowlevel.Task]]] = {}
+        self._watch: Final = _Watch(self._paused_tasks)
 
     @contextmanager
     def of(self, machine: int) -> Iterator[None]:
@@ -38,47 +38,49 @@ class Processes:
 
     def is_paused(self, machine: int) -> bool:
         """True if the machine's process is paused."""
-        return machine in self._held
+        return machine in self._paused_tasks
 
     def pause(self, machine: int) -> None:
         """Pause all tasks of the machine. Does nothing if it is paused already."""
-        if machine in self._held:
+        if machine in self._paused_tasks:
             return
-        if not self._held:
+        if not self._paused_tasks:
             # The instrument slows down every task step, so it is installed only when needed.
             trio.lowlevel.add_instrument(self._watch)
         queue = run_queue()
-        held = self._held[machine] = [task for task in queue if _machine_of(task) == machine]
-        for task in held:
+        paused_tasks = self._paused_tasks[machine] = [
+            task for task in queue if _machine_of(task) == machine
+        ]
+        for task in paused_tasks:
             queue.remove(task)
 
     def thaw(self, machine: int) -> None:
         """Continue the machine's tasks. Does nothing if it is not paused."""
-        held = self._held.pop(machine, None)
-        if held is None:
+        paused_tasks = self._paused_tasks.pop(machine, None)
+        if paused_tasks is None:
             return
-        if not self._held:
+        if not self._paused_tasks:
             trio.lowlevel.remove_instrument(self._watch)
-        run_queue().extend(held)
+        run_queue().extend(paused_tasks)
 
     def thaw_all(self) -> None:
         """Continue all machines."""
-        for machine in list(self._held):
+        for machine in list(self._paused_tasks):
             self.thaw(machine)
 
 
 class _Watch(trio.abc.Instrument):
     """Holds back newly runnable tasks of paused machines."""
 
-    def __init__(self, held: dict[int, list[trio.lowlevel.Task]]) -> None:
-        self._held: Final = held
+    def __init__(self, paused_tasks: dict[int, list[trio.lowlevel.Task]]) -> None:
+        self._paused_tasks: Final = paused_tasks
 
     def task_scheduled(self, task: trio.lowlevel.Task) -> None:
-        held = self._held.get(_machine_of(task))
-        if held is not None:
+        paused_tasks = self._paused_tasks.get(_machine_of(task))
+        if paused_tasks is not None:
             queue = run_queue()
             assert queue[-1] is task, "Trio reports a task right after it has queued it"
-            held.append(queue.pop())
+            paused_tasks.append(queue.pop())
 
 
 def _machine_of(task: trio.lowlevel.Task) -> int:

@@ -120,7 +120,7 @@ class _Machine:
     Attributes:
         life: its current process, or None while the worker is down.
         lives: how many processes it has started. Each gets its own random numbers.
-        held: the number of faults that keep its process from starting.
+        down_reasons: the number of faults that keep its process from starting.
         cut: the nodes that it cannot reach, once for each partition.
     """
 
@@ -129,7 +129,7 @@ class _Machine:
     number: int
     life: _Process | None = None
     lives: int = 0
-    held: int = 0
+    down_reasons: int = 0
     cut: list[int] = Factory(list)
 
 
@@ -198,7 +198,7 @@ class Fleet:
         machine = self.machines[fault.worker]
         match fault:
             case WorkerCrash():
-                machine.held += 1
+                machine.down_reasons += 1
                 self._kill(machine, "killed")
             case WorkerPause():
                 if machine.life is not None:
@@ -214,7 +214,7 @@ class Fleet:
         machine = self.machines[fault.worker]
         match fault:
             case WorkerCrash():
-                machine.held -= 1
+                machine.down_reasons -= 1
                 self._start(machine)
             case WorkerPause():
                 self._runtime.processes.thaw(machine.number)
@@ -237,7 +237,7 @@ class Fleet:
 
     def _start(self, machine: _Machine) -> None:
         """Start a process on the machine, unless it has one or must stay down."""
-        if machine.life is not None or machine.held or not self._is_open:
+        if machine.life is not None or machine.down_reasons or not self._is_open:
             return
         runtime = self._runtime
         plan = self.plan

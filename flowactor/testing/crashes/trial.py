@@ -253,7 +253,7 @@ class Trial:
         # step.
         self._abandon: Final[dict[Hashable, Callable[[], object]]] = {}
         # In an overlap: the attempt that waits before its write, and the event that releases it.
-        self._held: ObservedAttempt | None = None
+        self._blocked: ObservedAttempt | None = None
         self._overtaken: Final = threading.Event()
         self._lock: Final = threading.RLock()
 
@@ -299,11 +299,11 @@ class Trial:
                 self._abandon[attempt_key] = partial(token.run_sync_soon, scope.cancel)
             outcome = await run(call, info, seconds, ended)
         # Bytes are the encoded result of a successful attempt.
-        if isinstance(outcome, bytes) and attempt is not self._held:
+        if isinstance(outcome, bytes) and attempt is not self._blocked:
             self.reach_end(attempt, _function_of(step))
-        if attempt.is_dead or attempt is self._held:
+        if attempt.is_dead or attempt is self._blocked:
             return CRASHED
-        await self._let_held_attempt_finish(attempt_key)
+        await self._let_blocked_attempt_finish(attempt_key)
         return (
             self._limit_retries(attempt_key, outcome) if isinstance(outcome, Failure) else outcome
         )
@@ -342,16 +342,16 @@ class Trial:
             )
         return evolve(failure, retryable=not is_last, retry_after_ns=0, retry_at_ns=0)
 
-    async def _let_held_attempt_finish(self, attempt_key: AttemptKey) -> None:
-        """If this attempt has overtaken a held attempt, let the held one finish."""
-        held: Any = self._held
+    async def _let_blocked_attempt_finish(self, attempt_key: AttemptKey) -> None:
+        """If this attempt has overtaken a blocked attempt, let the blocked one finish."""
+        blocked: Any = self._blocked
         if (
-            held is not None
-            and held.attempt_key._replace(attempt=attempt_key.attempt) == attempt_key
+            blocked is not None
+            and blocked.attempt_key._replace(attempt=attempt_key.attempt) == attempt_key
         ):
             self._overtaken.set()
             with trio.move_on_after(_CATCH_UP_SECONDS):
-                while not held.has_ended:  # noqa: ASYNC110  # it is in another thread
+                while not blocked.has_ended:  # noqa: ASYNC110  # it is in another thread
                     await trio.sleep(0.005)
 
     # -- for the engine and for direct calls ------------------------------------------------------
@@ -467,7 +467,7 @@ class Trial:
         abandon = self._abandon.get(attempt.attempt_key)
         has_thread = abandon is not None and not trio.lowlevel.in_trio_run()
         if abandon and has_thread and self._reach_point(attempt, "overlap", what, line):
-            self._held = attempt
+            self._blocked = attempt
             abandon()
             self._overtaken.wait(OVERLAP_SECONDS)
 

@@ -55,11 +55,11 @@ def test_snapshot_arrives(leader, follower):
     assert [chunk.offset for chunk in chunks] == sorted({chunk.offset for chunk in chunks})
     assert follower.receiving.admits(InstallSnapshot(3, 1, staged.snapshot), 0)
     assert follower.rows() == leader.states.current.scan("rows")
-    assert leader.sender.held_index == INDEX
+    assert leader.sender.retained_index == INDEX
     leader.match[2] = INDEX
     leader.tick(2)
     assert leader.observed == [SnapshotSent(1, 2, INDEX, size_of(chunks))]
-    assert leader.sender.held_index is None
+    assert leader.sender.retained_index is None
     assert leader.copies_kept == []
 
 
@@ -237,7 +237,7 @@ def test_silent_receiver_is_given_up(leader, follower):
         leader.tick(2, seconds=1.0)
         leader.sent.clear()
     assert leader.events == [SnapshotStaged(2, None)]
-    assert leader.sender.held_index is None
+    assert leader.sender.retained_index is None
     leader.sender.add_receivers([2])
     leader.tick(2)
     assert leader.states.copies == 1
@@ -257,7 +257,7 @@ def test_transfers_end_with_leadership(leader, follower):
     leader.sent.clear()
     leader.tick(2, seconds=RESEND_SECONDS)
     assert leader.sent == []
-    assert leader.sender.held_index is None
+    assert leader.sender.retained_index is None
     assert leader.copies_kept == []
 
 

@@ -158,7 +158,7 @@ async def test_a_worker_that_has_dropped_a_body_says_so(sites, autojump_clock):
     async with sites() as site:
         await site.start("w")
         await site.client.start(job, "a", "fail", id="a")
-        await site.until(lambda: site.pool()._links[0].held)
+        await site.until(lambda: site.pool()._links[0].adoptable_keys)
         OUTSIDE.open("a")
         assert await site.client.get_handle("a").result() == "w"
         assert OUTSIDE.attempts("a") == [1, 2]
@@ -295,11 +295,11 @@ async def test_held_results_are_bounded_in_size_and_time(sites, autojump_clock, 
             keys += site.pool()._remote_attempts
             await trio.sleep(0.05)
         await trio.sleep(1.5)
-        held = site.pool()._links[0].held
-        assert keys[-1] in held
-        assert keys[0] not in held
+        adoptable_keys = site.pool()._links[0].adoptable_keys
+        assert keys[-1] in adoptable_keys
+        assert keys[0] not in adoptable_keys
         await trio.sleep(10)
-        assert not site.pool()._links[0].held
+        assert not site.pool()._links[0].adoptable_keys
 
 
 @pytest.mark.parametrize("event", ["the holder fails", "the node restarts", "nobody had it"])

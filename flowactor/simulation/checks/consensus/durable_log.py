@@ -63,7 +63,7 @@ class SyncedLog:
         """True if this entry, or a state that includes it, would survive a power cut now."""
         return index < self.previous_index or self.term_at(index) == term
 
-    def held(self, index: int, term: int, leader_term: int) -> bool:
+    def has_stored(self, index: int, term: int, leader_term: int) -> bool:
         """Like ``contains``, but also True if the node's deleted replica had the entry and the
         leader may not know of the deletion yet.
         """

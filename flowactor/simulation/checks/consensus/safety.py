@@ -629,10 +629,12 @@ class ConsensusChecker:
         for peer, status in core.status().peers:
             index = status.match_index
             disk = self.disks.get(peer)
-            # Unlike ``contains``, ``held`` accepts a deleted replica if the leader may not know of
-            # that.
-            held = not index or (disk and disk.held(index, self._term_at(view, index), view.term))
-            if not held and peer not in self._lost:
+            # Unlike ``contains``, ``has_stored`` accepts a deleted replica if the leader may not
+            # know of that.
+            has_stored = not index or (
+                disk and disk.has_stored(index, self._term_at(view, index), view.term)
+            )
+            if not has_stored and peer not in self._lost:
                 raise CheckFailed("I8", f"leader {node} counts entry {index} on {peer}: missing")
 
     def _look_for_figure_8(self, view: _View, events: Sequence[RaftEvent]) -> None:

@@ -13,8 +13,8 @@ could see its calls but not answer them. Fakes are looked for at two times:
 
 ``begin`` returns None if the call is not observed, and otherwise ``(call, recording)``.
 ``call.make(recording, function)`` records the effect, and calls ``function`` unless the earlier
-answer is replayed (``call.is_answered``). ``call.earlier`` is the same call in the crashed attempt,
-or None. A fake must never be wrapped twice, so wrappers have the attribute ``flowactor_stand_in``.
+answer is replayed (``call.is_answered``). A fake must never be wrapped twice, so wrappers have the
+attribute ``flowactor_stand_in``.
 """
 
 import functools

@@ -3,8 +3,6 @@
 A match is ``EQUAL``, ``CHOSEN`` (an operator reuses it despite other values), or ``CHANGED`` (the
 new call runs in its place).
 
-``Matching.left`` has the unmatched calls by number.
-
 This module connects the rule to the tasks of a running workflow. For example, when a retry awaits
 ``pay("cid")``:
 
