@@ -1,9 +1,8 @@
 """The layouts of record classes, and the conversion of records by following a layout.
 
-A *record* is one of the engine's own attrs classes that is stored or sent. ``@record(7)`` gives the
-class the unique *tag* 7. If its fields are ``name`` and ``count``, an object is converted to the
-*plain* tuple ``(7, "a", 3)``, which is encoded as a CBOR array. Nested records become nested
-tuples.
+``@record(7)`` gives a class the tag 7. If its fields are ``name`` and ``count``, an object is
+converted to the *plain* tuple ``(7, "a", 3)``, which is encoded as a CBOR array. Nested records
+become nested tuples.
 
 Fields are identified by position, so a new field must be appended, and declared with ``since``.
 Such trailing fields are left out while they have their defaults, so older versions can still read
@@ -144,7 +143,7 @@ def record(tag: int, *, recurs: bool = False) -> Callable[[type[T]], type[T]]:
 def since(level: int, default: Any, *, eq: bool = True) -> Any:
     """A field that was added to a record at this level of a group, after the first release.
 
-    A *level* is a version of the cluster's formats. Fields without ``since`` have level 1.
+    Fields without ``since`` have level 1.
     """
     return attrs.field(default=default, eq=eq, metadata={_SINCE: level})
 

@@ -1,9 +1,6 @@
-"""A node's list of the members of its cluster, and the copy of that list on disk.
+"""Keeps a node's list of the members of its cluster up to date, in memory and on disk.
 
-A *node* is one process. With ``--cores``, a *machine* runs several nodes. In a node's record,
-``core`` is its index among them, and ``machine`` is the id of the first one. A cluster's first
-nodes are its *founders*, and a founder's *greeting* is its feature level and its zone. Any later
-node joins through a *seed*, a member that tells it about the others.
+A founder's *greeting* is its level and its zone.
 
 The topology in the management group is the authority on who is a member. But a node needs the
 addresses of its peers before it can read that group, so ``Membership`` stores a copy in the data
@@ -11,8 +8,7 @@ directory and updates it from three sources: the handshakes of the founders duri
 applied change of the topology, and other nodes' answers while there is no leader.
 
 It also stops a node that must not take part: one that was removed, one whose directory is an old
-copy, and one that does not know the cluster's level. Old copies are recognized by *versions*:
-rising counters that each node writes to its directory and tells its peers.
+copy, and one that does not know the cluster's level.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,8 +1,7 @@
 """Checks new code against the contents of a live cluster, before the code is deployed.
 
 Open runs are replayed. The stored values of keyed actors, schedules and variables are decoded with
-the new classes. A run that the new code cannot continue would be *parked*: it stays open, but makes
-no progress until the cause is fixed.
+the new classes. A run that the new code cannot continue would be parked.
 
 A value can also decode and still be at risk, because its class has gained or lost a field.
 ``_Notes`` collects these findings.
@@ -232,7 +231,7 @@ async def check_deployment(
 
 @define
 class _Notes:
-    """The findings that do not make a value unreadable, each with the first place that has it.
+    """The findings that do not make a value unreadable, each with the first location that has it.
 
     Attributes:
         doubts: values that decode, but may have changed their meaning.

@@ -1,4 +1,4 @@
-"""The first messages on every connection: identification and acceptance.
+"""Lets both sides of a new connection identify themselves, and accept or refuse each other.
 
 Both sides do the same: send ``Hello``, judge the other's, send ``HelloReply``, read the other's.
 Both therefore learn of a rejection before the connection closes. Both raise ``Refused`` with a
@@ -40,9 +40,8 @@ ends after the replies.
 """
 HELLO_TAG: Final = 300
 OLD_COPY: Final = "an old copy of its directory, which was at mark "
-"""The start of ``HelloReply.gone`` for a hello with an outdated disk mark. The latest mark follows,
-and the sender compares it with its directory. A *disk mark* is a counter in a data directory that
-lets other nodes detect an old copy.
+"""The start of ``HelloReply.gone`` for a hello with an outdated directory version. The latest
+version follows, and the sender compares it with its directory.
 """
 
 
@@ -78,7 +77,7 @@ class Hello:
 
 
 _SAID: Final = ";"
-"""Separates a challenge from the *facts* that are appended to it, as in ``3f9a;level=12``."""
+"""Separates a challenge from the facts that are appended to it, as in ``3f9a;level=12``."""
 _PAIR: Final = re.compile(r"([a-z_]+)=([A-Za-z0-9.:_-]*)")
 
 
@@ -100,8 +99,8 @@ def facts_of(hello: Hello) -> dict[str, str]:
 
 
 def level_of(hello: Hello) -> int:
-    """The highest level (version of the replicated rules) that the sender of this hello supports.
-    It is 1 if the hello names no valid level.
+    """The highest level that the sender of this hello supports. It is 1 if the hello names no valid
+    level.
     """
     level = facts_of(hello).get("level", "")
     # The length is limited because the other side chooses this string.
@@ -117,7 +116,8 @@ class HelloReply:
         refusal: the reason for the rejection; empty if accepted.
         proof: the proof of the secret; empty if there is no secret, or the reply needs no proof.
         gone: for a node that was permanently removed from the cluster: its final state. For an
-            outdated disk mark, it is ``OLD_COPY`` and the latest mark, and nothing was removed.
+            outdated directory version, it is ``OLD_COPY`` and the latest version, and nothing was
+            removed.
     """
 
     refusal: str = ""
@@ -265,8 +265,8 @@ def taken_out(node: int, state: str) -> str:
 
 
 def outdated_hello(node: int, known_version: str) -> str:
-    """The reason to refuse a hello whose disk mark is not the latest. It accuses nobody: the hello
-    may have been delayed, and only its sender can tell.
+    """The reason to refuse a hello whose directory version is not the latest. It accuses nobody:
+    the hello may have been delayed, and only its sender can tell.
     """
     return (
         f"node {node} sent a greeting from before its disk mark {known_version}. This is harmless"

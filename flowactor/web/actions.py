@@ -1,10 +1,9 @@
 """The actions that visitors can apply to runs. To add an action, name it in ``ACTIONS``: the page
 of a run and the list of runs then offer it.
 
-A *control* is an operator's request, such as ``PauseRun``. Each one in ``CONTROLS`` becomes an
-action automatically, and ``_TITLES``, ``_FITS``, ``_REACHES`` and ``_HARSH`` override its defaults.
-A *doubtful call* is a call of a retry that may repeat finished work. It parks the run until an
-operator makes a *decision*: ``ReuseCall`` or ``RerunCall``.
+Each control in ``CONTROLS`` becomes an action automatically, and ``_TITLES``, ``_FITS``,
+``_REACHES`` and ``_HARSH`` override its defaults. A doubtful call parks a retry until an operator
+decides with ``ReuseCall`` or ``RerunCall``.
 
 An action's checkbox must be named "option", because ``pages.apply`` passes that field on when the
 action is applied to a whole list. Its meaning depends on the action.

@@ -1,7 +1,6 @@
 """Commands that act on all runs of a search, and ``fork``.
 
-A *bulk operation* applies one action to every run that matches a search. The cluster executes it,
-so a command only starts it and follows its progress.
+The cluster executes a bulk operation, so a command only starts it and follows its progress.
 """
 
 import sys

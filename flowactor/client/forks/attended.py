@@ -4,9 +4,8 @@ These differ from a program's retries in two ways. They use strict matching by d
 for a decision when it is unclear whether an earlier result may be reused. And ``preview`` can show
 beforehand which calls would be kept and which would be repeated.
 
-A retry is a *fork*: a new run that keeps the history of its *origin* up to the *fork point*, and
-continues from there. Its ``matching`` decides how its calls are paired with the calls that the
-origin finished after that point. ``"checked"`` is the ordinary matching.
+A retry's ``matching`` decides how its calls are paired with the calls that its origin finished
+after the fork point. ``"checked"`` is the ordinary matching.
 """
 
 from collections.abc import Awaitable, Callable

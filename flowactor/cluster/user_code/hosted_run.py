@@ -1,7 +1,7 @@
-"""The interpreter of one run on the workflow side. Turns the engine's requests into answers.
+"""Runs the interpreter of one run on the workflow side. It turns the engine's requests into
+answers.
 
-An *activation* gives the run's code some events, and runs it until it has to wait again. Its record
-in the log is an ``Advance``. The main requests are:
+The main requests are:
 
 - ``Replay`` rebuilds the interpreter from the run's history.
 - ``Activate`` runs a new activation on the owner. A long one pauses, and ``Proceed`` continues it.

@@ -33,8 +33,8 @@ class Parameters:
     Attributes:
         optional: the parameters that have a default.
         is_input: they are the input of a run, which is parked if it cannot read them.
-        tail_with: a cached ``new_tail_with``. A *tail* is the encoded description that follows a
-            value. Do not pass a client's tail, which could fill the cache with large entries.
+        tail_with: a cached ``new_tail_with``. Do not pass a client's tail, which could fill the
+            cache with large entries.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """Reads values that were written with other types than the current ones.
 
 Suppose that ``Wallet(cents=5)`` was stored, and a deploy has renamed the field to ``balance`` with
-``@fa.changed``. The payload holds the wire form ``{"cents": 5}``, and a *description* of the class
+``@fa.changed``. The payload holds the wire form ``{"cents": 5}``, and a description of the class
 as it was (see ``descriptions``). It is read like this:
 
 1. The caller pairs the wire form with its old type in a ``Stored``, and calls ``read_changed``.
@@ -14,8 +14,7 @@ as it was (see ``descriptions``). It is read like this:
 Without the declaration, step 3 could not tell a rename from one removed and one added field. It
 never guesses, and refuses the value with ``Reading.refuse``.
 
-A wire form may be wrapped in a *tag*, ``27([class name, body])``, or in an *annotation*,
-``27([class name, body, rest])``. ``payloads.forms`` explains both.
+A wire form may be tagged or annotated. ``payloads.forms`` explains both.
 
 A stored type, called ``old`` here, is one of these:
 
@@ -33,11 +32,6 @@ names are in the value.
 
 If workflow code cannot read a described value, the codec marks the scheduler, and the interpreter
 discards the activation. So the run is parked even if its code catches the error.
-
-The thread-local ``CALL`` says why a value is read. ``source`` is set while a node checks a caller's
-input, and ``work`` limits the effort for it. ``is_result`` marks a function's result, whose maps
-are finished objects. ``differences`` collects what the ``note_*`` functions report.
-``level_in_effect(x)`` is the level of the executing run, or ``x`` outside workflow code.
 
 A change must preserve these rules (see ``tests/codec/changes/test_class_changes.py``):
 
@@ -678,8 +672,8 @@ class _Part:
     # -- classes with fields ----------------------------------------------------------------------
 
     def _is_view(self, cls: type) -> bool:
-        """True if ``cls`` is a *view*: an unrelated class with which a reader looks at the value.
-        Its fields may differ freely, because it is not a later version of the stored class.
+        """True if ``cls`` is an unrelated class with which a reader looks at the value. Its fields
+        may differ freely, because it is not a later version of the stored class.
         """
         old = self.old
         is_other_class = type(old) is StoredClass and not same_name(old.name, type_name(cls))
@@ -757,9 +751,7 @@ class _Part:
         }
 
     def _field(self, plain: Any, old: Any, keeps_type: bool) -> Any:
-        """Like ``_part``, but preserve the marker on a model's field that does not match its
-        hint.
-        """
+        """Like ``_part``, but keep the marker on a model's field that does not match its hint."""
         if not (is_annotated(plain) and plain.value[0] == UNDECLARED):
             return self._part(plain, old, keeps_type)
         # Item 2 of the marker is the field's value. It may hold the plain values of enums, in a

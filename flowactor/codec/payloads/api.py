@@ -1,12 +1,12 @@
-"""The codec of user values: inputs, results, signals, variables, fields of exceptions.
+"""Encodes and decodes users' values: inputs, results, signals, variables, fields of exceptions.
 
-A *payload* is the bytes of one value, or of the arguments of a call. This module is the entry point
-that chooses among the parts of the codec. ``encode_payload`` works like this:
+This module is the entry point that chooses among the parts of the codec. ``encode_payload`` works
+like this:
 
 1. A string, an integer or a similar *flat* value is written directly.
 2. Any other value goes to generated code (``shortcuts.writers``), which handles the ordinary cases.
-3. If that fails, the *reference* encoder (``payloads.encoder``) converts the value to its *wire
-   form*, a tree that CBOR can express, or explains why it cannot be stored.
+3. If that fails, the reference encoder (``payloads.encoder``) converts the value to its wire form,
+   or explains why it cannot be stored.
 4. A description of the value's types is appended. The code calls it the ``tail``.
 
 ``decode_payload`` reverses these steps. If the description differs from the current type hint, the
@@ -16,24 +16,14 @@ Several parameters recur. ``where`` names the value in error messages. ``level``
 the format to write. ``source`` and ``strict`` mark untrusted input from a caller, which gets the
 checks of ``payloads.guard``.
 
-``CALL`` holds the state of the codec call in progress. The encoders add the classes that no hint
-names to ``CALL.named``, for the description. Calls can nest, so whoever changes a field of ``CALL``
-restores it afterwards. ``recent_values`` keeps copies of large values, so that a reader in the same
-process need not decode them.
+Calls can nest, so whoever changes a field of ``CALL`` restores it afterwards. ``recent_values``
+keeps copies of large values, so that a reader in the same process need not decode them.
 
 Equal values of one type have equal bytes on every node, whatever its hash seed (rule
 *canonical_bytes*), because standby nodes compare the bytes that they compute with the recorded
 ones.
 
-A variable named ``plain`` holds a wire form. A *context* is an outer envelope with the caller's
-``fa.context`` values. ``level_in_effect(x)`` is the level of the run whose workflow code is
-executing, or ``x`` outside workflow code. These fields of ``CALL`` also decide branches here:
-
-- ``is_request``: a client is encoding a value that a node will check.
-- ``source`` and ``work``: a caller's value is being decoded, and the effort is limited.
-- ``kept``: stored fields that the current classes lack must be written back with their objects.
-- ``differences``: a collector wants to know how stored values differ from their classes, which only
-  real decoding can tell.
+The caller's context goes into an outer envelope.
 
 **A change must preserve** these rules:
 
@@ -1014,7 +1004,7 @@ def _decode_value(
     except TypeMismatch as error:
         if is_json_like(hint):
             # This hint is marked as lenient. Try again without the names of unknown classes, and
-            # without the mark, so that there is only one retry.
+            # without the marker, so that there is only one retry.
             plain = without_missing_classes(plain, may_import=not source, is_argument=root != "$")
             return _decode_value(plain, bare(hint), root, where, source, strict, short, undescribed)
         raise InvalidInput(f"{where}: {root}{error.path}: {error.text}") from error.__cause__

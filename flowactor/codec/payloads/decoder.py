@@ -1,31 +1,21 @@
 """Converts the wire form to user values. This is the inverse of ``payloads.encoder``.
 
-The *wire form* is the tree that the CBOR or JSON parser returns. A type hint says what to build
-from it: ``["9.50"]`` with the hint ``list[Decimal]`` becomes ``[Decimal("9.50")]``.
+A type hint says what to build: ``["9.50"]`` with the hint ``list[Decimal]`` becomes
+``[Decimal("9.50")]``.
 
 ``Reader`` has one method for each family of hints, such as ``sequence`` or ``fielded`` (dataclasses
 and attrs classes). The method returns a *hook*, ``decode(value, hint)``, which cattrs caches. A
-hook may meet its value in three shapes (see ``payloads.forms``):
-
-- bare, if the hint says everything;
-- *tagged*, ``27([type name, value])``, if the hint does not determine the class;
-- *annotated*, ``27([type name, first form, rest])``, if there is more to restore, such as a time
-  zone. Hooks pass these to ``Reader.exact``.
+hook may meet its value bare, tagged or annotated (see ``payloads.forms``), and passes annotated
+values to ``Reader.exact``.
 
 The same hooks read stored values and untrusted input. For the latter, the ``check_*`` functions of
 ``payloads.guard`` keep undeclared classes from running code, and ``CALL.work`` limits the effort.
 Both do nothing for stored values. Tests of the level preserve what older runs saw, because their
 replays must get the same values.
 
-``level_in_effect(LEVEL)`` is the format version (*level*) of the executing run, or the newest one
-outside workflow code. A class is *plain* if calling its constructor with an object's fields gives
-an equal object. ``CALL.is_result`` marks a function's result, whose maps are finished objects
-rather than input for a constructor.
-
-``CALL.source`` is non-empty for untrusted input. ``announce(cls)`` lets the workflow engine make a
-class's methods iterate over sets deterministically, so it must precede the first object.
-``self.converter`` is the cattrs object, whereas a ``Converter`` comes from the user's
-``fa.register_converter``.
+``announce(cls)`` lets the workflow engine make a class's methods iterate over sets
+deterministically, so it must precede the first object. ``self.converter`` is the cattrs object,
+whereas a ``Converter`` comes from the user's ``fa.register_converter``.
 
 **A change must preserve** these rules:
 

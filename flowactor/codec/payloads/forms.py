@@ -1,7 +1,7 @@
-"""The two forms of a payload: the *first form* of the first release, and the *exact form*.
+"""Lets payloads keep every detail of a value, and still convert to the format of the first release.
 
-A *wire form* is a value as a tree of objects that CBOR can express. Where the type hint does not
-determine a value's class, the value is wrapped in CBOR tag 27, written ``27([type name, value])``.
+Where the type hint does not determine a value's class, the value is wrapped in CBOR tag 27, written
+``27([type name, value])``.
 
 The first form loses parts of some values: the zone of a ``datetime``, the order of a ``dict``, and
 fields that are not constructor parameters. The exact form keeps the first form, and adds what is

@@ -1,7 +1,6 @@
 """The types that users can store, and helpers that classify their type hints.
 
-A value is stored in its *wire form*, a tree of CBOR items that other languages can read without
-knowing anything about Python:
+Other languages can read the wire form without knowing anything about Python:
 
 =====================================  =======================================================
 None, bool, int, float, str, bytes      themselves
@@ -21,8 +20,7 @@ with a type name"): ``27([name, wire form])``.
 
 The results of ``type_name``, ``tag_of`` and ``describe`` are stored in payloads, so they must not
 change. ``STORED_NAMES`` and ``CURRENT_NAMES`` translate the names of flowactor's own classes that
-have moved. ``CALL.source`` is ``"cbor"`` or ``"json"`` while a caller's untrusted value is being
-decoded, and otherwise empty.
+have moved.
 """
 
 import collections
@@ -204,7 +202,7 @@ _QUALIFIERS: Final = ("Final", "ClassVar", "Required", "NotRequired", "ReadOnly"
 
 def bare(hint: Any) -> Any:
     """Strip ``Annotated``, ``NewType``, ``Final`` and type aliases from a hint, and replace a
-    ``TypeVar`` with its bound. The result is called a *bare* hint.
+    ``TypeVar`` with its bound.
     """
     if type(hint) in (type, types.GenericAlias, types.UnionType) or hint is Any:
         return hint  # the common case

@@ -1,10 +1,9 @@
 """Generates a function for each type hint that converts the wire form to a value.
 
-The *wire form* is what the CBOR parser returns, such as ``{"sku": "a"}`` for a dataclass with the
-field ``sku: str``. The reader of that class checks that the map has one entry, takes
-``x0 = fields["sku"]``, checks its type, and returns ``cls(sku=x0)``. Whenever something is
-unexpected, it returns ``other(plain)`` instead, which asks the reference decoder
-(``payloads.decoder``). See ``shortcuts.common`` for the terms.
+Take the wire form ``{"sku": "a"}`` of a dataclass with the field ``sku: str``. The reader of that
+class checks that the map has one entry, takes ``x0 = fields["sku"]``, checks its type, and returns
+``cls(sku=x0)``. Whenever something is unexpected, it returns ``other(plain)`` instead, which asks
+the reference decoder (``payloads.decoder``).
 
 ``_Readers`` has one method for each ``HintShape`` of hint, which returns the lines of the function.
 In these lines, ``plain`` is the wire form and ``cls`` is the hint. ``source.name(obj)`` makes an

@@ -2,8 +2,7 @@
 
 An ``Exchange`` is a request whose caller and parameters have been checked. ``exchange[parameter]``
 is a parameter's value, and ``arguments`` and ``named`` validate and convert the JSON body. The
-body's *fingerprint* reveals an idempotency key that is reused with other arguments. A *control* is
-an operator's request, such as cancel or pause.
+body's fingerprint reveals an idempotency key that is reused with other arguments.
 
 A sequence of ``versions`` is sorted, so its last item is the newest. A ``Run`` is (workflow id, run
 id), and an empty run id means the current run of that workflow id.

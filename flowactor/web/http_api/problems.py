@@ -1,4 +1,4 @@
-"""Errors as ``application/problem+json`` (RFC 9457)."""
+"""Converts errors to responses of the type ``application/problem+json`` (RFC 9457)."""
 
 import json
 from collections.abc import Mapping

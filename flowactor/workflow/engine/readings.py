@@ -2,11 +2,7 @@
 
 Suppose that a run was started without a value for ``fee: int = 0``, and a deploy changes that
 default to 5. The history does not contain the argument, so a replay would silently use 5. A
-*reading* is how the code interpreted an event, and a *mark* is a command that records a reading.
-
-In the code below, ``scheduler.recorded`` holds the recorded commands during a replay, and is None
-otherwise. To *park* a run is to suspend it until its code is fixed. An *activation* is one
-recorded batch of events, with the commands and marks that they caused.
+*reading* is how the code interpreted an event.
 
 Comparing commands finds a change only once it affects a call. A signal that is no longer handled,
 or an argument with another default, can change the state of a run without that. So the run records
