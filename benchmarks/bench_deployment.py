@@ -20,7 +20,7 @@ the soak continues. The exit code is then 1, and the logs and the data are kept.
     sudo apt-get install postgresql
     pip install -e . 'django>=6' 'psycopg[binary]' 'gunicorn>=26'
 
-    python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from e2527789]
+    python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from 0.6.0]
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Work for a cluster of 2c508785 or later that is upgraded: queues, actors, children and forks.
+"""Work for a cluster of 0.2.0 or later that is upgraded: queues, actors, children and forks.
 
 Both versions of flowactor run this file, so it uses only what that release has.
 """

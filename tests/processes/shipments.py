@@ -1,4 +1,4 @@
-"""Work for a cluster of eeb5ec55 or later that is upgraded: the outbox, blobs, workers,
+"""Work for a cluster of 0.3.0 or later that is upgraded: the outbox, blobs, workers,
 checkpoints, ``once`` and actors, all in each run.
 
 Both versions of flowactor run this file, so it uses only what that release has.

@@ -16,20 +16,12 @@ from tests.processes.nodes import ROOT
 from tests.processes.orders import QUEUE, RETRIED, Fulfil, Ledger, order_of, retry
 from tests.processes.upgrading import MISSED_ENTRIES, PATIENCE_SECONDS, upgrade_of
 from tests.processes.versions import versions
+from tests.released.releases import RELEASES, versions_from
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
-RELEASED_LEVELS = {
-    "2c508785": 5,
-    "eeb5ec55": 6,
-    "a28ed90b": 7,
-    "0d47621d": 8,
-    "e2527789": 9,
-    "3117313b": 10,
-}
 
-
-@pytest.fixture(scope="module", params=RELEASED_LEVELS)
+@pytest.fixture(scope="module", params=versions_from("0.2.0"))
 def release(request):
     return request.param
 
@@ -56,17 +48,17 @@ async def test_queues_actors_children_and_forks_survive(
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("leader_first", [False, True])
-@pytest.mark.parametrize("commit", ["eeb5ec55", "a28ed90b", "0d47621d", "e2527789", "3117313b"])
+@pytest.mark.parametrize("version", versions_from("0.3.0"))
 async def test_the_outbox_blobs_workers_and_checkpoints_survive(
-    tmp_path, starter, commit, leader_first
+    tmp_path, starter, version, leader_first
 ):
     """Each committed start runs once, on workers of both versions, and keeps its checkpoint."""
     pytest.importorskip("sqlalchemy")
     with (
-        versions(tmp_path / "released", commit, load="tests.processes.shipments") as both,
+        versions(tmp_path / "released", version, load="tests.processes.shipments") as both,
         upgrade_of(tmp_path, starter, both) as upgrade,
     ):
-        facts = await upgrade_node_by_node(upgrade, commit, both, leader_first)
+        facts = await upgrade_node_by_node(upgrade, version, both, leader_first)
         shipments = sorted(shipment for _, shipment in facts)
         async with upgrade.cluster.client() as client:
             labels = {await client.get_handle(each).result(PATIENCE_SECONDS) for each in shipments}
@@ -82,7 +74,7 @@ async def test_the_outbox_blobs_workers_and_checkpoints_survive(
 def test_a_cluster_of_0_4_0_gets_cores_and_limits_for_each_key(tmp_path, options):
     """With encryption, workers, an outbox and backups, the soak's ledger has no wrong result."""
     pytest.importorskip("sqlalchemy")
-    command = [sys.executable, ROOT / "benchmarks" / "bench_soak.py", "--upgrade-from=a28ed90b"]
+    command = [sys.executable, ROOT / "benchmarks" / "bench_soak.py", "--upgrade-from=0.4.0"]
     command += ["--minutes=0.5", "--calm=6", *options]
     with subprocess.Popen(command, env=os.environ | {"TMPDIR": str(tmp_path)}) as soak:
         try:
@@ -106,7 +98,7 @@ async def upgrade_node_by_node(upgrade, release, both, leader_first):
     await upgrade.work_at(LEVEL, new)
     upgrade.finish()
     await cluster.settle()
-    assert upgrade.digests().compared(RELEASED_LEVELS[release], old.name, new.name) > 20
+    assert upgrade.digests().compared(RELEASES[release]["level"], old.name, new.name) > 20
     return [fact.split() for said in upgrade.facts().values() for fact in said]
 
 

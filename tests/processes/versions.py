@@ -1,6 +1,5 @@
 """Two versions of flowactor side by side: that of the checkout, and one that was released."""
 
-import lzma
 import os
 import subprocess
 import tarfile
@@ -13,6 +12,7 @@ from attrs import frozen
 
 from tests.processes.nodes import ROOT, Process, Start
 from tests.processes.warm import WarmStarter, warm_starter
+from tests.released.releases import archive_of
 
 COMMAND_SECONDS_MAX = 60
 
@@ -58,12 +58,10 @@ class Version:
 
 @contextmanager
 def versions(
-    folder: Path, commit: str = "9954ed2", load: str = "tests.processes.errands"
+    folder: Path, version: str = "0.1.0", load: str = "tests.processes.errands"
 ) -> Iterator[tuple[Version, Version]]:
     """The released version, unpacked into ``folder``, and today's."""
-    path = ROOT / "tests" / "released" / f"flowactor-{commit}.tar.xz"
-    with lzma.open(path) as packed, tarfile.open(fileobj=packed) as archive:
-        assert archive.pax_headers["comment"].startswith(commit), "git notes the commit there"
+    with tarfile.open(archive_of(version)) as archive:
         archive.extractall(folder, filter="data")
     member = "tests.processes.member"
     with warm_starter(ROOT, member, folder) as old, warm_starter(ROOT, member) as new:

@@ -1,14 +1,11 @@
-"""Pins the surface of the latest release: ``python -m tests.released.make_surface``.
-
-It refuses to run with any other code, because what it writes is a promise.
-"""
+"""Pins the surface of this code in ``surface/VERSION``. It is a step of ``release.py``."""
 
 import json
 import os
-import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +13,6 @@ from flowactor.cli import main
 from tests.processes.nodes import NodeProcess
 from tests.released.surface import command_line, describe, http_api, plugin, session, stored, web
 
-RELEASED = "50379094"
-HERE = Path(__file__).parent / "surface" / RELEASED
 WIDTH = 100
 
 
@@ -36,10 +31,6 @@ def text_of(value: Any, indent: str = "", used: int = 0) -> str:
     return f"{opening}\n{inner}" + f",\n{inner}".join(parts) + f"\n{indent}{closing}"
 
 
-def write(name: str, value: Any) -> None:
-    (HERE / f"{name}.json").write_text(text_of(value) + "\n")
-
-
 def play_later(command: str, address: str) -> session.Record:
     """Play a command when the runs have done everything that the previous command caused."""
     time.sleep(1)
@@ -52,30 +43,28 @@ def ask_later(node: NodeProcess, request: str) -> session.Record:
     return http_api.play(node, request)
 
 
-def take_integrations() -> None:
+def take_integrations() -> Iterator[tuple[str, Any]]:
     import django
     from django.conf import settings
 
     settings.configure(INSTALLED_APPS=["flowactor.ext.django"])
     django.setup()
     results = (*describe.RESULTS, "flowactor.ext")
-    write("integrations", describe.describe(describe.wanted_of_integrations(), results))
-    write("tables", {"sqlalchemy": stored.sqlalchemy_tables(), "django": stored.django_tables()})
-    write("django_settings", stored.django_settings())
+    yield "integrations", describe.describe(describe.wanted_of_integrations(), results)
+    yield "tables", {"sqlalchemy": stored.sqlalchemy_tables(), "django": stored.django_tables()}
+    yield "django_settings", stored.django_settings()
 
 
-def take() -> None:
-    subprocess.run(
-        ["git", "diff", "--exit-code", "--stat", RELEASED, "--", "flowactor"], check=True
-    )
+def take() -> Iterator[tuple[str, Any]]:
+    """Yield the name and the contents of each file."""
     surface = describe.describe(describe.wanted(), describe.RESULTS)
     surface["modules"]["pytest"] = plugin.describe()
-    write("python", surface)
-    write("command_line", command_line.describe(main))
-    write("web", web.describe())
-    write("worker_protocol", stored.worker_messages())
-    take_integrations()
-    write("class_names", stored.class_names())
+    yield "python", surface
+    yield "command_line", command_line.describe(main)
+    yield "web", web.describe()
+    yield "worker_protocol", stored.worker_messages()
+    yield from take_integrations()
+    yield "class_names", stored.class_names()
     os.environ["PYTHONHASHSEED"] = "0"
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -101,11 +90,18 @@ def take() -> None:
             limits = [play_later(command, node.address) for command in session.LIMITS]
             decisions = [play_later(command, node.address) for command in session.DECISIONS]
             answers = {"requests": requests, "keyed": keyed}
-            write("http_api", {"operations": http_api.operations(node), **answers})
+            yield "http_api", {"operations": http_api.operations(node), **answers}
     parts = {"cluster": cluster, "office": office, "alone": alone, "demo": demo}
     parts |= {"operations": operations, "repairs": repairs, "limits": limits}
-    write("outputs", parts | {"decisions": decisions})
+    yield "outputs", parts | {"decisions": decisions}
+
+
+def pin(version: str) -> None:
+    folder = Path(__file__).parent / "surface" / version
+    folder.mkdir(exist_ok=True)
+    for name, value in take():
+        (folder / f"{name}.json").write_text(text_of(value) + "\n")
 
 
 if __name__ == "__main__":
-    take()
+    pin(sys.argv[1])

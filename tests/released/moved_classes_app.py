@@ -1,6 +1,6 @@
 """A workflow that passes flowactor's own classes around without type hints.
 
-``data/moved_classes.jsonl`` is the exported history of one run of it, written by 2c508785.
+``data/moved_classes.jsonl`` is the exported history of one run of it, written by 0.2.0.
 """
 
 from typing import Any

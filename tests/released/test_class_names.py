@@ -18,7 +18,7 @@ DATA = Path(__file__).parent / "data"
 
 
 def test_released_classes_keep_their_stored_names():
-    """Each class that the API of 2c508785 returns is found and written under its name of then."""
+    """Each class that the API of 0.2.0 returns is found and written under its name of then."""
     for name in flowactor.testing.__all__:  # some of its modules are imported on first use
         getattr(flowactor.testing, name)
     names = (DATA / "class_names.txt").read_text().split()
@@ -35,7 +35,7 @@ def test_the_classes_of_later_releases_keep_their_stored_names(release):
 
 
 def test_a_history_with_moved_classes_replays():
-    """A run of 2c508785 that passed classes which have since moved to its steps still replays."""
+    """A run of 0.2.0 that passed classes which have since moved to its steps still replays."""
     flowactor.testing.assert_replays(app, DATA / "moved_classes.jsonl")
 
 

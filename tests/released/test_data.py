@@ -29,6 +29,7 @@ from tests.released.opening import (
     unpack,
     until,
 )
+from tests.released.releases import LATEST_FORMAT
 from tests.released.workflows_v1 import (
     PATIENCE_SECONDS,
     Approval,
@@ -48,8 +49,9 @@ pytestmark = pytest.mark.filterwarnings(
 
 FORMATS = ("", "2/", "3/")
 """The folders of their fixtures; those of format 1 lie at the top. Later formats have other runs,
-which ``test_data_4.py`` to ``test_data_10.py`` open.
+which ``test_data_4.py`` and its successors open.
 """
+ALL_FORMATS = ("", *(f"{number}/" for number in range(2, LATEST_FORMAT + 1)))
 ONES = tuple(f"{folder}one" for folder in FORMATS)
 THREES = tuple(f"{folder}three" for folder in FORMATS)
 CLUSTERS = ONES + THREES
@@ -298,7 +300,7 @@ def test_histories_replay(folder):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("folder", [*FORMATS, "4/", "5/", "6/", "7/", "8/", "9/", "10/"])
+@pytest.mark.parametrize("folder", ALL_FORMATS)
 def test_exports_are_written_as_they_were(folder):
     """Exported rows that are read and written again are the same rows."""
     data = fixture(folder, "histories.jsonl.xz")
@@ -313,7 +315,7 @@ def rows(data: bytes) -> list[bytes]:
 
 @pytest.mark.parametrize(
     "folder",
-    [*FORMATS, "4/", "5/", "6/", "7/", "8/", pytest.param("9/", marks=pytest.mark.long), "10/"],
+    [pytest.param(each, marks=[pytest.mark.long] * (each == "9/")) for each in ALL_FORMATS],
 )
 def test_frames_are_read_and_written_as_they_were(folder):
     """Every kind of message of nodes and clients, with the log entries in it, means the same and

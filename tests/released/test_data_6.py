@@ -52,7 +52,7 @@ async def test_every_run_is_unchanged(cluster, lost, tmp_path, monkeypatch, auto
 
 @pytest.mark.long
 @pytest.mark.parametrize("source", ["directories", "backup"])
-@pytest.mark.parametrize("cluster", ["one", "three", "eeb5ec55/one", "eeb5ec55/three"])
+@pytest.mark.parametrize("cluster", ["one", "three", "0.3.0/one", "0.3.0/three"])
 async def test_open_runs_finish(cluster, source, tmp_path, autojump_clock):
     """After an hour, all runs end as they would have, in their cluster or in a restored one."""
     kept = unpack(f"6/{cluster}.tar.xz", tmp_path)

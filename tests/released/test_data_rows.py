@@ -15,6 +15,7 @@ from flowactor.raft.entries import EntryKind
 from flowactor.storage import DirectoryDisk, InlineWorker, StateFiles
 from flowactor.storage.log_store import LogStore
 from tests.released.opening import unpack
+from tests.released.releases import LATEST_FORMAT
 
 
 def states_of(disk, group, tables):
@@ -22,7 +23,9 @@ def states_of(disk, group, tables):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("cluster", ["one", *(f"{number}/one" for number in range(2, 11))])
+@pytest.mark.parametrize(
+    "cluster", ["one", *(f"{number}/one" for number in range(2, LATEST_FORMAT + 1))]
+)
 @pytest.mark.parametrize("group", [0, 1, 2])
 def test_the_same_log_leaves_the_same_rows(tmp_path, group, cluster):
     """A whole log, applied from its first entry on by the machine of this version, leaves the very

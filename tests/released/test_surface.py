@@ -1,6 +1,6 @@
 """Programs and scripts that were written for a release still work.
 
-``surface/COMMIT/`` has what each release offered, and ``programs/`` has programs for the first one.
+``surface/VERSION/`` has what each release offered, and ``programs/`` has programs for the first one.
 Neither is ever edited: fix the code if a test fails here. ``README.md`` says how both were made.
 """
 
@@ -20,6 +20,7 @@ import pytest
 import flowactor as fa
 from flowactor.cli import main
 from flowactor.web import bind_dashboard
+from tests.released.releases import RELEASES, versions_from
 from tests.released.surface import (
     command_line,
     compare,
@@ -34,10 +35,7 @@ from tests.released.surface import (
 pytestmark = pytest.mark.processes
 
 HERE = Path(__file__).parent
-RELEASES = ("9954ed2", "2c508785", "eeb5ec55", "fafea870", "0d47621d", "a2644875", "50379094")
-FIRST = RELEASES[0]
-SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH = (RELEASES[start:] for start in range(1, 5))
-SINCE_SIXTH = RELEASES[5:]
+FIRST = "0.1.0"
 PROGRAMS = session.PROGRAMS
 MODULES = {"desk", "shop"}
 """Imported by others."""
@@ -113,13 +111,13 @@ def test_command_lines(release):
     assert_works(each for each in found if not each.endswith(DRAIN_BY_DEFAULT))
 
 
-@pytest.mark.parametrize("release", SINCE_SECOND)
+@pytest.mark.parametrize("release", versions_from("0.2.0"))
 def test_routes_and_metrics(release):
     """Each route still exists for the same role, and each metric keeps its kind and its labels."""
     assert_works(web.breaks(released(release, "web"), web.describe()))
 
 
-@pytest.mark.parametrize("release", SINCE_THIRD)
+@pytest.mark.parametrize("release", versions_from("0.3.0"))
 def test_worker_protocol(release):
     """Workers in other languages read and write each message by its tag and its field positions."""
     assert_works(stored.message_breaks(released(release, "worker_protocol")))
@@ -186,7 +184,7 @@ def test_outputs_and_exit_codes_of_a_cluster(folder):
 @pytest.mark.long
 def test_outputs_of_queues_schedules_repairs_and_probes(folder):
     """So do the commands that the second release added, and the probes of a node."""
-    *records, health, ready, end = recorded("office", SINCE_SECOND)
+    *records, health, ready, end = recorded("office", versions_from("0.2.0"))
     with session.office_node(folder) as node:
         assert_works(broken(records, node.address))
         now = [*web.probes(node), session.end_of(node)]
@@ -200,16 +198,18 @@ def test_outputs_of_operations_and_the_http_api(folder):
     requests, and answers with the same statuses and at least the same JSON.
     """
     with session.office_node(folder, "--api") as node:
-        assert_works(broken(recorded("operations", SINCE_THIRD), node.address))
-        for release in SINCE_THIRD:
+        assert_works(broken(recorded("operations", versions_from("0.3.0")), node.address))
+        for release in versions_from("0.3.0"):
             old = released(release, "http_api")["operations"]
             assert_works(http_api.operation_breaks(old, http_api.operations(node)))
-        assert_works(http_api.broken(recorded("requests", SINCE_THIRD, "http_api"), node))
+        assert_works(
+            http_api.broken(recorded("requests", versions_from("0.3.0"), "http_api"), node)
+        )
         session.report_an_outbox(node)
-        assert_works(broken(recorded("repairs", SINCE_FOURTH), node.address))
-        assert_works(http_api.broken(recorded("keyed", SINCE_FOURTH, "http_api"), node))
-        assert_works(broken(recorded("limits", SINCE_FIFTH), node.address))
-        assert_works(broken(recorded("decisions", SINCE_SIXTH), node.address))
+        assert_works(broken(recorded("repairs", versions_from("0.4.0")), node.address))
+        assert_works(http_api.broken(recorded("keyed", versions_from("0.4.0"), "http_api"), node))
+        assert_works(broken(recorded("limits", versions_from("0.5.0")), node.address))
+        assert_works(broken(recorded("decisions", versions_from("0.6.0")), node.address))
 
 
 @pytest.mark.long

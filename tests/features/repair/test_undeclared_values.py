@@ -88,10 +88,10 @@ RELEASED = [
     (first_form(u.Sets), ("Sets", 1, None)),
     (first_form(u.New), ("New", 1, None)),
     (CBORTag(27, ("set", [first_form(u.Hashed)])), ("Hashed", 1, None)),
-    # 9954ed2
+    # 0.1.0
     (first_form(u.PostInit), ("PostInit", 1, None)),
     (first_form(u.Computes, 21), ("Computes", 21, 42)),
-    # 2c508785
+    # 0.2.0
     (
         CBORTag(27, (name_of(u.Computes), first_form(u.Computes, 21), [{}, True])),
         ("Computes", 21, 42),

@@ -4,9 +4,10 @@ import json
 from pathlib import Path
 from typing import Any
 
+from tests.released.releases import versions_from
 from tests.released.surface import compare, describe, stored
 
-RELEASES = ("eeb5ec55", "fafea870", "0d47621d", "a2644875", "50379094")
+RELEASES = versions_from("0.3.0")
 """The releases that have integrations."""
 
 

@@ -26,7 +26,7 @@ Form = dict[str, str]
 Record = dict[str, Any]
 
 PROGRAMS = Path(__file__).parents[1] / "programs"
-OFFICE_APP = Path(__file__).parent / "2c508785/office.py.txt"
+OFFICE_APP = Path(__file__).parent / "0.2.0/office.py.txt"
 KINDS = {bool: "truth", int: "whole", float: "number", str: "text", type(None): "null"}
 DATA = ("marks", "waiting_at", "failed_with")
 """Objects whose keys are data, though they are words."""
@@ -183,7 +183,7 @@ schedules resume yearly --json
 schedules delete yearly --json
 schedules show yearly --json
 """.strip().splitlines()
-"""The commands that are new in 2c508785, asked of one node. ``{path}`` is a value from the JSON
+"""The commands that are new in 0.2.0, asked of one node. ``{path}`` is a value from the JSON
 that the previous command printed.
 """
 
@@ -210,7 +210,7 @@ backup verify backups --json
 backup restore backups --data restored --listen 127.0.0.1:7499 --json
 backup verify nowhere --json
 """.strip().splitlines()
-"""The commands that are new in eeb5ec55, asked of a node like that of ``OFFICE``."""
+"""The commands that are new in 0.3.0, asked of a node like that of ``OFFICE``."""
 
 REPAIRS = """
 start Approval '"jam"' --id denied --json
