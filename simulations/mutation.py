@@ -1,7 +1,7 @@
 """Tests the checkers of the simulator with mutants: known bugs that a simulation has to find.
 
     python -m simulations.mutation [NAME ...] [--seeds N] [--shrink RUNS] [--jobs N] [--list]
-                                   [--json]
+                                   [--only KIND] [--part NUMBER COUNT] [--json]
 
 For each mutant of ``simulations/mutants``, seeds are simulated until a checker fails or the budget
 of the mutant is spent. The controls are flowactor without any bug: all of their seeds have to pass.
@@ -33,12 +33,15 @@ from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.simulation.shrink import shrink
 from simulations.mutants import CONTROLS, MUTANTS, Mutant
+from simulations.strict_queries import with_strict_queries
 
 ROOT: Final = Path(__file__).parents[1]
 CPU_SECONDS_MAX: Final = 60.0
 """Processor time for one simulation: many times what any takes."""
 HANG: Final = "hang"
-BROKEN: Final = frozenset({"AttributeError", "ImportError", "NameError", "TypeError"})
+BROKEN: Final = frozenset(
+    {"AttributeError", "ImportError", "NameError", "QueryFailed", "TypeError"}
+)
 """A simulation that fails with one of these shows a mutant that does not fit the code."""
 UNUSED: Final = "never called"
 PYTEST_FAILED: Final = 1
@@ -163,7 +166,7 @@ def _run(depth: Depth, scenario: Scenario) -> Outcome:
     """``simulate``; a run that exceeds ``CPU_SECONDS_MAX`` fails."""
     signal.setitimer(signal.ITIMER_VIRTUAL, CPU_SECONDS_MAX)
     try:
-        return simulate(scenario, depth)
+        return with_strict_queries(simulate(scenario, depth))
     except (_Hung, BaseExceptionGroup) as error:
         if isinstance(error, BaseExceptionGroup) and not error.subgroup(_Hung):
             raise
@@ -183,6 +186,16 @@ def _find(name: str) -> Mutant:
         if mutant.name == name:
             return mutant
     raise click.UsageError(f"there is no mutant {name!r}: --list shows all of them")
+
+
+def select(names: Sequence[str], only: str | None, number: int, count: int) -> list[Mutant]:
+    """Choose what to judge. The parts are dealt out in turn, so they share the slow workloads."""
+    chosen = [_find(name) for name in names] or [*CONTROLS, *MUTANTS]
+    if only:
+        chosen = [each for each in chosen if (each.wrong is None) == (only == "controls")]
+    if number > min(count, len(chosen)):
+        raise click.UsageError(f"part {number} of {count} is empty: choose a lower number")
+    return chosen[number - 1 :: count]
 
 
 def _judge_named(name: str, seeds: int | None, shrink_runs: int) -> Verdict:
@@ -236,16 +249,34 @@ def _table(*titles: str) -> Table:
 @click.option("--seeds", type=click.IntRange(1), help="Budget; default: that of each mutant.")
 @click.option("--shrink", default=0, help="Runs to shrink the failing scenario with.")
 @click.option("--jobs", default=1, show_default=True, help="Processes.")
+@click.option(
+    "--only", type=click.Choice(["mutants", "controls"]), help="Leave out the other kind."
+)
+@click.option(
+    "--part",
+    type=click.IntRange(1),
+    nargs=2,
+    default=(1, 1),
+    metavar="NUMBER COUNT",
+    help="Divide them into COUNT parts, and judge one part.",
+)
 @click.option("--list", "listing", is_flag=True, help="List the mutants; simulate nothing.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def main(
-    names: Sequence[str], seeds: int | None, shrink: int, jobs: int, listing: bool, as_json: bool
+    names: Sequence[str],
+    seeds: int | None,
+    shrink: int,
+    jobs: int,
+    only: str | None,
+    part: tuple[int, int],
+    listing: bool,
+    as_json: bool,
 ) -> None:
     """Judge the mutants that were named, or all of them and the controls."""
     console = Console()
     if not console.is_terminal:
         console = Console(width=LINE_WIDTH)
-    chosen = [_find(name) for name in names] or [*CONTROLS, *MUTANTS]
+    chosen = select(names, only, *part)
     if listing:
         table = _table("mutant", "rule", "what goes wrong")
         for mutant in chosen:

@@ -68,6 +68,7 @@ from simulations.secrecy import with_sealing, with_secrecy
 from simulations.signal_ids import with_signal_ids
 from simulations.split_membership import NODES, draw_split_membership
 from simulations.step_cleanup import with_step_cleanup
+from simulations.strict_queries import with_strict_queries
 from simulations.type_descriptions import with_type_descriptions
 from simulations.workers import with_workers
 from simulations.workflows import app
@@ -359,7 +360,7 @@ def _without_retry_warnings() -> Iterator[None]:
 def play_one(depth: Depth, scenario: Scenario) -> Outcome:
     """Simulate a drawn scenario, or one shrunk from it."""
     with _without_retry_warnings():
-        return simulate(scenario, depth, strike=draw_strike(scenario.seed))
+        return with_strict_queries(simulate(scenario, depth, strike=draw_strike(scenario.seed)))
 
 
 def run(depth: Depth, seed: int) -> Outcome:

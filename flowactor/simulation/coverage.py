@@ -11,6 +11,9 @@ from typing import Final
 OUTCOME_UNKNOWN: Final = "at-most-once step interrupted"
 """The counter of a run in which a workflow got ``StepOutcomeUnknown``."""
 
+QUERY_RAISED: Final = "query handler raised"
+"""The counter of the queries whose answer was ``QueryFailed``."""
+
 EXPECTED: Final = {
     "leader changed": "leadership moved to another node",
     "follower truncated": "a follower deleted uncommitted entries",

@@ -57,7 +57,12 @@ from flowactor.simulation.checks.clients import (
 from flowactor.simulation.checks.deliveries import Accepted, check_deliveries
 from flowactor.simulation.checks.features.actor_calls import check_calls
 from flowactor.simulation.checks.features.actors import check_state, state_rows
-from flowactor.simulation.checks.features.answers import Observed, check_answers, check_ends
+from flowactor.simulation.checks.features.answers import (
+    Observed,
+    ObservedQueryError,
+    check_answers,
+    check_ends,
+)
 from flowactor.simulation.checks.features.bases import check_bases
 from flowactor.simulation.checks.features.dormancy import open_runs
 from flowactor.simulation.checks.features.idempotency import check_keys
@@ -66,6 +71,7 @@ from flowactor.simulation.checks.features.repairs import check_repaired
 from flowactor.simulation.checks.features.retention import check_retention
 from flowactor.simulation.checks.linearizability import Undecided, check_linearizable
 from flowactor.simulation.checks.runs import RunsChecker
+from flowactor.simulation.coverage import QUERY_RAISED
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Signal
 from flowactor.simulation.sealing import ClusterKeys
@@ -452,6 +458,9 @@ class Recovery:
         # the workflow ids that have had a run other than their current run.
         ids = ((book.info.workflow_id, run_id) for run_id, book in books.runs.items())
         gone = {name for name, run_id in ids if books.workflows.get(name) != run_id}
+        self._checkers.coverage.update(
+            QUERY_RAISED for call in self._clients.calls if isinstance(call, ObservedQueryError)
+        )
         check_keys(self._clients.calls)  # idempotency keys; ``checkers.keys`` are for encryption
         ended = [book.end for book in books.runs.values() if book.end is not None]
         check_ends(self._clients.calls, ended, self._checkers.keys)

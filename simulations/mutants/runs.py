@@ -21,6 +21,7 @@ from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.user_code import Ticket, hosted_run
 from flowactor.codec.sealing import Sealer
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
+from flowactor.levels import QUOTED_IDS
 from flowactor.machine import Machine
 from flowactor.machine.clients.sessions import Sessions, SessionState
 from flowactor.machine.commands import RetryRule, ScheduleStep
@@ -33,7 +34,7 @@ from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import InboxGrew, Notice
 from flowactor.machine.operations import Advance, Consumed, InboxRef, Suspect
 from flowactor.machine.owners.load import Load
-from flowactor.machine.owners.ownership import Ownership
+from flowactor.machine.owners.ownership import Ownership, _crash_advice
 from flowactor.machine.replies import Done, Reply, RunStatus
 from flowactor.machine.requests import SignalRun
 from flowactor.machine.requests.state import MachineState
@@ -299,6 +300,16 @@ def all_are_guilty(original: Original, notes: Sequence[Note]) -> list[int]:
 def shared_blame_parks(original: Original, ownership: Ownership, suspect: Suspect) -> None:
     """The latest suspect to begin is parked, although an earlier one is still executing."""
     original(ownership, Suspect(suspect.run_id, suspect.step, suspect.weight))
+
+
+@mutant(
+    _crash_advice,
+    rule="culprit_alone_is_parked",
+    test="tests/machine/test_suspicion.py::test_the_advice_quotes_the_id",
+)
+def advice_without_quotes(original: Original, run: Any, step_name: str, level: int) -> Any:
+    """The command that resumes a parked run lets the shell interpret the run's id."""
+    return original(run, step_name, min(level, QUOTED_IDS - 1))
 
 
 # -- signals and other deliveries -----------------------------------------------------------------

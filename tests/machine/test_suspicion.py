@@ -12,7 +12,7 @@ from flowactor.machine import Parking, RunParked
 from flowactor.machine.commands import CompleteRun
 from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import AnnounceNode, Suspect
-from flowactor.machine.owners.ownership import _crash_advice
+from flowactor.machine.owners import ownership
 from flowactor.machine.replies import Done, RunStatus
 from flowactor.machine.requests import ResumeRun
 
@@ -125,5 +125,5 @@ def test_the_advice_quotes_the_id(cluster, group, words):
     """Older nodes do not quote it, and all replicas must store the same reason."""
     run = copy(group.run())
     run.workflow_id = words[-1]
-    assert shlex.split(_crash_advice(run, "", QUOTED_IDS).split("`")[1])[2:] == words
-    assert f"resume {words[-1]}`" in _crash_advice(run, "", QUOTED_IDS - 1)
+    assert shlex.split(ownership._crash_advice(run, "", QUOTED_IDS).split("`")[1])[2:] == words
+    assert f"resume {words[-1]}`" in ownership._crash_advice(run, "", QUOTED_IDS - 1)

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from flowactor.raft import election, quorum
 from simulations.mutants import CONTROLS, MUTANTS, RULES
-from simulations.mutation import judge, main
+from simulations.mutation import judge, main, select
 
 ROOT = Path(__file__).parents[2]
 BY_NAME = {mutant.name: mutant for mutant in (*CONTROLS, *MUTANTS)}
@@ -69,6 +69,14 @@ def test_unknown_name_is_refused():
     outcome = CliRunner().invoke(main, ["vote-twice"])
     assert outcome.exit_code == 2
     assert "there is no mutant 'vote-twice'" in outcome.output
+
+
+def test_the_parts_cover_everything_once():
+    """The soak runs them as separate stages. An empty part must not pass by doing nothing."""
+    for only, expected in (("mutants", MUTANTS), ("controls", CONTROLS)):
+        names = [each.name for number in range(1, 8) for each in select((), only, number, 7)]
+        assert sorted(names) == sorted(each.name for each in expected)
+    assert CliRunner().invoke(main, ["--part", "8", "7"]).exit_code == 2
 
 
 def test_mutants_are_listed():

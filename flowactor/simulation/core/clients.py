@@ -18,7 +18,7 @@ from attrs import define, evolve
 from flowactor.cluster.runs.replay_history import query_by_replay
 from flowactor.codec.payloads.api import at_level, decode_payload, encode_payload
 from flowactor.concurrency import Promise
-from flowactor.errors import FlowactorError, Unavailable
+from flowactor.errors import FlowactorError, QueryFailed, Unavailable
 from flowactor.identity import ACTOR_VERSION, RunId, SessionId, actor_of
 from flowactor.levels import SEALED_VALUES
 from flowactor.limits import NANOSECONDS
@@ -45,6 +45,7 @@ from flowactor.simulation.checks.features.answers import (
     Heard,
     Observed,
     ObservedQuery,
+    ObservedQueryError,
     ObservedResolve,
     ObservedUpdate,
 )
@@ -373,13 +374,13 @@ class CoreClient:
                 promise = life.query(run.run_id, act.name, arguments)
             else:
                 promise.set(query_by_replay(life.group, run, definition, act.name, arguments))
-        except Exception as error:  # noqa: BLE001  # as below; or the run ended before it began
+        except FlowactorError as error:  # any other exception is a bug in the engine
             promise.fail(error)
 
         def settled(promise: Promise[bytes]) -> None:
             try:
                 answer(decode_payload(promise.result(), signature.returns, "answer"))
-            except Exception as error:  # noqa: BLE001  # a query is user code: its error is its answer
+            except FlowactorError as error:  # an error of the user's code arrives as QueryFailed
                 answer(Rejected(type(error).__name__, str(error)))
 
         life.watch(promise, settled)
@@ -558,6 +559,9 @@ class CoreClient:
             self.calls.append(
                 ObservedQuery(act, request.asked_ns, self._heap.now_ns, answer.result)
             )
+        elif isinstance(act, scenario.AskQuery) and isinstance(answer, Rejected):
+            if answer.code == QueryFailed.__name__:
+                self.calls.append(ObservedQueryError(act))
         elif isinstance(act, scenario.Resolve) and isinstance(answer, Done) and request.settle:
             self.calls.append(ObservedResolve(act, request.settle.key, answer.changed))
 

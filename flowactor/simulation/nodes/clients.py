@@ -19,14 +19,14 @@ import trio
 from flowactor.client import Client, connect
 from flowactor.codec.json.numbers import exact_json
 from flowactor.concurrency import Promise
-from flowactor.errors import AlreadyExists, FlowactorError, NotFound, Unavailable
+from flowactor.errors import AlreadyExists, FlowactorError, NotFound, QueryFailed, Unavailable
 from flowactor.identity import NodeId, RunId, SessionId, actor_of
 from flowactor.node import Node
 from flowactor.placement.operations import ManagementBody, RemoveNode
 from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.checks.clients import Held, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
-from flowactor.simulation.checks.features.answers import Observed, ObservedQuery
+from flowactor.simulation.checks.features.answers import Observed, ObservedQuery, ObservedQueryError
 from flowactor.simulation.checks.features.idempotency import Keyed, ObservedCancellation
 from flowactor.simulation.network.network import Network
 from flowactor.simulation.nodes import calls
@@ -396,7 +396,11 @@ class _Client:
                 return "done"
             case AskQuery():
                 asked_ns = self._all.now_ns
-                answer = await handle.query_json(act.name, exact_json(act.arguments))
+                try:
+                    answer = await handle.query_json(act.name, exact_json(act.arguments))
+                except QueryFailed:
+                    self._all.calls.append(ObservedQueryError(act))
+                    raise
                 self._all.calls.append(ObservedQuery(act, asked_ns, self._all.now_ns, answer))
                 return json.dumps(answer, sort_keys=True)
             case Cancel():

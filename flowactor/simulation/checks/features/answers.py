@@ -83,10 +83,18 @@ class ObservedEnd:
     result: Any = None
 
 
+@frozen
+class ObservedQueryError:
+    """A query whose handler raised an exception."""
+
+    act: AskQuery
+
+
 Observed = (
     ObservedUpdate
     | ObservedResolve
     | ObservedQuery
+    | ObservedQueryError
     | ObservedKey
     | ObservedCancellation
     | ObservedEnd
