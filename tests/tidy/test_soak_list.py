@@ -1,5 +1,6 @@
 """The list of soak tests matches the tests."""
 
+import re
 import subprocess
 from pathlib import Path
 
@@ -17,6 +18,13 @@ def test_each_line_names_a_test():
         if not (TESTS / file).exists() or f"def {test}(" not in (TESTS / file).read_text()
     ]
     assert missing == []
+
+
+def test_the_tests_that_ci_names_exist():
+    """Otherwise a renamed test would be noticed only by the next soak."""
+    named = re.findall(r"(?m)^ +tests/(\S+\.py)::(\w+)$", (TESTS.parent / ".ci/run").read_text())
+    assert named
+    assert [test for file, test in named if f"def {test}(" not in (TESTS / file).read_text()] == []
 
 
 def test_an_excepted_case_runs_every_time():
@@ -45,7 +53,7 @@ def test_ci_lists_its_stages_and_refuses_others():
     """A misspelled stage must not pass by doing nothing."""
     script = TESTS.parent / ".ci" / "run"
     stages = subprocess.check_output([script, "--list"], text=True).split()
-    assert {"readme", "slice", "soak-tests-1"} < set(stages)
+    assert {"quick", "readme", "slice", "mutants", "soak-tests-1", "soak-mutants-1"} < set(stages)
     refused = subprocess.run([script, "readme", "soak"], capture_output=True, check=False)
     assert refused.returncode == 2
     assert b"unknown stage 'soak'" in refused.stderr
