@@ -1,7 +1,8 @@
 """Programs and scripts that were written for a release still work.
 
-``surface/VERSION/`` has what each release offered, and ``programs/`` has programs for the first one.
-Neither is ever edited: fix the code if a test fails here. ``README.md`` says how both were made.
+``surface/VERSION/`` has what each release offered, and ``programs/`` has programs for the first
+one. Neither is ever edited: fix the code if a test fails here. ``README.md`` says how both were
+made.
 """
 
 import hashlib
