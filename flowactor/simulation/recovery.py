@@ -480,13 +480,13 @@ class Recovery:
         runs = list(open_runs(replica.machine))
         # A run leaves its inbox unread while it waits for an upgrade, is on hold (paused, queued or
         # delayed), or waits for an operator's decision about a doubtful call.
-        held = {run.workflow_id for run in runs if level_awaited(run.reason)}
+        awaiting_level = {run.workflow_id for run in runs if level_awaited(run.reason)}
         # Iterate again: ``hold_of`` only sees a dormant run while ``open_runs`` is at that run.
         for run in open_runs(replica.machine):
             if replica.machine.hold_of(run.run_id):
-                held.add(run.workflow_id)
+                awaiting_level.add(run.workflow_id)
         for run in runs:
-            if run.workflow_id not in held and not doubtful_call(run.reason):
+            if run.workflow_id not in awaiting_level and not doubtful_call(run.reason):
                 self._checkers.runs.check_awaited(run)
         check_bases(replica, keys)
         check_retention(replica, deleted)
@@ -495,7 +495,7 @@ class Recovery:
         self._check_actors(replica, gone)
         check_deliveries(
             self._checkers.app,
-            [act for act in self._clients.accepted if act.id not in held | gone],
+            [act for act in self._clients.accepted if act.id not in awaiting_level | gone],
             replica,
             lambda run_id: self._checkers.runs.runs[run_id].level,
             keys,
@@ -521,7 +521,9 @@ class Recovery:
             values: dict[int, dict[str, Held]] = {}
             served = [key for key in names if _serves(by_node, key)]
             for node, replica in by_node.items():
-                values[node] = {key: _held(replica, key, self._checkers.keys) for key in served}
+                values[node] = {
+                    key: _stored_value(replica, key, self._checkers.keys) for key in served
+                }
             final += final_reads(values, served, self._time.now_ns)
         try:
             check_linearizable([*operations, *final])
@@ -648,7 +650,7 @@ def _serves(replicas: Mapping[int, ExecutionGroup], name: str) -> bool:
     return all(replica.machine.elsewhere(name) is None for replica in replicas.values())
 
 
-def _held(group: ExecutionGroup, name: str, keys: ClusterKeys) -> Held:
+def _stored_value(group: ExecutionGroup, name: str, keys: ClusterKeys) -> Held:
     variable = group.machine.variable(name)
     value = variable.value and keys.opener.open(variable.value)
     return Held(None if value is None else decode_payload(value, int, name), variable.version)

@@ -619,8 +619,8 @@ class CoreClient:
             case _ if what == "read":
                 self._versions[name] = answer.version
                 value = answer.value
-                held = None if value is None else decode_payload(value, int, name)
-                return Held(held, answer.version)
+                decoded = None if value is None else decode_payload(value, int, name)
+                return Held(decoded, answer.version)
         raise AssertionError(f"{what} was answered with {answer!r}")
 
     def _trace_request(self, kind: str, request: _Request, what: str) -> None:
