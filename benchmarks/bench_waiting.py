@@ -5,10 +5,11 @@ month, like a trial period. During each event, a client executes five short jobs
 slowest of them is reported. Compare the figures with those for 100 runs, which are printed first.
 
     python benchmarks/bench_waiting.py [--nodes 3] [--runs 100 100000] [--kind sleeping]
-                                       [--events kill deploy signal storms] [--data FOLDER]
+                                       [--events kill deploy check signal storms] [--data FOLDER]
 
 Starting the runs takes most of the time. With ``--data``, a later call can use them again, and
-``copy_waiting.py`` can multiply them.
+``copy_waiting.py`` can multiply them. After its option ``--due``, ``--events timers`` measures a
+storm of timers without the bulk signal that ``storms`` begins with.
 """
 
 import argparse
@@ -46,8 +47,9 @@ class Trial:
 
     async def run(self, customer: int) -> None:
         await mail(customer)
-        await fa.wait_condition(lambda: self.ends_at > 0, timeout=MONTH)
-        if (seconds := self.ends_at - fa.time_ns() / 1e9) > 0:
+        if not await fa.wait_condition(lambda: self.ends_at > 0, timeout=MONTH):
+            await mail(customer)
+        elif (seconds := self.ends_at - fa.time_ns() / 1e9) > 0:
             await fa.sleep(seconds)
             await mail(customer)
 
@@ -173,6 +175,16 @@ async def measure_signals(client: fa.Client, total: int) -> None:
     print(f"  a signal: median {statistics.median(durations) * 1000:.1f} ms")
 
 
+async def measure_check(nodes: Nodes, client: fa.Client) -> None:
+    """Wait until the nodes have replayed all dormant runs, as they do after each start."""
+    unchecked = (await client.status()).unchecked_runs
+    async with watched(f"the background check of {unchecked} runs", nodes, client):
+        for _ in range(POLLS_MAX // 10):
+            if not (await client.status()).unchecked_runs:
+                break
+            await trio.sleep(1)
+
+
 async def measure_storms(nodes: Nodes, client: fa.Client, total: int) -> None:
     """A bulk signal gives all runs a timer for the same moment, at which they execute a step."""
     waiting = client.select(type=Trial, status="running")
@@ -180,6 +192,12 @@ async def measure_storms(nodes: Nodes, client: fa.Client, total: int) -> None:
     async with watched("a bulk signal", nodes, client):
         await waiting.signal(Trial.end_at, moment)
     await trio.sleep(max(moment - time.time() - 1, 0))
+    await measure_timers(nodes, client)
+
+
+async def measure_timers(nodes: Nodes, client: fa.Client) -> None:
+    """Wait for the end of all runs, whose timers are about to fire."""
+    waiting = client.select(type=Trial, status="running")
     async with watched(f"{await waiting.count()} timers at once", nodes, client):
         for _ in range(POLLS_MAX // 10):
             await trio.sleep(1)
@@ -203,19 +221,23 @@ async def measure(nodes: Nodes, options: argparse.Namespace) -> None:
                         for number in range(options.nodes)
                     ]
                 print(f"  the slowest start of a node: {max(seconds):.1f} s")
+            if "check" in options.events:
+                await measure_check(nodes, client)
             if "signal" in options.events and options.kind == "sleeping":
                 await measure_signals(client, total)
+        if "timers" in options.events:
+            await measure_timers(nodes, client)
         if "storms" in options.events and options.kind == "sleeping":
             await measure_storms(nodes, client, options.runs[-1])
 
 
 def main() -> None:
-    events = ["kill", "deploy", "signal", "storms"]
+    events = ["kill", "deploy", "check", "signal", "storms"]
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--runs", type=int, nargs="+", default=[100, 100_000])
     parser.add_argument("--kind", choices=["sleeping", "delayed", "queued"], default="sleeping")
-    parser.add_argument("--events", nargs="*", choices=events, default=events)
+    parser.add_argument("--events", nargs="*", choices=[*events, "timers"], default=events)
     parser.add_argument("--data", type=Path)
     options = parser.parse_args()
     print(describe_machine())

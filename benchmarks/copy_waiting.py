@@ -11,6 +11,7 @@ sleeping and delayed runs. Queued runs must really be started, because their que
 # ruff: noqa: S608  # the statements contain only the names of tables
 
 import argparse
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from hashlib import blake2b
@@ -64,16 +65,33 @@ def multiply(state: apsw.Connection, total: int) -> None:
         INSERT INTO dormant_totals SELECT slot, label, count(*) FROM dormant_lists GROUP BY 1, 2""")
 
 
+def move_timers(state: apsw.Connection, due_ns: int) -> None:
+    def moved(record: Any) -> bytes:
+        return records.encode(evolve(records.decode(record), due_ns=due_ns))
+
+    state.create_scalar_function("moved", moved)
+    state.execute("UPDATE dormant_runs SET record = moved(record)")
+    for table in ("timers", "wake_times"):
+        state.execute(f"UPDATE {table} SET due_ns = ?", (due_ns,))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("folder", type=Path)
     parser.add_argument("total", type=int)
+    parser.add_argument("--due", type=int, help="let all sleeping runs wake in this many seconds")
     options = parser.parse_args()
-    for path in sorted(options.folder.glob("*/state-1.db")):
+    paths = sorted(options.folder.glob("*/state-1.db"))
+    for path in paths:
         with closing(apsw.Connection(str(path))) as state:
             state.pragma("cache_size", -3_000_000)
             with state:
                 multiply(state, options.total)
+    if options.due is not None:
+        due_ns = time.time_ns() + options.due * 10**9
+        for path in paths:
+            with closing(apsw.Connection(str(path))) as state, state:
+                move_timers(state, due_ns)
 
 
 if __name__ == "__main__":

@@ -655,6 +655,22 @@ that have left still count for retention, versions, actor types and failure hand
 MOVED_DECLARATIONS: Final = 11
 """From this level on, a move of hash slots also copies the declarations of queues and schedules."""
 
+DUE_ORDER: Final = 11
+"""From this level on, a queue expects its delayed runs, and lets them join in order."""
+
+TIMELY_WAKING: Final = 11
+"""From this level on, runs in long steps do not slow down the waking of dormant runs, and a run's
+wait for its turn to wake does not count towards its timeouts.
+"""
+
+BACKGROUND_CHECKS: Final = 11
+"""From this level on, a group records which dormant runs have been replayed since a deploy."""
+
+DORMANT_TASK_TOTALS: Final = 11
+"""From this level on, a group keeps totals of its dormant Django tasks. It reindexes the runs that
+became dormant earlier, which also reports the delayed ones to their queues.
+"""
+
 QUOTED_IDS: Final = 11
 """From this level on, the command in the reason of a run that crashes nodes quotes the run's id."""
 

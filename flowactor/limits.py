@@ -692,12 +692,23 @@ UNLOAD_PATIENCE_SECONDS: Final = 3.0
 """After this long, an owner assumes that its proposal to unload runs has been lost."""
 UNLOAD_CHECKS_PER_TICK: Final = 1_000
 """How many loaded runs an owner looks at in one tick, to find those that can become dormant."""
-DEPLOY_SAMPLE_RUNS: Final = 20
-"""How many dormant runs of each workflow version a node wakes when it starts, in each group."""
+CHECK_TIME_SHARE: Final = 0.25
+"""The share of its time that a process may spend on replaying dormant runs after a deploy."""
+CHECK_SLICE_SECONDS: Final = 0.03
+CHECKS_PER_TICK: Final = 100
+"""A group replays dormant runs one by one, in slices of at most this duration and this count."""
+CHECK_PARKS_MAX: Final = 1_000
+"""The check of a version pauses while a group has this many parked runs of it. Parked runs stay in
+memory, so a bad deploy must not park a million.
+"""
 WAKES_AT_ONCE_MAX: Final = 32
-"""How many dormant runs can wake together. This and the next four limits are replicated rules."""
+"""How many dormant runs can wake together. This and the next six limits are replicated rules."""
 WAKE_NS_PER_BUSY_RUN: Final = 8_000
-"""Each busy run of a group adds this to the time between two wake-ups."""
+"""Each active run of a group adds this to the time between two wake-ups."""
+ACTIVE_RUN_NS: Final = 5_000_000_000
+"""A busy run counts as active for this long after it has woken or has had an activation."""
+BUSY_RUNS_PER_VOTER: Final = 10_000
+"""Further busy runs slow down wake-ups even if they only wait, because they fill the memory."""
 WAKE_NS_PER_UNREAD_INBOX: Final = 150_000
 """A busy run adds this too while its code has yet to get an event, which shows a lack of CPU."""
 WAKE_NS_MIN: Final = 1_000_000

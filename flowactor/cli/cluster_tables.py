@@ -13,6 +13,7 @@ from flowactor.cli.output import Output
 from flowactor.protocol.group_health import (
     GroupHealth,
     describe_tolerance,
+    describe_unchecked,
     health_of_groups,
     node_state,
     undelivered,
@@ -55,6 +56,8 @@ def print_cluster(output: Output, view: ClusterView) -> None:
     output.text(f"cluster {view.cluster}, flowactor {view.version}, as node {view.node} sees it")
     noun = "run" if view.runs_open == 1 else "runs"
     output.text(f"{or_unknown(view.runs_open)} {noun} open")
+    if unchecked := describe_unchecked(view):
+        output.text(unchecked)
     if tolerance := describe_tolerance(view):
         output.text(tolerance)
     if view.level_held:

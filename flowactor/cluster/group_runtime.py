@@ -10,6 +10,7 @@ from flowactor.cluster.attempts.suspect_reports import SuspectReports
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.group.replicas import Replica
+from flowactor.cluster.runs.background_check import BackgroundCheck
 from flowactor.cluster.runs.disk_reports import DiskReports
 from flowactor.cluster.runs.large_sealing import LargeSealing
 from flowactor.cluster.runs.message_delivery import Courier, RoutedGroups
@@ -103,7 +104,9 @@ class GroupRuntime:
         shared = (runner, calls, clock, self._news, code, receivers)
         make = _actor_factory(group, app, node, incarnation, *shared)
         young = YoungRuns(node, app, clock, warm_seconds)
-        self.run_actors: Final = self._run_actors(replica, node, make, app, calls, idle, young)
+        self.run_actors: Final = self._run_actors(
+            replica, node, make, app, calls, idle, young, code
+        )
         self.leases: Final = OwnerLeases(
             group,
             node=node,
@@ -151,12 +154,13 @@ class GroupRuntime:
         calls: TrackedCalls,
         idle: IdleRuns,
         young: YoungRuns,
+        code: UserCode,
     ) -> RunActors:
+        budget = idle.check_budget
         return RunActors(
             replica,
             _start_scheduler(replica),
             node=node,
-            incarnation=self.incarnation,
             group=self.group,
             make=make,
             variables=self.variables,
@@ -165,6 +169,7 @@ class GroupRuntime:
             idle=idle,
             young=young,
             unloader=Unloader(node, self.group, app, idle.unloading),
+            check=BackgroundCheck(node, self.incarnation, self.group, app, code, calls, budget),
         )
 
     def _connect(self, callbacks: GroupCallbacks, others: RoutedGroups) -> None:
@@ -179,6 +184,7 @@ class GroupRuntime:
             or self.run_actors.is_busy
             or self._courier.is_busy
         )
+        callbacks.rest_ns = self.run_actors.rest_ns
         callbacks.leader = self._leader_changed
         callbacks.restored = self.run_actors.resync
         callbacks.removed = self.service.close

@@ -55,6 +55,7 @@ from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from hashlib import blake2b
 from heapq import merge
 from itertools import groupby, islice, takewhile
 from typing import Final
@@ -64,6 +65,7 @@ from attrs import evolve
 from flowactor.errors import InvalidInput, NotFound, Refused
 from flowactor.identity import QUEUE_TYPE
 from flowactor.levels import APP_ROLLBACKS, KEY_LIMITS
+from flowactor.library.due_order import DueOrder, Expected, News, Position
 from flowactor.workflow import (
     Log,
     Map,
@@ -92,11 +94,6 @@ CHILDREN_MAX: Final = 32
 _AHEAD: Final = 2**62
 """Subtracted from the arrival number of a run that steps aside, to put it before new runs."""
 
-News = tuple[str, str, str, int, str, int]
-"""``(event, workflow id, run id, ticket, key, priority)``. The last three describe a run that has
-joined. For ``"waits"``, the child's run id is in place of the key. For ``"throttled"``, the delay
-is in place of the ticket.
-"""
 Place = tuple[str, int, int]
 """``(key, rank, arrival number)``. The *rank* is the negated priority, so that urgent runs sort
 first. ``cluster.service.queue_sql`` counts the stored places.
@@ -135,6 +132,7 @@ class QueueActor:
             number. A window of length 0 stands for the end of a suspension.
         held: until when a ``RetryAfter`` holds back a key.
         aside: for each run that has stepped aside, its key and its next number of arrival.
+        expected, due_times: the runs that are delayed, or wait for one (``due_order``).
     """
 
     shard: str
@@ -167,6 +165,8 @@ class QueueActor:
     returns: Map[tuple[int, int], Window] = field(default_factory=Map)
     held: Map[str, int] = field(default_factory=Map)
     aside: Map[str, tuple[str, int]] = field(default_factory=Map)
+    expected: Map[str, Expected] = field(default_factory=Map)
+    due_times: Map[Position, str] = field(default_factory=Map)
 
     # -- settings ---------------------------------------------------------------------------------
 
@@ -340,8 +340,22 @@ class QueueActor:
     # -- runs -------------------------------------------------------------------------------------
 
     @signal
-    async def hear(self, news: list[News]) -> None:
-        """Runs have joined, begun, stepped aside or left, or wait for a child."""
+    async def hear(self, news: list[News], heard_ns: int = 0) -> None:
+        """Runs are expected, have joined, begun, stepped aside or left, or wait for a child.
+        ``heard_ns`` is when these events reached the inbox, or 0 below level 11.
+        """
+        if self.expected or any(event[0] == "expected" for event in news):
+            news = self._in_due_order(news, heard_ns)
+        await self._handle(news)
+
+    @signal
+    async def join_deferred(self, scope: str) -> None:
+        """Continue with the deferred runs that were too many for one message."""
+        ready = self._take_deferred(scope, AT_ONCE_MAX)
+        # If the concurrency has changed, runs with other keys may be waiting for these.
+        await self._handle(ready + self._take_deferred("", AT_ONCE_MAX) if scope else ready)
+
+    async def _handle(self, news: list[News]) -> None:
         for what, workflow_id, run_id, ticket, key, priority in news:
             if what == "aside":
                 self._step_aside(run_id)
@@ -567,6 +581,57 @@ class QueueActor:
             self.keys[key] = (admitted, turn)
         else:
             self.keys.pop(key, None)
+
+    # -- the order of delayed runs ----------------------------------------------------------------
+
+    def _in_due_order(self, news: list[News], heard_ns: int) -> list[News]:
+        """Return the events to handle now, including the deferred ones whose turn has come."""
+        order = DueOrder(self.expected, self.due_times)
+        ready: list[News] = []
+        for event in news:
+            what, _, run_id, ticket, key, _ = event
+            if what == "joined" and self._defer(order, event, heard_ns):
+                continue
+            is_settled = what in ("expected", "joined", "left", "withdrew", "aside")
+            scopes = order.discard(run_id) if is_settled else ()
+            if what != "expected":
+                ready.append(event)
+            elif self._scope_of(key) is not None:
+                self.number += 1
+                order.add(run_id, (key, ticket, self.number, None))
+            for scope in scopes:
+                if scope in ("", self._scope_of(scope)):
+                    ready += self._take_deferred(scope, len(news) + AT_ONCE_MAX - len(ready))
+        return ready
+
+    def _scope_of(self, key: str) -> str | None:
+        """The scope in which runs with this key keep their order, or None if there is none."""
+        if self.queue is None or self.queue.concurrency == 1:
+            return ""
+        return key or None
+
+    def _defer(self, order: DueOrder, joined: News, heard_ns: int) -> bool:
+        """Store the event of a run that would overtake an earlier one, or return False."""
+        _, _, run_id, _, key, _ = joined
+        scope = self._scope_of(key)
+        if scope is None or (self.aside and run_id in self.aside):
+            return False
+        self.number += 1
+        _, due_ns, number, _ = self.expected.get(run_id) or (key, heard_ns, self.number, None)
+        if not order.has_earlier((scope, due_ns, number)):
+            return False
+        order.add(run_id, (key, due_ns, number, joined))
+        return True
+
+    def _take_deferred(self, scope: str, limit: int) -> list[News]:
+        """Take up to ``limit`` events whose turn has come, and set a reminder for the rest."""
+        order = DueOrder(self.expected, self.due_times)
+        ready = list(islice(order.take_ready(scope), max(limit, 0)))
+        if len(ready) >= limit:
+            # Not every queue key is valid as the key of a reminder.
+            name = blake2b(scope.encode(), digest_size=12).hexdigest()
+            remind(self.join_deferred, scope, after=0, key=name)
+        return ready
 
     # -- the limits of a key ----------------------------------------------------------------------
 

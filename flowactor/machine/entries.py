@@ -31,6 +31,7 @@ from flowactor.machine.migration.operations import MoveOperation
 from flowactor.machine.operations import (
     Advance,
     AnnounceNode,
+    CheckProgress,
     DrainNode,
     FailAttempt,
     FinishSteps,
@@ -39,6 +40,7 @@ from flowactor.machine.operations import (
     ParkRun,
     ReassignRuns,
     RecoverRun,
+    ReindexRuns,
     ReleaseRun,
     ReportDisk,
     ReturnSlot,
@@ -81,6 +83,8 @@ OtherOperation = (
     | ReleaseRun
     | UnloadRuns
     | WakeRuns
+    | ReindexRuns
+    | CheckProgress
     | MoveOperation
     | Deliver
     | Settle

@@ -34,7 +34,7 @@ from typing import Any
 from flowactor.codec import records
 from flowactor.codec.old_wording import worded
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, Slot, TimerKey, slot_of
-from flowactor.levels import QUEUE_APART, SIGNALS_BEFORE_THE_END
+from flowactor.levels import QUEUE_APART, SIGNALS_BEFORE_THE_END, TIMELY_WAKING
 from flowactor.limits import SWEEP_ROWS
 from flowactor.machine.dormancy.index import DormantRun, DormantRuns
 from flowactor.machine.events import RunEvent, TimerFired
@@ -97,6 +97,7 @@ from flowactor.machine.state import (
     Hold,
     RunState,
     RunSummary,
+    StepState,
 )
 from flowactor.machine.values.shared_values import outlives_base
 from flowactor.ports import RowWrite
@@ -473,6 +474,8 @@ class LiveState:
         # to be looked up. For any other run, ``span_ns`` is 0.
         queued = self.queued.of(run)
         span_ns = queued.timeout_ns if queued else self.history.delayed_timeout_ns(run.run_id)
+        if not span_ns and self.level >= TIMELY_WAKING:  # the deadline may have been extended
+            span_ns = max(self.history.first_deadline_ns(run.run_id) - run.started_ns, 0)
         seconds = (span_ns or run.deadline_ns - run.started_ns) / 1_000_000_000
         reason = f"{worded('not done within its timeout', self.level)} of {seconds:g} s"
         self.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
@@ -522,6 +525,20 @@ class LiveState:
         self._changed_runs[run_id] = None
         self._schedule_due(run)
         return run
+
+    def extend_timeouts(self, run: RunState, since_ns: int) -> None:
+        """Add the time from ``since_ns`` until now to the run's timeout, and to the
+        ``schedule_to_close`` of its retries. A timeout that had expired by then stays expired.
+        """
+        lost_ns = self.clock_ns - since_ns
+        if run.deadline_ns > since_ns:
+            self._unschedule_due(run)
+            run.deadline_ns = min(run.deadline_ns + lost_ns, tables.INTEGER_MAX)
+            self._schedule_due(run)
+        for step in run.steps.values():
+            if step.state is StepState.BACKING_OFF and step.deadline_ns > since_ns:
+                step.scheduled_ns += lost_ns
+                self.steps.put(run, step)
 
     @contextmanager
     def inspect(self, run_id: RunId, *, values: bool = False) -> Iterator[RunState | None]:

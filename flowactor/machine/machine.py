@@ -68,6 +68,7 @@ from flowactor.machine.notices import Applied, Notice, VariableChanged
 from flowactor.machine.operations import (
     Advance,
     AnnounceNode,
+    CheckProgress,
     DrainNode,
     FailAttempt,
     FinishSteps,
@@ -76,6 +77,7 @@ from flowactor.machine.operations import (
     ParkRun,
     ReassignRuns,
     RecoverRun,
+    ReindexRuns,
     ReleaseRun,
     ReportDisk,
     ReturnSlot,
@@ -161,7 +163,7 @@ class Machine:
         self.disks = FullDisks(chained, self._live, self._ownership)
         self._imports = Imports(chained, self._live, self._deletion, self._ownership)
         self.dormancy = Dormancy(
-            chained, self._live, self._ownership, self._fire, self._update_overlay
+            chained, self._live, self._slots, self._ownership, self._fire, self._update_overlay
         )
         self._state = MachineState(
             self._live,
@@ -226,6 +228,7 @@ class Machine:
         self.runs: Mapping[RunId, RunState] = MappingProxyType(self._live.open)
         """The open runs that are loaded, read-only. ``inspect`` also reads dormant runs."""
         self.dormant = self._live.dormant
+        self.checks = self.dormancy.checks
         self.inspect = self._live.inspect
         self.first_due = self._live.first_due
         self.nodes_with_code = self._ownership.nodes_with_code
@@ -268,7 +271,7 @@ class Machine:
         its timestamp fires, then its operations are applied in order, then everything that they
         made due fires. An entry without operations may fire only a portion of what is due.
         """
-        before_ns = self._clock_ns
+        before_ns = self.dormancy.pace.previous_ns = self._clock_ns
         self._clock_ns = max(self._clock_ns, batch.stamp_ns)
         self._live.clock_ns = self._clock_ns
         self._journal.begin(index, self._clock_ns)
@@ -330,6 +333,7 @@ class Machine:
         ``voters`` may own runs. Runs of other nodes get new owners, or are parked if no voter has
         their code.
         """
+        self.dormancy.pace.previous_ns = self._clock_ns
         self._journal.begin(index, self._clock_ns)
         self._changed = True
         self._ownership.configure(voters)
@@ -415,7 +419,7 @@ class Machine:
                 self.declarations.follow_apps()
             case FinishSteps() | ReleaseRun():
                 self._handovers.apply(operation)
-            case UnloadRuns() | WakeRuns():
+            case UnloadRuns() | WakeRuns() | ReindexRuns() | CheckProgress():
                 self.dormancy.apply(operation)
             case DrainNode():
                 self._ownership.drain(operation)

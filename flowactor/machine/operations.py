@@ -10,7 +10,7 @@ effect. Other operations name a step's attempt, the leader's term, or a node's *
 changes when the node restarts.
 """
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.record_layouts import record, since
@@ -248,3 +248,44 @@ class WakeRuns:
     """A node needs the code of these dormant runs to be replayed. Since level 10."""
 
     run_ids: tuple[RunId, ...]
+
+
+@record(2330)
+@frozen
+class ReindexRuns:
+    """Update the indexes for some of the runs that became dormant below level 11."""
+
+    count: int
+
+
+@record(2331)
+@frozen
+class CheckProgress:
+    """How far a round of the background check has come (``dormancy.checks``). Since level 11.
+
+    Attributes:
+        code: the workflow type and version.
+        processes, move: the incarnations that have this code (all, if none has), and the latest
+            move of the group's slots. The round is valid only while these stay the same.
+        node: the node that replays the runs, or 0 if none can.
+        position: how many slots all rounds have finished. Modulo ``SLOTS``, it is the current slot.
+        after: the last run id that was checked in that slot, or empty.
+        end: the position at which this round ends.
+    """
+
+    code: tuple[str, int]
+    processes: tuple[str, ...]
+    move: int
+    node: NodeId
+    position: int
+    after: str
+    end: int
+
+    @property
+    def is_complete(self) -> bool:
+        return self.position >= self.end
+
+    def is_ahead_of(self, other: "CheckProgress") -> bool:
+        """True if both belong to the same round, and this one has checked more."""
+        is_same_round = evolve(self, position=other.position, after=other.after) == other
+        return is_same_round and (self.position, self.after) > (other.position, other.after)

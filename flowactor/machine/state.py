@@ -85,6 +85,11 @@ class Hold:
     is_aside: bool = since(PARKED_JOBS_STEP_ASIDE, default=False)
 
     @property
+    def joins_ns(self) -> int:
+        """When the run will join its queue by itself, or 0 if it is not going to."""
+        return self.until_ns if self.queue and not self.paused else 0
+
+    @property
     def is_in_line(self) -> bool:
         """True if nothing but its queue holds the run."""
         return bool(self.queue) and not (self.paused or self.until_ns or self.is_aside)
@@ -134,7 +139,7 @@ class RunState:
       ``history_length`` its history rows.
     - ``deadline_ns`` is 0 if it has no timeout, and ``owner`` is 0 if it has no owner.
     - ``floor_ns`` is the log time that it had reached when it was last frozen for a move to another
-      group, or became dormant. Its time never goes back before that.
+      group, became dormant or woke. Its time never goes back before that.
     - ``refused_ends`` counts the advances in a row that tried to end the run, but were refused
       because a signal was still waiting. At ``limits.ENDS_REFUSED_MAX``, new signals are turned
       away so that the run can end.

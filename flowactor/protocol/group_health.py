@@ -168,6 +168,14 @@ def describe_tolerance(view: ClusterView) -> str:
     return text
 
 
+def describe_unchecked(view: ClusterView) -> str:
+    """Say how many runs the background check has left. Empty if there are none."""
+    if not (count := view.unchecked_runs):
+        return ""
+    runs = "1 dormant run is" if count == 1 else f"{count:,} dormant runs are"
+    return f"{runs} still unchecked against the deployed code"
+
+
 def undelivered(view: ClusterView, least_seconds: float = 0) -> Iterator[str]:
     """One line for each group with a message that has waited at least ``least_seconds``."""
     for each in view.groups:

@@ -16,6 +16,7 @@ from attrs import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
 from flowactor.levels import (
+    BACKGROUND_CHECKS,
     CLUSTER_REPORTS,
     FAILING_STEPS,
     FULL_DISKS,
@@ -100,6 +101,7 @@ class GroupView:
         stalled_seconds: for how long it has failed to elect a leader or to commit. It is 0 below
             ``STALLED_SECONDS``.
         failing: its runs that are retrying a step, by error.
+        unchecked: its dormant runs that have not been replayed since the latest deploy.
 
     A view of the whole cluster combines several replicas. Only ``role`` and the indexes are then
     taken from the answering node; the rest comes from the best informed replica. If the answering
@@ -125,6 +127,7 @@ class GroupView:
     outboxes: tuple[OutboxView, ...] = since(OUTBOX_REPORTS, default=())
     stalled_seconds: int = since(HEALTH_REPORTS, default=0)
     failing: tuple[FailingRuns, ...] = since(FAILING_STEPS, default=())
+    unchecked: int = since(BACKGROUND_CHECKS, default=0)
 
 
 @record(245)
@@ -252,6 +255,15 @@ class ClusterView:
     def failing(self) -> list[FailingRuns]:
         """The runs that are retrying a step, by workflow type and error, most frequent first."""
         return combined_failing(x for g in (*self.groups, *self.remote_groups) for x in g.failing)
+
+    @property
+    def unchecked_runs(self) -> int | None:
+        """How many dormant runs the nodes have yet to replay with their current code. None until
+        the cluster has reached level 11.
+        """
+        if self.level < BACKGROUND_CHECKS:
+            return None
+        return sum(group.unchecked for group in (*self.groups, *self.remote_groups))
 
     @property
     def problems(self) -> tuple["Problem", ...]:

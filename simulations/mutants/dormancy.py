@@ -7,10 +7,16 @@ from attrs import evolve
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.unloading import Unloader
 from flowactor.cluster.service import listing
+from flowactor.library.due_order import DueOrder
+from flowactor.limits import SLOTS
+from flowactor.machine.dormancy.checks import CodeChecks
 from flowactor.machine.dormancy.index import DormantRuns
+from flowactor.machine.dormancy.pace import WakePace
 from flowactor.machine.dormancy.rules import Dormancy
+from flowactor.machine.execution import holds
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration import rows
+from flowactor.machine.owners.load import Load
 from flowactor.machine.queues.queued_runs import QueuedRuns
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.rows import tables
@@ -21,6 +27,8 @@ from simulations.mutants.workload import Workload
 
 _RULE: Final = "dormancy_is_invisible"
 _TWIN: Final = "tests/machine/dormancy/test_twin.py::test_the_twin_gives_the_same_answers"
+_TIMING: Final = "tests/machine/dormancy/test_timing_twin.py::test_the_twin_keeps_order_and_time"
+_OF_CHECKS: Final = "tests/cluster/test_background_check.py::"
 _OF_NODES: Final = "tests/cluster/test_dormant_runs.py::"
 _MOVE: Final = f"{_OF_NODES}test_every_kind_of_wait_ends"
 _DORMANT: Final = Workload(lambda seed: evolve(swarm.draw_at(Depth.CORE)(seed), waiting_runs=0))
@@ -106,3 +114,57 @@ def dormant_ancestor_is_overlooked(
 def backlog_is_unloaded_at_once(original: Original, unloader: Unloader) -> int:
     """After an upgrade, unloading crowds all other work out of the log."""
     return unloader._surplus()
+
+
+@mutant(DueOrder.has_earlier, rule="delays_keep_order", test=_TIMING)
+def loaded_run_overtakes_a_dormant_one(original: Original, order: DueOrder, position: Any) -> bool:
+    """Delayed runs join their queue in the order in which their timers happen to fire."""
+    return False
+
+
+@mutant(holds.report_delay, rule="delays_keep_order", test=_TIMING)
+def older_delays_are_not_expected(original: Original, live: LiveState, run: Any) -> None:
+    """The runs that were delayed before an upgrade can still be overtaken."""
+
+
+@mutant(LiveState.extend_timeouts, rule="pacing_spares_timeouts", test=_TIMING)
+def pacing_uses_up_a_timeout(original: Original, live: LiveState, run: Any, since_ns: int) -> None:
+    """A run times out while it waits for its turn to wake."""
+
+
+@mutant(WakePace.unpaced_ns, rule="pacing_spares_timeouts", test=_TIMING)
+def outage_extends_a_timeout(original: Original, pace: WakePace, due_ns: int) -> int:
+    """A dormant run executes although its timeout has expired during an outage."""
+    return due_ns
+
+
+@mutant(
+    Load.count_active,
+    rule="pacing_spares_timeouts",
+    test="tests/machine/dormancy/test_rules.py::test_steps_that_only_wait_are_no_load",
+)
+def waiting_steps_count_as_load(original: Original, load: Load, since_ns: int) -> int:
+    """An absent worker slows down all timers."""
+    return load.total
+
+
+@mutant(
+    CodeChecks.progress_of,
+    rule="dormant_runs_are_checked",
+    test=f"{_OF_CHECKS}test_frequent_deploys_still_cover_every_run",
+)
+def each_round_begins_at_the_first_slot(original: Original, checks: CodeChecks, code: Any) -> Any:
+    """With frequent deploys, the runs in the last slots are never checked."""
+    progress = original(checks, code)
+    is_new = progress is not checks._recorded.get(code)
+    return evolve(progress, position=0, after="", end=SLOTS) if is_new else progress
+
+
+@mutant(
+    Dormancy._state_of_task,
+    rule=_RULE,
+    test="tests/web/test_task_names.py::test_every_task_is_counted_under_its_name",
+)
+def dormant_tasks_all_count_as_waiting(original: Original, rules: Dormancy, run: Any) -> str:
+    """Delayed tasks look like a backlog."""
+    return "waiting"

@@ -16,7 +16,7 @@ from flowactor.cluster.runs.unloading import UnloadPolicy
 from flowactor.identity import slot_of
 from flowactor.levels import DORMANT_RUNS
 from flowactor.limits import (
-    DEPLOY_SAMPLE_RUNS,
+    CHEAP_REPLAY_ACTIVATIONS,
     IDLE_RUNS_MAX,
     UNLOAD_PATIENCE_SECONDS,
     WAITING_RUNS_PER_VOTER,
@@ -206,9 +206,8 @@ async def test_every_kind_of_wait_ends(tmp_path, autojump_clock, event):
             await finish_each_kind(client, runs)
 
 
-async def test_every_kind_of_wait_survives_a_restore(tmp_path, autojump_clock, monkeypatch):
+async def test_every_kind_of_wait_survives_a_restore(tmp_path, autojump_clock):
     """The previous owner of the runs does not exist in the restored cluster."""
-    monkeypatch.setattr("flowactor.cluster.runs.deploy_sample.DEPLOY_SAMPLE_RUNS", 0)
     store = MemoryStore()
     async with cluster(tmp_path, APP, 1, waiting_runs=0, level=LEVEL) as c:
         names = list(await start_each_kind(c.client(1)))
@@ -323,27 +322,6 @@ async def test_the_code_still_checks_updates_and_promises(tmp_path, autojump_clo
         assert await run.history() == history
 
 
-@pytest.mark.parametrize("app", [fa.App([changed]), fa.App([hot])], ids=["changed", "removed"])
-async def test_a_bad_deploy_is_noticed(tmp_path, autojump_clock, app):
-    """A sample is parked, the other runs stay on disk, and a rollback repairs everything."""
-    async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
-        for number in range(150):
-            await c.client(1).start(Waiter.run, "signal", id=str(number))
-        await until_dormant(c)
-        await c.stop()
-        await c.start(app=app)
-        await trio.sleep(10)
-        counts = {x.kind: x.count for x in problems_of(await c.client(1).status())}
-        assert counts.pop("parked_runs") == DEPLOY_SAMPLE_RUNS
-        is_removed = app.find("Waiter", 1) is None
-        assert counts == ({"code_missing": 150 - DEPLOY_SAMPLE_RUNS} if is_removed else {})
-
-        await c.stop()
-        await c.start(app=APP)
-        await until_dormant(c)
-        assert not problems_of(await c.client(1).status())
-
-
 async def test_a_queue_knows_of_a_dormant_ancestor(tmp_path, autojump_clock):
     """The grandchild needs the only slot, which the dormant run holds."""
     async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
@@ -435,16 +413,28 @@ def test_the_limit_for_idle_runs_applies_to_the_machine(processes):
     assert UnloadPolicy.of_node(2 * usual, None, processes).kept_per_voter == 2 * usual
 
 
-async def test_a_removed_workflow_parks_a_sample_of_its_delayed_runs(tmp_path, autojump_clock):
-    """The sample must not be drawn while the previous process still seems to have the code."""
-    async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
-        for _ in range(DEPLOY_SAMPLE_RUNS + 5):
-            await c.client(1).start(Waiter.run, "signal", delay=DAY)
-        await until_dormant(c)
-        await c.stop()
-        await c.start(app=fa.App([hot]))
+@fa.workflow
+async def poll() -> None:
+    for _ in range(CHEAP_REPLAY_ACTIVATIONS + 8):
+        await fa.sleep(0.01)
+    await fa.sleep(DAY)
+
+
+async def test_a_run_that_must_stay_loaded_costs_nothing(tmp_path, autojump_clock, monkeypatch):
+    """Other log entries do not make its owner judge it again, and the group rests until then."""
+    monkeypatch.setattr(UnloadPolicy, "of_node", lambda *_: UnloadPolicy(0, 0))
+    async with cluster(tmp_path, fa.App([poll])) as c:
+        for number in c.running:
+            await c.client(number).start(poll)
         await trio.sleep(10)
-        assert await c.client(1).select(status="parked").count() == DEPLOY_SAMPLE_RUNS
+        with monkeypatch.context() as patch:
+            patch.setattr(Dormancy, "may_unload", lambda *_: pytest.fail("it was judged again"))
+            await c.client(1).variable("unrelated", int).set(1)
+            await trio.sleep(10)
+        assert all(c.node(number).group.ticking.rests for number in c.running)
+        assert not machines(c)[0].dormant.count
+        await trio.sleep(30)
+        assert machines(c)[0].dormant.count == 3
 
 
 @fa.workflow(name="Waiter")

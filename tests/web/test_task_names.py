@@ -6,6 +6,7 @@ Nothing here needs Django: a task is a run of ``django_task`` with the attribute
 from collections import Counter
 from datetime import UTC, datetime
 from functools import partial
+from itertools import count
 from random import Random
 
 import pytest
@@ -18,8 +19,10 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 import flowactor as fa
 from flowactor.cli.run_tables import run_row
 from flowactor.client.connection.system import SystemEntropy
+from flowactor.cluster.service.task_statistics import count_open_tasks
 from flowactor.extending import as_job
-from flowactor.identity import TASK_TYPE
+from flowactor.identity import TASK_TYPE, slot_of
+from flowactor.levels import DORMANT_TASK_TOTALS
 from flowactor.web.visit import Site
 from tests.cluster.harness import TrioClock, cluster
 from tests.features.messages.conftest import add_group
@@ -80,16 +83,16 @@ async def for_all_queues(action):
         await action(queue.name)
 
 
-@pytest.mark.parametrize("seed", range(2))
-async def test_every_task_is_counted_under_its_name(tmp_path, autojump_clock, clock, seed):
-    """Also if it waited since before the period, or has moved to another group."""
+@pytest.mark.parametrize(("seed", "kept"), [(0, None), (1, None), (1, 3)])
+async def test_every_task_is_counted_under_its_name(tmp_path, autojump_clock, clock, seed, kept):
+    """Also if it waited since before the period, is dormant, or has moved to another group."""
     random = Random(seed)
     jobs = [
         (random.choice([*SECONDS]), random.choice(QUEUES).name, random.choice(FATES))
         for _ in range(36)
     ]
     admitted = [job for job in jobs if job[2] != "waiting"]
-    async with cluster(tmp_path, APP, 1, seconds=500) as c:
+    async with cluster(tmp_path, APP, 1, seconds=500, waiting_runs=kept) as c:
         client = c.client(1)
         await (await enqueue(client, "shop.mail", "default", "completed")).result()
         await client.start(chore, attributes={"task": "shop.mail"}, queue="heavy", delay=9000)
@@ -124,6 +127,33 @@ async def test_every_task_is_counted_under_its_name(tmp_path, autojump_clock, cl
     for each in found.tasks:
         lengths = [round(length / 1e9) for length in each.durations_ns]
         assert lengths == [SECONDS[each.task]] * each.completed
+
+
+async def test_counting_does_not_read_dormant_tasks(tmp_path, autojump_clock):
+    """SQLite works equally hard for any number in a hash slot, also after an upgrade."""
+    ids = (name for name in map(str, count()) if slot_of(name) == 0)
+
+    async def add_and_count(added, total):
+        for _ in range(added):
+            options = {"id": next(ids), "attributes": {"task": "shop.mail"}, "delay": 9000}
+            await c.client(1).start(task, "delayed", 1, queue="default", **options)
+        await trio.sleep(30)
+        state, instructions = c.node(1).group.state, []
+        state._reader.set_progress_handler(lambda: bool(instructions.append(1)), 1)
+        counts = {x.state: x.count for x in count_open_tasks(state.select)}
+        assert counts == {"delayed": total, "executing": 1}
+        return len(instructions)
+
+    level = DORMANT_TASK_TOTALS - 1
+    async with cluster(tmp_path, APP, 1, seconds=500, waiting_runs=0, level=level) as c:
+        await c.client(1).start(
+            task, "executing", 1, queue="heavy", attributes={"task": "crm.sync"}
+        )
+        await add_and_count(3, 3)
+        await c.stop()
+        c.members[1].level += 1
+        await c.start()
+        assert await add_and_count(0, 3) >= await add_and_count(20, 23)
 
 
 async def test_pages_metrics_and_spans_name_the_task(tmp_path, autojump_clock, monkeypatch):

@@ -29,6 +29,7 @@ def cluster(view: ClusterView) -> Json:
         "level_supported": view.level_supported or None,
         "level_held": view.level_held if view.level else None,
         "runs_open": view.runs_open,
+        "runs_unchecked": view.unchecked_runs,
         "tolerance": view.tolerance and shape(view.tolerance),
         "nodes": [node(each) for each in view.nodes],
         "groups": list(all_groups(view)),

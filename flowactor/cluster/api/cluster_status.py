@@ -240,6 +240,7 @@ def _group_view(group: GroupActor[Any], hidden: Collection[str]) -> GroupView:
         outboxes=outboxes_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
         stalled_seconds=_stalled_seconds(group.stalled_ticks),
         failing=failing_of(group.machine) if outbox else (),
+        unchecked=group.machine.checks.count_unchecked() if outbox else 0,
     )
 
 

@@ -85,6 +85,7 @@ from flowactor.limits import (
     RESEND_SECONDS,
 )
 from flowactor.machine import Machine
+from flowactor.machine.execution.timers import earliest
 from flowactor.machine.operations import Advance
 from flowactor.machine.values.sealed_records import has_new_values
 from flowactor.observability.events import LeaderChanged, Observer, SnapshotInstalled
@@ -757,6 +758,8 @@ class GroupActor(Generic[M]):
             if self._next.is_holding:
                 held_ns = self._next.left_ns()
                 left_ns = held_ns if left_ns is None else min(left_ns, held_ns)
+        if rests:
+            left_ns = earliest(left_ns, self._callbacks.rest_ns())
         self.ticking.set_alarm(rests=rests, left_ns=left_ns)
 
 

@@ -22,6 +22,7 @@ class GroupCallbacks:
         restored: called with the old machine after a snapshot replaced it. The skipped entries
             produce no notices.
         is_busy: whether the actors on top have pending work that needs ticks.
+        rest_ns: how long it will be until ``is_busy`` becomes true by itself, or None for never.
         removed: called when the replica is removed from this node, before its data is deleted.
     """
 
@@ -31,4 +32,5 @@ class GroupCallbacks:
     leader: Callable[[], None] = lambda: None
     restored: Callable[..., None] = lambda _: None
     is_busy: Callable[[], bool] = lambda: False
+    rest_ns: Callable[[], int | None] = lambda: None
     removed: Callable[[], None] = lambda: None

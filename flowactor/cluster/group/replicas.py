@@ -336,6 +336,7 @@ class Replicas:
                 leader=lambda: callbacks.leader(),  # noqa: PLW0108
                 restored=lambda before: callbacks.restored(before),  # noqa: PLW0108
                 is_busy=lambda: callbacks.is_busy() or context.is_busy(group),
+                rest_ns=lambda: callbacks.rest_ns(),  # noqa: PLW0108
             ),
             is_alive=context.is_alive,
             on_failure=context.on_failure,

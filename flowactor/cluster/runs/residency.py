@@ -27,6 +27,7 @@ from zlib import crc32
 
 from attrs import frozen
 
+from flowactor.cluster.runs.background_check import CheckBudget
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.unloading import UnloadPolicy
 from flowactor.identity import NodeId, RunId
@@ -69,6 +70,7 @@ class IdleRuns:
 
     Attributes:
         unloading: says when idle runs also leave the state machine.
+        check_budget: limits the time for replaying the runs that have left it.
     """
 
     def __init__(
@@ -80,6 +82,7 @@ class IdleRuns:
         processes: int = 1,
     ) -> None:
         self.unloading: Final = UnloadPolicy.of_node(kept_max, waiting_runs, processes)
+        self.check_budget: Final = CheckBudget(clock)
         self._clock: Final = clock
         self._kept_max: Final = kept_max
         self._ns_per_activation: Final = round(seconds_per_activation * NANOSECONDS)

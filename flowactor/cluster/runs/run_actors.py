@@ -48,9 +48,9 @@ import trio
 from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
+from flowactor.cluster.runs.background_check import BackgroundCheck
 from flowactor.cluster.runs.call_waiters import CallWaiters
 from flowactor.cluster.runs.code_session import QueryRequest
-from flowactor.cluster.runs.deploy_sample import DeploySample
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
 from flowactor.cluster.runs.run_actor import Recheck, RunActor, RunActorMessage
 from flowactor.cluster.runs.run_scheduler import ActorScheduler
@@ -87,7 +87,6 @@ class RunActors:
     Args:
         tasks: supervises actors that have crashed.
         turns: drives the actors.
-        incarnation: identifies this process of the node.
         group: the group of the runs.
         make: creates the actor of a run that is open in the group's machine.
         variables: told of changes of stand-alone variables.
@@ -95,6 +94,7 @@ class RunActors:
         idle: decides which idle runs are dropped.
         young: decides which new runs are not followed yet.
         unloader: decides which waiting runs become dormant.
+        check: replays the dormant runs after a deploy.
         calls: knows the runs that must not start yet.
     """
 
@@ -104,7 +104,6 @@ class RunActors:
         turns: ActorScheduler,
         *,
         node: NodeId,
-        incarnation: str,
         group: ExecutionGroup,
         make: Callable[[RunId], RunActor],
         variables: VariableActors,
@@ -112,6 +111,7 @@ class RunActors:
         idle: IdleRuns,
         young: YoungRuns,
         unloader: Unloader,
+        check: BackgroundCheck,
         calls: TrackedCalls | None = None,
     ) -> None:
         self._tasks: Final = tasks
@@ -125,8 +125,8 @@ class RunActors:
         self._idle: Final = idle
         self._young: Final = young
         self._unloader: Final = unloader
-        # Wakes a few dormant runs after a deploy, to check them against the new code.
-        self._sample: Final = DeploySample(group, incarnation)
+        self.rest_ns: Final = unloader.rest_ns
+        self._check: Final = check
         self._actors: Final[dict[RunId, RunActor]] = {}
         self._at_work: Final[dict[RunId, RunActor]] = {}  # those not idle after their last turn
         # Open runs without an actor: those that sleep until a tick wakes them, those that were
@@ -273,6 +273,7 @@ class RunActors:
         if self._sleeping:
             self._wake_some()
         self._unloader.tick(self._replay_length)
+        self._check.tick()
         self._ticks += 1
         if self._ticks * TICK_SECONDS >= RESEND_SECONDS:
             self._ticks = 0
@@ -290,8 +291,6 @@ class RunActors:
 
     def _propose_again(self, wake: Recheck) -> None:
         """Repeat the proposals that may be lost, and park the owned runs that were given up."""
-        if self._sample.pending:
-            self._sample.propose()
         for actor in self._at_work.values():
             if actor.awaits_commit:
                 actor.tell(wake)
@@ -303,7 +302,7 @@ class RunActors:
     @property
     def is_busy(self) -> bool:
         """True if this needs ticks: for young or sleeping runs, or proposals that may be lost."""
-        if self._lacks_space or self._sample.pending or self._unloader.is_busy:
+        if self._lacks_space or self._check.is_busy or self._unloader.is_busy:
             return True
         if self._young or self._sleeping or any(map(self._must_park, self._given_up)):
             return True
@@ -336,7 +335,6 @@ class RunActors:
         before = self._candidate
         self._candidate = machine.candidate_process(self._node)
         if self._candidate and self._candidate != before:
-            self._sample.draw(self._candidate)
             for run_id in sorted(machine.runs):
                 if machine.runs[run_id].has_mismatch:
                     self._recheck_parked(run_id)
@@ -419,8 +417,10 @@ class RunActors:
         """Pass a message to the run's actor. A run without an actor is woken only if it has work
         for this node. Otherwise the message is dropped, since a later actor reads the state anyway.
         """
-        if run_id not in self._actors and self._has_work(run_id):
-            self._wake(run_id)
+        if run_id not in self._actors:
+            self._unloader.changed(run_id)
+            if self._has_work(run_id):
+                self._wake(run_id)
         actor = self._actors.get(run_id)
         if actor is not None:
             actor.tell(message)
@@ -441,6 +441,7 @@ class RunActors:
     def _adopt(self, run_ids: Iterable[RunId]) -> None:
         """Start the actors of open runs that have work, and let the others sleep."""
         for run_id in sorted(run_ids):
+            self._unloader.changed(run_id)
             if self._has_work(run_id) and not self._calls.must_wait(run_id):
                 self._start_actor(run_id)
             elif self._is_queued(run_id):
@@ -481,6 +482,7 @@ class RunActors:
         run = self._group.machine.runs.get(run_id)
         if self._is_queued(run_id):
             self._dropped.add(run_id)
+            self._unloader.changed(run_id)
         # ``admit`` registers the run as young, or returns False if it needs an actor at once.
         elif run is not None and (run.version == ACTOR_VERSION or not self._young.admit(run)):
             self._start_actor(run_id)
@@ -531,7 +533,7 @@ class RunActors:
                 actor.leave()
         self._forget(run_id)
         self._given_up.pop(run_id, None)
-        self._unloader.woken_ns.pop(run_id, None)
+        self._unloader.forget(run_id)
         if run_id in self._close_waiters:
             self._release_waiters((run_id,))
 
@@ -560,6 +562,7 @@ class RunActors:
         self._check_space()  # the disks may be full for less than a tick
         if actor.is_idle:
             self._at_work.pop(actor.run_id, None)
+            self._unloader.changed(actor.run_id)
             self._idle.add(actor, self._drop)
         else:
             self._at_work[actor.run_id] = actor
@@ -593,8 +596,8 @@ class RunActors:
         return self._replay_lengths.get(run.run_id)
 
     def _run_woke(self, run_id: RunId) -> None:
-        self._sample.pending.pop(run_id, None)
-        self._unloader.woken_ns[run_id] = self._group.machine.clock_ns
+        self._check.woke(run_id)
+        self._unloader.woke(run_id)
         self._opened(run_id)
 
     # -- supervision ------------------------------------------------------------------------------

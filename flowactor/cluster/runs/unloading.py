@@ -3,9 +3,10 @@
 A *dormant* run exists only on disk, and is loaded again when something happens to it.
 
 A group has an allowance of waiting runs, so that a small installation never unloads any.
-Beyond it, each owner makes *passes* over the loaded runs, a portion in every tick, starting with
-those that were loaded first. It proposes to unload the runs that are unlikely to be needed soon. A
-lost proposal needs no special care, because the next pass finds the same runs again.
+Beyond it, each owner proposes to unload the runs that are unlikely to be needed soon. It judges a
+portion of its *candidates* in every tick, oldest first. A run that has to stay becomes a candidate
+again when something happens to it, or at the time when the answer can change. Until then it costs
+nothing, and the group can rest.
 
 Unloading must not crowd other work out of the log, so it has two limits:
 
@@ -14,12 +15,11 @@ Unloading must not crowd other work out of the log, so it has two limits:
   upgrade, that can be all runs. Any further surplus is unloaded at once, because unloading a run
   costs much less than starting it did.
 
-Looking for candidates in ticks, rather than tracking them, costs runs nothing while the group is
-within its allowance.
+Runs are not tracked until the group first exceeds its allowance.
 """
 
-import enum
 import math
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
@@ -28,7 +28,7 @@ from attrs import frozen
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec.records import encode
 from flowactor.identity import NodeId, RunId
-from flowactor.levels import DORMANT_RUNS
+from flowactor.levels import DORMANT_RUNS, DORMANT_TASK_TOTALS
 from flowactor.limits import (
     BACKLOG_UNLOADS_PER_TICK,
     CHEAP_REPLAY_ACTIVATIONS,
@@ -42,9 +42,15 @@ from flowactor.limits import (
     WAITING_RUNS_KEPT_PER_VOTER,
     WAITING_RUNS_PER_VOTER,
 )
-from flowactor.machine.operations import UnloadRuns
+from flowactor.machine.execution.timers import DueItem, DueKind, DueQueue
+from flowactor.machine.operations import ReindexRuns, UnloadRuns
 from flowactor.machine.state import RunState
 from flowactor.workflow import App
+
+_PATIENCE_NS: Final = round(UNLOAD_PATIENCE_SECONDS * NANOSECONDS)
+_REINDEXED_PER_TICK: Final = 20
+_REINDEX_LAG_MAX: Final = 4
+"""Reindexing pauses while this many log entries are waiting to be applied."""
 
 
 @frozen
@@ -75,12 +81,6 @@ class UnloadPolicy:
         return cls(idle_runs, idle_runs) if is_raised else cls()
 
 
-class _Verdict(enum.Enum):
-    UNLOAD = enum.auto()
-    ASK_AGAIN = enum.auto()  # the passing of time may be enough to change the answer
-    KEEP = enum.auto()  # only a log entry can change the answer
-
-
 class Unloader:
     """Unloads the surplus of waiting runs that this node owns in one group."""
 
@@ -90,14 +90,37 @@ class Unloader:
         self._app: Final = app
         self._policy: Final = policy
         self._idle_ns: Final = round(policy.idle_seconds * NANOSECONDS)
-        self._unchecked: list[RunId] = []  # the rest of the current pass, last run first
-        # While the applied index has this value, another pass would find nothing. -1 forces a pass.
-        self._settled_index = -1
+        self._candidates: OrderedDict[RunId, None] | None = None  # None until there is a surplus
+        # When to judge runs again, in log time, and the item of each run in that queue.
+        self._later: Final = DueQueue()
+        self._items: Final[dict[RunId, DueItem]] = {}
         self._backlog: int | None = None  # None until there is a surplus
         self._proposed = UnloadRuns(())
-        self._patience_ticks = 0  # how much longer to wait for ``_proposed``
-        self.woken_ns: Final[dict[RunId, int]] = {}
-        """When each loaded run that was dormant has woken, in log time. The caller maintains it."""
+        self._lost_ns = 0  # the log time at which ``_proposed`` counts as lost
+        self._woken_ns: Final[dict[RunId, int]] = {}  # for the loaded runs that were dormant
+
+    def changed(self, run_id: RunId) -> None:
+        """Note that a run is new here, or that something has happened to it."""
+        if self._candidates is not None and run_id in self._group.machine.runs:
+            self._candidates[run_id] = None
+
+    def woke(self, run_id: RunId) -> None:
+        """Note that a dormant run has been loaded."""
+        self._woken_ns[run_id] = self._group.machine.clock_ns
+
+    def forget(self, run_id: RunId) -> None:
+        """Note that a run is no longer loaded."""
+        self._woken_ns.pop(run_id, None)
+        if self._candidates is not None:
+            self._candidates.pop(run_id, None)
+            self._judge_at(run_id, None)
+
+    def _judge_at(self, run_id: RunId, time_ns: int | None) -> None:
+        if item := self._items.pop(run_id, None):
+            self._later.discard(item)
+        if time_ns is not None:
+            item = self._items[run_id] = (time_ns, run_id, DueKind.IDLE, ())
+            self._later.add(item)
 
     def _surplus(self) -> int:
         """How many runs the group should unload. It is 0 while the group is within its
@@ -116,52 +139,69 @@ class Unloader:
     @property
     def is_busy(self) -> bool:
         """True if this needs ticks."""
-        has_work = bool(self._unchecked) or self._settled_index != self._group.applied
-        return has_work and self._surplus() > 0
+        return self.rest_ns() == 0 or self._must_reindex()
+
+    def rest_ns(self) -> int | None:
+        """The time until a run must be judged, or None if only a log entry can lead to that."""
+        if self._surplus() <= 0:
+            return None
+        if self._candidates is None or self._candidates:
+            return 0
+        next_ns = self._later.next_ns
+        return None if next_ns is None else max(next_ns - self._group.clock.now_ns(), 0)
+
+    def _must_reindex(self) -> bool:
+        machine = self._group.machine
+        is_able = self._group.is_leader and machine.level >= DORMANT_TASK_TOTALS
+        return is_able and bool(machine.dormant.outdated_labels()) and not machine.disks.blocking()
 
     def tick(self, replay_length: Callable[[RunState], int | None]) -> None:
-        """Continue the current pass, or begin another.
+        """Judge some candidates. After an upgrade, the leader also reindexes some dormant runs.
 
         Args:
             replay_length: returns how many activations a replay of the run would take, or None
                 unless the run's code is known to have nothing to do.
         """
-        if not (self.is_busy and self._group.leader):
-            self._unchecked.clear()
+        group = self._group
+        if self._must_reindex() and group.progress().last_index - group.applied < _REINDEX_LAG_MAX:
+            group.propose(encode(ReindexRuns(_REINDEXED_PER_TICK)))
+        if self.rest_ns() != 0 or not group.leader:
             return
         wanted = self._portion()
-        if wanted <= 0:
-            return
-        runs = self._group.machine.runs
-        if not self._unchecked:
-            self._unchecked = list(runs)[::-1]
-            self._settled_index = self._group.applied
-
+        now_ns = group.clock.now_ns()
         chosen: list[tuple[RunId, int, int]] = []
-        for _ in range(min(len(self._unchecked), UNLOAD_CHECKS_PER_TICK)):
-            run = runs.get(self._unchecked.pop())
+        for _ in range(UNLOAD_CHECKS_PER_TICK):
+            if len(chosen) >= wanted or (run_id := self._next_candidate(now_ns)) is None:
+                break
+            run = group.machine.runs.get(run_id)
             if run is None or run.owner != self._node:
                 continue
-            verdict = self._judge(run, replay_length)
-            if verdict is not _Verdict.KEEP:
-                self._settled_index = -1
-            if verdict is _Verdict.UNLOAD:
+            time_ns = self._earliest_ns(run, now_ns, replay_length)
+            if time_ns is not None and time_ns <= now_ns:
                 # The state machine skips the run if its epoch or history has changed since.
-                chosen.append((run.run_id, run.epoch, run.history_length))
-            if len(chosen) == wanted:
-                break
+                chosen.append((run_id, run.epoch, run.history_length))
+                time_ns = now_ns + _PATIENCE_NS  # the proposal may be lost
+            self._judge_at(run_id, time_ns)
         if chosen:
             self._proposed = UnloadRuns(tuple(chosen))
-            self._patience_ticks = round(UNLOAD_PATIENCE_SECONDS / TICK_SECONDS)
+            self._lost_ns = now_ns + _PATIENCE_NS
             self._group.propose(encode(self._proposed))
 
+    def _next_candidate(self, now_ns: int) -> RunId | None:
+        if self._candidates is None:
+            self._candidates = OrderedDict.fromkeys(self._group.machine.runs)
+        if item := self._later.pop(now_ns):
+            _, run_id, _, _ = item
+            self._candidates.pop(run_id, None)
+            return run_id
+        return self._candidates.popitem(last=False)[0] if self._candidates else None
+
     def _portion(self) -> int:
-        """Advance both limits by a tick, and return how many runs may be unloaded in it."""
+        """Shrink the backlog, and return how many runs may be unloaded in this tick."""
         surplus = self._surplus()
         backlog = surplus if self._backlog is None else self._backlog
         self._backlog = max(backlog - BACKLOG_UNLOADS_PER_TICK, 0)
-        self._patience_ticks = max(self._patience_ticks - 1, 0)
-        if self._patience_ticks and self._is_proposal_pending():
+        if self._group.clock.now_ns() < self._lost_ns and self._is_proposal_pending():
             return 0
         return min(surplus - self._backlog, UNLOADS_PER_TICK)
 
@@ -175,28 +215,30 @@ class Unloader:
             for run_id, epoch, history_length in self._proposed.runs
         )
 
-    def _judge(self, run: RunState, replay_length: Callable[[RunState], int | None]) -> _Verdict:
-        """Decide whether to unload a run that this node owns."""
+    def _earliest_ns(
+        self, run: RunState, now_ns: int, replay_length: Callable[[RunState], int | None]
+    ) -> int | None:
+        """The earliest time to unload a run that this node owns, if nothing happens to it."""
         machine = self._group.machine
-        now_ns = self._group.clock.now_ns()
         definition = self._app.find(run.workflow_type, run.version)
         if definition is None or definition.standby == "hot":
-            return _Verdict.KEEP
-        if not machine.dormancy.may_unload(run):
-            return _Verdict.KEEP
+            return None
         # ``run.now_ns`` is the time of its latest activation.
-        waited_ns = now_ns - max(run.now_ns, self.woken_ns.get(run.run_id, 0))
-        if waited_ns < self._idle_ns:
-            return _Verdict.ASK_AGAIN
+        since_ns = max(run.now_ns, self._woken_ns.get(run.run_id, 0))
+        if now_ns < since_ns + self._idle_ns:
+            return since_ns + self._idle_ns
+        # Some obstacles end without a notice, so the run is judged again at growing intervals.
+        backoff_ns = now_ns + max(now_ns - since_ns, 1)
+        if not machine.dormancy.may_unload(run):
+            return backoff_ns
         due = machine.first_due(run)
         # ``due[0]`` is the time of the run's next deadline, which would load it again soon.
         if due is not None and due[0] < now_ns + 2 * self._idle_ns:
-            return _Verdict.KEEP
+            return backoff_ns
         if machine.hold_of(run.run_id):  # it is paused, delayed or waiting in a queue
-            return _Verdict.UNLOAD  # its code cannot run before the hold ends, which wakes it
-
-        # The longer a replay takes, the less often a run may cause one.
+            return now_ns  # its code cannot run before the hold ends, which wakes it
         length = replay_length(run)
-        if length is None or waited_ns < (length - CHEAP_REPLAY_ACTIVATIONS) * self._idle_ns:
-            return _Verdict.ASK_AGAIN
-        return _Verdict.UNLOAD
+        if length is None:
+            return backoff_ns
+        # The longer a replay takes, the less often a run may cause one.
+        return since_ns + (length - CHEAP_REPLAY_ACTIVATIONS) * self._idle_ns

@@ -228,12 +228,16 @@ class RequestContext:
             return None
         with machine.inspect(run.run_id):
             queued = machine.records.table(QUEUED_RUNS).get(run.run_id)
+            hold = machine.hold_of(run.run_id)
+        is_delayed = hold is not None and bool(hold.until_ns)
         origin = machine.lineage.origin_of(run.run_id)
         for target in (queued.actor if queued else "", origin.workflow_id if origin else ""):
             lane = Lane(workflow_id, run.run_id, target)  # the run's messages to this target
             seconds = 0.002
             while self.group.machine.outbox.is_waiting(lane):
                 if refusal := self.refusal_for(target):
+                    if is_delayed and origin is None:
+                        return None  # the run does not need its queue yet
                     return evolve(refusal, outcome_unknown=True)
                 await trio.sleep(seconds)
                 seconds = min(1.5 * seconds, TICK_SECONDS)

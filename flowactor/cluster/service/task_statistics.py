@@ -8,6 +8,9 @@ instead, such as the tasks that are executing or belong to a smaller queue, and 
 For example, the index shows 100,000 open runs of a task. Eight are found to be executing and two to
 be parked, so 99,990 are waiting, and only ten runs were looked up.
 
+Dormant tasks are not read at all, because the group keeps their totals. If there are any, the few
+loaded tasks are looked up and added.
+
 In SQLite, ``CROSS JOIN`` fixes the order of a join, and a ``+`` before a column keeps its index
 from being used. Both make a query start from the small set of runs.
 
@@ -30,8 +33,9 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from flowactor.cluster.service.listing import has_hidden_runs, is_repaired
-from flowactor.codec.records import encode
+from flowactor.codec.records import decode, encode
 from flowactor.identity import TASK_TYPE
+from flowactor.machine.dormancy.index import OfTask, OfVersion
 from flowactor.machine.retention.index import BY_VALUE
 from flowactor.machine.rows.tables import BY_END, BY_START, ERRORS_BY_END, LISTED
 from flowactor.machine.state import Hold, StepState
@@ -69,19 +73,35 @@ _NOT_WAITING: Final = {
     "parked": _PARKED,
 }
 """The runs in each state of ``OpenTasks`` except ``waiting``. No run is in two of them."""
+_LOADED: Final = "SELECT run_id FROM open_runs"
+_DORMANT: Final = f"SELECT label, sum(total) FROM dormant_totals AS runs WHERE {LISTED} GROUP BY 1"
 
 
 def count_open_tasks(select: Select) -> tuple[OpenTasks, ...]:
     """Count the open runs of each task by their queue and their state."""
     reader = _Reader(select)
-    waiting = reader.open_by_queue()
-    found = []
+    counts = _dormant_tasks(select)
+    only_loaded = f" AND run_id IN ({_LOADED})" if counts else ""
+    waiting = Counter(reader.by_task_and_queue(_LOADED)) if counts else reader.open_by_queue()
     for state, runs in _NOT_WAITING.items() if waiting else ():
-        for (task, queue), count in reader.by_task_and_queue(runs).items():
+        for (task, queue), count in reader.by_task_and_queue(runs + only_loaded).items():
             waiting[task, queue] -= count
-            found.append(OpenTasks(task, queue, state, count))
-    found += [OpenTasks(task, queue, "waiting", n) for (task, queue), n in waiting.items() if n > 0]
-    return tuple(found)
+            counts[task, queue, state] += count
+    counts.update({(task, queue, "waiting"): n for (task, queue), n in waiting.items() if n > 0})
+    return tuple(OpenTasks(*key, count) for key, count in counts.items())
+
+
+def _dormant_tasks(select: Select) -> Counter[tuple[str, str, str]]:
+    """The totals by task, queue and state. Empty unless they include all dormant tasks."""
+    totals = {decode(label): total for label, total in select(_DORMANT, {})}
+    counts = Counter[tuple[str, str, str]]()
+    for label, total in totals.items():
+        match label:
+            case OfTask(task, queue, state):
+                counts[task, queue, state] = total
+            case OfVersion(workflow_type, is_reindexed=False) if workflow_type == TASK_TYPE:
+                return Counter()
+    return counts
 
 
 def count_ended_tasks(since_ns: int, select: Select) -> tuple[TaskStatistics, ...]:

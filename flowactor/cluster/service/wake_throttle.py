@@ -10,7 +10,7 @@ from flowactor.limits import NANOSECONDS, WAKE_DELAY_SECONDS_MAX, WAKES_AT_ONCE_
 
 
 class WakeThrottle:
-    """Gives the requests that wake runs the same pace as timers (``machine.dormancy.rules``).
+    """Gives the requests that wake runs the same pace as timers (``machine.dormancy.pace``).
 
     A signal is acknowledged long before the steps that it causes have finished. Without a throttle,
     a bulk signal would load all its runs while the first ones are still at work.
@@ -26,7 +26,7 @@ class WakeThrottle:
         if run is None or run.owner or run.run_id not in machine.dormant:
             return
         now = trio.current_time()
-        cost = machine.dormancy.wake_cost_ns / NANOSECONDS
+        cost = machine.dormancy.pace.cost_ns / NANOSECONDS
         # A token bucket: each wake-up reserves ``cost`` seconds, and unused time allows a burst of
         # up to WAKES_AT_ONCE_MAX. The delay is capped so that no request waits for long.
         turn = max(self._spent, now - WAKES_AT_ONCE_MAX * cost) + cost

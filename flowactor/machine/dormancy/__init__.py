@@ -16,7 +16,8 @@ Take a trial period that sends a mail and then sleeps for a month:
 4. The timer falls due, or a signal arrives. The machine *wakes* the run: it loads the rows, and
    gives the run back to its previous owner, which replays the history.
 
-``index`` has what is stored about dormant runs, and ``rules`` unloads and wakes them.
+``index`` has what is stored about dormant runs, and ``rules`` unloads and wakes them. ``pace``
+limits how fast they wake, and ``checks`` records which of them have been replayed since a deploy.
 
 **Why the owner decides.** A long activation is cut into several, and only the interpreter knows
 that another one must follow. A rule that looked only at the state would strand such a run. The
@@ -24,8 +25,9 @@ policy can also change between releases, because it is not replicated.
 
 **Costs.**
 
-- Code that no longer matches a dormant run's history is noticed only when the run wakes. Each node
-  therefore wakes a sample when it starts.
+- Code that no longer matches a dormant run's history is noticed only when the background check
+  reaches the run, or when it wakes.
 - If many timers fall due together, they fire at the pace that the group can handle. An operation on
-  one run can then overtake the timers of other runs, but never the timers of its own run.
+  one run can then overtake the timers of other runs, but never the timers of its own run. Queues
+  restore the order of their delayed runs (``library.due_order``).
 """

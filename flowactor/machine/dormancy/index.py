@@ -12,15 +12,16 @@ kept in memory. The keys of both tables begin with the slot, so their rows move 
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Final, NamedTuple, TypeVar
 
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId, Slot
+from flowactor.levels import DORMANT_TASK_TOTALS
 from flowactor.machine.actors.reminders import Reminders
 from flowactor.machine.migration.slots import SlotPlacements, SlotState
 from flowactor.machine.rows.overlay import RowOverlay
@@ -32,11 +33,19 @@ from flowactor.ports import RowWrite
 @record(2200)
 @frozen
 class OfVersion:
-    """Labels the runs of a workflow version. A run that has not begun has nothing to replay."""
+    """Labels the runs of a workflow version. A run that has not begun has nothing to replay.
+
+    ``is_reindexed`` is False for a run that became dormant below level 11, until ``ReindexRuns``.
+    """
 
     workflow_type: str
     version: int
     has_begun: bool
+    is_reindexed: bool = since(DORMANT_TASK_TOTALS, default=False)
+
+    @property
+    def code(self) -> tuple[str, int]:
+        return self.workflow_type, self.version
 
 
 @record(2201)
@@ -55,7 +64,19 @@ class WithPromises:
     """Labels the runs that have open promises. Its total counts the promises, not the runs."""
 
 
-Label = OfVersion | FailingWith | WithPromises
+@record(2332)
+@frozen
+class OfTask:
+    """Labels the runs of a Django task that are ``delayed``, ``retrying`` or ``waiting``. This
+    label has only totals, and no lists. Since level 11.
+    """
+
+    task: str
+    queue: str
+    state: str
+
+
+Label = OfVersion | FailingWith | WithPromises | OfTask
 _Label = TypeVar("_Label", bound=Label)
 
 
@@ -88,6 +109,12 @@ class DormantRun:
     tables: tuple[str, ...]
     due_ns: int
     listings: tuple[Listing, ...]
+
+    @property
+    def is_reindexed(self) -> bool:
+        """See ``OfVersion``."""
+        labels = (listing.label for listing in self.listings)
+        return any(isinstance(label, OfVersion) and label.is_reindexed for label in labels)
 
 
 class Listed(NamedTuple):
@@ -145,8 +172,19 @@ class DormantRuns:
         """Read the ids of all dormant runs. This is meant for checkers, not for nodes."""
         for label in self.counts(OfVersion):
             for slot in self.totals[label]:
+                yield from self.in_slot((label,), slot)
+
+    def in_slot(self, labels: Iterable[Label], slot: Slot) -> Iterator[RunId]:
+        """Read the ids of the runs in a served slot that have these labels."""
+        for label in labels:
+            if slot in self.totals[label]:
                 rows = self._rows.scan(DORMANT_LISTS.name, (slot, records.encode(label)))
                 yield from (row[-1] for row in rows)
+
+    def outdated_labels(self) -> list[OfVersion]:
+        """The labels of the runs that became dormant below level 11."""
+        labels = (label for label in self.totals if isinstance(label, OfVersion))
+        return [label for label in labels if not label.is_reindexed]
 
     def get(self, run_id: RunId) -> DormantRun | None:
         """The record of a run, or None if the run is not dormant in a slot that is served here."""
@@ -189,13 +227,10 @@ class DormantRuns:
         self._oldest.pop((label, slot), None)
 
         key = (slot, records.encode(label))
-        entry = (*key, listing.since_ns, run_id)
-        self._rows.add(
-            (
-                RowWrite(DORMANT_LISTS.name, entry, () if change > 0 else None),
-                RowWrite(DORMANT_TOTALS.name, key, (total,) if total else None),
-            )
-        )
+        if not isinstance(label, OfTask):
+            entry = (*key, listing.since_ns, run_id)
+            self._rows.add((RowWrite(DORMANT_LISTS.name, entry, () if change > 0 else None),))
+        self._rows.add((RowWrite(DORMANT_TOTALS.name, key, (total,) if total else None),))
 
     # -- reports ----------------------------------------------------------------------------------
 
@@ -211,25 +246,10 @@ class DormantRuns:
         """The run that has had this label for the longest time."""
         for slot in self.totals[label]:
             if (label, slot) not in self._oldest:
-                (self._oldest[label, slot],) = self._first(label, slot, 0)
+                self._oldest[label, slot] = self.first(label, slot)
         return min(self._oldest[label, slot] for slot in self.totals[label])
 
-    def sample(self, label: Label, size: int, seed: int, now_ns: int) -> list[RunId]:
-        """Up to ``size`` runs with this label. They come from different slots, which ``seed``
-        chooses, and have different ages, because old and new runs wait at different places.
-        """
-        slots = sorted(self.totals[label])
-        size = min(size, len(slots))
-        sampled = []
-        for number in range(size):
-            slot = slots[(seed + number) % len(slots)]
-            (oldest,) = self._first(label, slot, 0)
-            since_ns = oldest.since_ns + (now_ns - oldest.since_ns) * number // size
-            (chosen,) = self._first(label, slot, since_ns) or (oldest,)
-            sampled.append(chosen.run_id)
-        return sampled
-
-    def _first(self, label: Label, slot: Slot, since_ns: int) -> Sequence[Listed]:
-        """The first run of a slot's list from this time on, if there is one."""
-        rows = self._rows.page(DORMANT_LISTS.name, (slot, records.encode(label)), since_ns, 1)
-        return [Listed(*row[2:]) for row in rows]
+    def first(self, label: Label, slot: Slot) -> Listed:
+        """The first run of a slot's list, which must not be empty."""
+        (row,) = self._rows.page(DORMANT_LISTS.name, (slot, records.encode(label)), 0, 1)
+        return Listed(*row[2:])

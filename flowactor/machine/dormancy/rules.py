@@ -5,44 +5,37 @@ or queued, so it cannot read its inbox. Any other run with an owner is *busy* if
 event or a running step. Apart from timing, a run must behave the same whether or not it was
 unloaded, which ``tests/machine/dormancy/test_twin.py`` checks.
 
-Timers wake runs at a limited pace, or a million timers at midnight would fill the memory. Each
-wake-up costs a span of log time, which grows with the number of busy runs. With 500 busy runs it
-costs 4 ms, so 250 runs wake per second. If the group finishes them faster than that, fewer are
-busy, and the pace rises. Runs that wait for the engine weigh more than runs in a step, because new
-work would have to queue behind them. Unused time is saved up for ``WAKES_AT_ONCE_MAX`` wake-ups, so
-a few timers always fire on time.
+Timers wake runs at a limited pace (``pace``). The time that a run loses that way is added to its
+timeouts (rule *pacing_spares_timeouts*).
 """
 
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Final, assert_never
 
+from attrs import evolve
+
+from flowactor.codec.records import encode
 from flowactor.identity import ACTOR_VERSION, RunId
-from flowactor.limits import (
-    WAKE_NS_MAX,
-    WAKE_NS_MIN,
-    WAKE_NS_PER_BUSY_RUN,
-    WAKE_NS_PER_UNREAD_INBOX,
-    WAKES_AT_ONCE_MAX,
-)
+from flowactor.levels import BACKGROUND_CHECKS, DORMANT_TASK_TOTALS, TIMELY_WAKING
+from flowactor.machine.dormancy.checks import CodeChecks
 from flowactor.machine.dormancy.index import (
     DormantRun,
     FailingWith,
     Listing,
+    OfTask,
     OfVersion,
     WithPromises,
 )
+from flowactor.machine.dormancy.pace import WakePace
+from flowactor.machine.execution.holds import report_delay
 from flowactor.machine.execution.timers import DueItem
 from flowactor.machine.live_state import LiveState
-from flowactor.machine.operations import UnloadRuns, WakeRuns
+from flowactor.machine.migration.slots import SlotPlacements
+from flowactor.machine.operations import CheckProgress, ReindexRuns, UnloadRuns, WakeRuns
 from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.chained import ChainedRows
-from flowactor.machine.rows.schema import declare_table
-from flowactor.machine.rows.tables import META_KEY
 from flowactor.machine.state import RunState, StepState
-
-WAKE_PACE: Final = declare_table("wake_pace", (("name", "TEXT"),), (("spent_ns", "INTEGER"),))
-"""One row, with the log time up to which wake-ups have been paid for."""
 
 
 class Dormancy:
@@ -57,25 +50,32 @@ class Dormancy:
         self,
         rows: ChainedRows,
         live: LiveState,
+        slots: SlotPlacements,
         ownership: Ownership,
         fire: Callable[[DueItem], None],
         prepare: Callable[[], None],
     ) -> None:
-        self._rows: Final = rows
         self._live: Final = live
         self._ownership: Final = ownership
         self._fire: Final = fire
         self._prepare: Final = prepare
-        # The log time up to which wake-ups have been paid for. The gap to the clock is the budget.
-        self._spent_ns: int = (rows.get(WAKE_PACE.name, META_KEY) or (0,))[0]
+        self.pace: Final = WakePace(rows, live, ownership)
+        self.checks: Final = CodeChecks(rows, live, slots, ownership)
 
-    def apply(self, operation: UnloadRuns | WakeRuns) -> None:
+    def apply(self, operation: UnloadRuns | WakeRuns | ReindexRuns | CheckProgress) -> None:
         """Apply an operation to each of its runs that it still fits, and ignore the others."""
-        if isinstance(operation, UnloadRuns):
-            self._unload(operation)
-        else:
-            for run_id in operation.run_ids:
-                self.wake(run_id)
+        match operation:
+            case UnloadRuns():
+                self._unload(operation)
+            case WakeRuns(run_ids):
+                for run_id in run_ids:
+                    self.wake(run_id)
+            case ReindexRuns(count):
+                self._reindex(count)
+            case CheckProgress():
+                self.checks.record(operation)
+            case _:
+                assert_never(operation)
 
     # -- unloading --------------------------------------------------------------------------------
 
@@ -112,6 +112,8 @@ class Dormancy:
             if run is None or (run.epoch, run.history_length) != (epoch, history_length):
                 continue
             if self.may_unload(run):
+                if run.position and live.level >= BACKGROUND_CHECKS:
+                    self.checks.before_unloading((run.workflow_type, run.version))
                 live.make_dormant(run, self._record_of(run))
                 unloaded.append(run_id)
         if unloaded:
@@ -133,13 +135,42 @@ class Dormancy:
 
     def _listings(self, run: RunState) -> Iterator[Listing]:
         """Yield the labels under which the dormant run is counted in reports (see ``index``)."""
-        version = OfVersion(run.workflow_type, run.version, has_begun=bool(run.position))
+        has_task_totals = self._live.level >= DORMANT_TASK_TOTALS
+        version = OfVersion(run.workflow_type, run.version, bool(run.position), has_task_totals)
         yield Listing(version, run.started_ns)
+        task = self._live.retention.task_of(run)
+        if task and has_task_totals:
+            queue = self._live.queue_to_index(run) or ""
+            yield Listing(OfTask(task, queue, self._state_of_task(run)), 0)
         if promises := self._live.promises.open(run.run_id):
             yield Listing(WithPromises(), run.started_ns, len(promises))
         for error_type, (since_ns, _) in self._live.failing.first_by_error(run).items():
-            task = self._live.retention.task_of(run)
             yield Listing(FailingWith(run.workflow_type, error_type, task), since_ns)
+
+    def _state_of_task(self, run: RunState) -> str:
+        """This must agree with how ``cluster.service.task_statistics`` counts loaded tasks."""
+        hold = self._live.hold_of(run.run_id)
+        if hold is not None and (hold.paused or hold.until_ns):
+            return "delayed"
+        is_retrying = any(step.state is StepState.BACKING_OFF for step in run.steps.values())
+        return "retrying" if is_retrying else "waiting"
+
+    def _reindex(self, count: int) -> None:
+        """Give some runs the labels of the current level, and report their delays to queues."""
+        live = self._live
+        for _ in range(count):
+            label = min(live.dormant.outdated_labels(), key=encode, default=None)
+            if label is None:
+                return
+            _, run_id = live.dormant.first(label, min(live.dormant.totals[label]))
+            dormant = live.dormant.get(run_id)
+            assert dormant is not None, "every listed run has a record"
+            with live.inspect(run_id) as run:
+                assert run is not None, "a dormant run is open"
+                listings = tuple(self._listings(run))
+                report_delay(live, run)
+            live.dormant.remove(run_id, dormant)
+            live.dormant.add(run_id, evolve(dormant, listings=listings))
 
     # -- waking -----------------------------------------------------------------------------------
 
@@ -168,33 +199,23 @@ class Dormancy:
         """Load as many of the runs that are due as the pace allows. The caller fires their timers,
         in order with the timers of the other loaded runs.
         """
-        if not self.is_behind:
-            return
-        clock_ns = self._live.clock_ns
-        wake_times = self._live.dormant.wake_times
-        cost_ns = self.wake_cost_ns
-        self._spent_ns = max(self._spent_ns, clock_ns - WAKES_AT_ONCE_MAX * cost_ns)
-        while self._spent_ns + cost_ns <= clock_ns and (due := wake_times.pop(clock_ns)):
-            self._spent_ns += cost_ns
-            # Unlike a ``DueItem``, this item begins with the run id.
-            self._load(due[0])
-        self._rows.put(WAKE_PACE.name, META_KEY, (self._spent_ns,))
+        if self.is_behind:
+            for run_id in self.pace.take_due():
+                self._load(run_id)
 
     def _load(self, run_id: RunId) -> RunState | None:
         dormant = self._live.dormant.get(run_id)
         if dormant is None:
             return None
         run = self._live.load_dormant(run_id, dormant)
+        if self._live.level >= TIMELY_WAKING:
+            run.floor_ns = max(run.floor_ns, self._live.clock_ns)  # it counts as active from now on
+            if 0 < dormant.due_ns <= self._live.clock_ns:
+                self._live.extend_timeouts(run, self.pace.unpaced_ns(dormant.due_ns))
+        if not dormant.is_reindexed:
+            report_delay(self._live, run)
         self._ownership.assign_woken(run, dormant.last_owner)
         return run
-
-    @property
-    def wake_cost_ns(self) -> int:
-        """The time between two wake-ups that the group can sustain at present."""
-        cost_ns = self._live.load.total * WAKE_NS_PER_BUSY_RUN
-        if cost_ns < WAKE_NS_MAX:
-            cost_ns += self._live.load.count_unread() * WAKE_NS_PER_UNREAD_INBOX
-        return min(max(cost_ns, WAKE_NS_MIN), WAKE_NS_MAX)
 
     @property
     def is_behind(self) -> bool:
@@ -206,5 +227,5 @@ class Dormancy:
     def next_due_ns(self) -> int | None:
         """The time at which the next log entry is needed. Overdue runs share their entries."""
         if self.is_behind:
-            return self._spent_ns + WAKES_AT_ONCE_MAX // 2 * self.wake_cost_ns
+            return self.pace.next_ns
         return self._live.dormant.wake_times.next_ns

@@ -23,7 +23,7 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.identity import StepKey, TimerKey
-from flowactor.levels import CHECKED_RETRIES, PARKED_JOBS_STEP_ASIDE, UNIQUE_WHILE_QUEUED
+from flowactor.levels import CHECKED_RETRIES, DUE_ORDER, PARKED_JOBS_STEP_ASIDE, UNIQUE_WHILE_QUEUED
 from flowactor.machine.events import RunStarted
 from flowactor.machine.execution.advance import perform_command
 from flowactor.machine.execution.steps import restart_steps, retry
@@ -74,6 +74,13 @@ def end_delay(live: LiveState, run: RunState) -> bool:
     if hold.until_ns:
         _change(live, run, evolve(hold, until_ns=0), Released(of_delay=True))
     return bool(hold.until_ns)
+
+
+def report_delay(live: LiveState, run: RunState) -> None:
+    """Let the queue expect a run that was delayed before the group had the level for that."""
+    hold = live.hold_of(run.run_id) or _NONE
+    if hold.joins_ns and live.level >= DUE_ORDER:
+        live.queued.expected(run, hold.joins_ns)
 
 
 def postpone(live: LiveState, run: RunState, message: Postpone, digest: bytes) -> bool:
@@ -230,7 +237,13 @@ def _change(
     owner.
     """
     is_held = hold.paused or bool(hold.until_ns or hold.queue)
-    if hold.queue and hold.is_in_line != (live.hold_of(run.run_id) or _NONE).is_in_line:
+    before = live.hold_of(run.run_id) or _NONE
+    if hold.joins_ns != before.joins_ns and live.level >= DUE_ORDER:
+        if hold.joins_ns:
+            live.queued.expected(run, hold.joins_ns)
+        elif hold.paused or before.joins_ns > live.clock_ns:  # it does not join at its due time
+            live.queued.left(run)
+    if hold.queue and hold.is_in_line != before.is_in_line:
         if hold.is_in_line:
             live.queued.joined(run)
         else:

@@ -218,7 +218,7 @@ class TellQueue:
     run ``child`` in the same queue. The sender is that parent or one of its descendants. With
     ``announced``, a parent reserves the ``turn`` of a child, so that its children join in order.
     ``skipped`` gives up the turn of a start that created no run. With ``aside``, a run gives its
-    slot back until it joins again.
+    slot back until it joins again. A delayed run is ``expected`` to join at the time ``ticket``.
 
     With ``step``, the event is about an attempt of that step (``queues.queued_steps``). An attempt
     ``withdrew`` if it left without beginning. If it was ``throttled``, its key must wait for

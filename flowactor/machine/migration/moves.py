@@ -47,7 +47,8 @@ Some state belongs to a group rather than to a slot. A new group gets it in thes
 - ``meta`` and ``level`` have the group's clock and level. Its leader sets both, and pages wait for
   the level too.
 - ``voters``, ``slots`` and ``moves`` follow from the group's own log.
-- ``remains``, ``lane_sweep`` and ``wake_pace`` track the group's background work, and start empty.
+- ``remains``, ``lane_sweep``, ``wake_pace``, ``wake_outages`` and ``check_progress`` track the
+  group's background work, and start empty.
 - ``imports`` lists unfinished imports of runs. The client begins such an import again.
 
 **Rejected alternatives.**

@@ -38,6 +38,11 @@ class Load:
         """The number of busy runs."""
         return len(self._owners)
 
+    def count_active(self, since_ns: int) -> int:
+        """The number of busy runs that have had an activation or have woken after this time."""
+        runs = filter(None, map(self._open.get, self._owners))
+        return len([run for run in runs if run.now_ns > since_ns or run.floor_ns > since_ns])
+
     def count_unread(self) -> int:
         """The number of busy workflows with events that their code has not got yet. Actors do not
         count, because their messages also wait while an earlier one executes a step.

@@ -66,7 +66,7 @@ from flowactor.limits import (
     SUSPICION_MAX,
     SUSPICION_TRIED,
 )
-from flowactor.machine.execution.holds import rejoin, step_aside_if_parked
+from flowactor.machine.execution.holds import rejoin, report_delay, step_aside_if_parked
 from flowactor.machine.execution.steps import release_slots, restart_steps
 from flowactor.machine.history import OwnerAssigned, Parked, Resumed
 from flowactor.machine.level import level_awaited
@@ -391,7 +391,7 @@ class Ownership:
 
     def level_raised(self) -> None:
         """Apply the rules of a new level to existing runs: resume the runs that were parked until
-        this level, and free the queue slots of runs that cannot execute.
+        this level, free the queue slots of runs that cannot execute, and report delays to queues.
         """
         for run in self._in_order():
             hold = self._live.hold_of(run.run_id)
@@ -399,6 +399,7 @@ class Ownership:
                 release_slots(self._live, run)
             self._resume_at_its_level(run)
             step_aside_if_parked(self._live, run)
+            report_delay(self._live, run)
 
     def _resume_at_its_level(self, run: RunState) -> None:
         """Resume a run that was parked because it needs a higher level, if the group now has it."""

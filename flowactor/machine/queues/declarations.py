@@ -38,6 +38,7 @@ from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.record_layouts import record
 from flowactor.identity import QUEUE_TYPE, NodeId, RunId, actor_of, shard_id
+from flowactor.levels import DUE_ORDER
 from flowactor.limits import QUEUE_KEY_BYTES_MAX, QUEUE_NEWS_MAX, QUEUE_PRIORITY_MAX
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.events import SignalReceived
@@ -310,6 +311,8 @@ class Declarations:
         if not actor.startswith(f"{QUEUE_TYPE}/"):
             reason = f"{actor!r} {worded('is not a queue', self._live.level)}"
             return Rejected("InvalidInput", reason)
+        if message.what == "expected" and self._live.level < DUE_ORDER:
+            return Rejected("Overloaded", f"the group of {actor!r} is being upgraded")
         if not message.turn:
             self._buffer(actor, run, message)
             return Done()
@@ -342,11 +345,12 @@ class Declarations:
 
     def flush(self) -> None:
         """Send each queue the events of this log entry, batched into as few signals as possible."""
+        times = [self._live.clock_ns] if self._live.level >= DUE_ORDER else []
         for actor, events in self.events.items():
             for first in range(0, len(events), QUEUE_NEWS_MAX):
                 part = [list(item) for item in events[first : first + QUEUE_NEWS_MAX]]
                 data = payloads.encode_payload(
-                    [part], Any, "news", level=self._live.level, described=False
+                    [part, *times], Any, "news", level=self._live.level, described=False
                 )
                 self._signal(actor, "hear", data)
         self.events.clear()

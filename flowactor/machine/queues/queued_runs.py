@@ -88,6 +88,11 @@ class QueuedRuns:
     def put(self, run: RunState, queued: QueuedRun) -> None:
         self._runs.put(run.run_id, "", queued)
 
+    def expected(self, run: RunState, due_ns: int) -> None:
+        """Tell the queue when a delayed run will join (``library.due_order``)."""
+        if queued := self.of(run):
+            self._tell(run, queued, TellQueue("expected", due_ns, queued.place.key))
+
     def joined(self, run: RunState) -> None:
         """Tell the queue that the run now waits only for admission."""
         if queued := self.of(run):
@@ -129,7 +134,7 @@ class QueuedRuns:
             self.left(run)
 
     def left(self, run: RunState) -> None:
-        """Tell the queue that the run has ended, or was paused before its admission."""
+        """Tell the queue that the run has ended, or has given up its position before admission."""
         if self._runs.by_run and (queued := self.of(run)):
             self._tell(run, queued, TellQueue("left"))
 

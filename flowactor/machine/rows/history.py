@@ -166,6 +166,11 @@ class HistoryRows:
             yield records.decode(whole_row(rows, (run.run_id, *row))[-1])
             number -= 1
 
+    def first_deadline_ns(self, run_id: RunId) -> int:
+        """The deadline with which a run was opened, or 0 if it had none."""
+        row = self._rows().get(HISTORY.name, (run_id, 1))
+        return int(records.decode(row[-1]).deadline_ns) if row else 0
+
     def delayed_timeout_ns(self, run_id: RunId) -> int:
         """The timeout of a run whose history begins with a delay, or 0 for any other run."""
         # A delayed run's history begins with Opened, the arrival of RunStarted, and Held.

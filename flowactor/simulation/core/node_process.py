@@ -36,6 +36,7 @@ from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
 from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.peers.failure_detector import FailureDetector, monitored_nodes, quiet_ticks
 from flowactor.cluster.peers.wall_clocks import WallClocks
+from flowactor.cluster.runs.background_check import BackgroundCheck
 from flowactor.cluster.runs.message_delivery import Courier
 from flowactor.cluster.runs.owner_leases import CommonLevel, OwnerLeases
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
@@ -236,7 +237,6 @@ class NodeProcess:
             tasks=self,
             turns=self,
             node=self.node,
-            incarnation=self._incarnation,
             group=self.group,
             make=self._make_instance,
             variables=self.variables,
@@ -244,6 +244,15 @@ class NodeProcess:
             calls=self._calls,
             idle=idle,
             unloader=Unloader(self.node, self.group, self._context.app, idle.unloading),
+            check=BackgroundCheck(
+                self.node,
+                self._incarnation,
+                self.group,
+                self._context.app,
+                self.code,
+                self._calls,
+                idle.check_budget,
+            ),
             young=YoungRuns(self.node, self._context.app, self._clock, self._context.warm_seconds),
         )
 
@@ -276,6 +285,7 @@ class NodeProcess:
                 tick=self._ticked,
                 leader=self._leader_changed,
                 restored=self._restored,
+                rest_ns=lambda: self.instances.rest_ns(),  # noqa: PLW0108  # created later
                 is_busy=lambda: (
                     self.liveness.is_busy or self.instances.is_busy or self._courier.is_busy
                 ),

@@ -17,6 +17,7 @@ from flowactor.identity import ACTOR_VERSION, TASK_TYPE, describe_version
 from flowactor.limits import DELIVER_SECONDS, NANOSECONDS
 from flowactor.protocol.findings import FailingRuns
 from flowactor.protocol.group_health import (
+    describe_unchecked,
     expects_replicas,
     is_silent,
     node_state,
@@ -83,6 +84,7 @@ async def show(visit: Visit) -> Response:
         alerts=list(_alerts(visit, view)) if view else [],
         unresolved=parts.get("unresolved"),
         failing=view.failing if view else [],
+        unchecked=describe_unchecked(view) if view else "",
         failing_link=partial(_failing_link, visit),
         growth=_growth(parts.get("recent")),
         trend=_TREND,

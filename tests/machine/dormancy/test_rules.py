@@ -2,9 +2,16 @@
 
 import pytest
 
-from flowactor.limits import WAKE_NS_MAX, WAKE_NS_PER_BUSY_RUN, WAKES_AT_ONCE_MAX
+from flowactor.limits import (
+    ACTIVE_RUN_NS,
+    WAKE_NS_MAX,
+    WAKE_NS_MIN,
+    WAKE_NS_PER_BUSY_RUN,
+    WAKES_AT_ONCE_MAX,
+)
 from flowactor.machine import Machine, Parking
-from flowactor.machine.commands import ArmTimer, CreatePromise
+from flowactor.machine.commands import ArmTimer, CreatePromise, RetryRule, ScheduleStep
+from flowactor.machine.dormancy import pace
 from flowactor.machine.entries import Batch, ClientOperation
 from flowactor.machine.level import LEVEL, RaiseLevel
 from flowactor.machine.operations import (
@@ -138,6 +145,38 @@ def test_waking_slows_down_while_runs_stay_busy():
     took_ns = machine.clock_ns - TIMER.due_ns
     assert 0.45 * count**2 * WAKE_NS_PER_BUSY_RUN < took_ns < count * WAKE_NS_MAX
     assert all(len(run.inbox) == 1 for run in machine.runs.values())
+
+
+def test_steps_that_only_wait_are_no_load(monkeypatch):
+    """They slow down waking only at first, or if there are too many for the memory."""
+    count = 150
+    machine = with_sleepers(Rows(), count)
+    step = ScheduleStep(((), "s", 0), "s", b"", RetryRule(SECOND, 2000, 0, 3))
+    while machine.dormant.totals:
+        apply(machine, machine.next_due_ns)
+    apply(machine, 0, *(Advance(x, 2, 1, 0, (InboxRef(2),), (step,)) for x in machine.runs))
+    assert machine.dormancy.pace.cost_ns == count * WAKE_NS_PER_BUSY_RUN
+    apply(machine, machine.clock_ns + ACTIVE_RUN_NS)
+    assert machine.dormancy.pace.cost_ns == WAKE_NS_MIN
+    monkeypatch.setattr(pace, "BUSY_RUNS_PER_VOTER", 10)
+    assert machine.dormancy.pace.cost_ns == (count - 10) * WAKE_NS_PER_BUSY_RUN
+
+
+@pytest.mark.parametrize(("back_seconds", "left_seconds"), [(100, 10), (107, 3), (111, None)])
+def test_only_an_outage_uses_up_a_timeout(back_seconds, left_seconds):
+    """A run that wakes late has as much time left as the first one had, also after a restart."""
+    rows = Rows()
+    machine = with_sleepers(rows, WAKES_AT_ONCE_MAX + 1, timeout_ns=110 * SECOND)
+    apply(machine, back_seconds * SECOND)
+    (late,) = machine.dormant
+    rows.write(machine.take_writes())
+    machine = Machine((1,), rows)
+    apply(machine, 120 * SECOND)
+    assert machine.next_due_ns == (left_seconds and (120 + left_seconds) * SECOND)
+    apply(machine, 130 * SECOND)
+    assert machine.find(late, "").reason.endswith("timeout of 110 s")
+    rows.write(machine.take_writes())
+    assert not rows.scan(pace.WAKE_OUTAGES.name)
 
 
 @pytest.mark.parametrize("times_out", [False, True])

@@ -15,7 +15,7 @@ signals and messages, and keeps its own lists of waiting and admitted runs in a 
 
 Both rules apply to each shard separately. Nodes and groups disagree about the time, so windows
 are measured by the clock of the queue's actor. A run is earlier than another if the queue heard
-of it first.
+of it first, unless one of them was delayed: then the run that was due first is earlier.
 
 The word *hold* has two uses here. ``_Shard.suspensions`` and ``suspended_until_ns`` are the pauses
 of a key after a ``RetryAfter``. ``AdmissionsChecker.held`` concerns the hold of a single run: the
@@ -71,6 +71,11 @@ class _Entry:
     order: int
     has_left: bool = False
     is_aside: bool = False
+    due_ns: int = 0
+    may_be_deferred: bool = False
+    """It joined while the queue expected a run that was due no later."""
+    predecessors: frozenset[tuple[str, int]] = frozenset()
+    """The ids and due times of the runs with its key that were due earlier and still expected."""
 
 
 @define
@@ -94,6 +99,7 @@ class _Shard:
         suspensions: (key, end) of each ``RetryAfter`` that the actor was sent, but may not have
             read.
         suspended_until_ns: key -> the end of the holds that the actor has surely read.
+        expected: the key and the due time of each delayed run that has not joined.
         latest_child: for each parent, the number of the message that started its latest child.
     """
 
@@ -111,6 +117,7 @@ class _Shard:
     own_limits: dict[str, dict[str, Any]] = Factory(dict)
     suspensions: list[tuple[str, int]] = Factory(list)
     suspended_until_ns: dict[str, int] = Factory(dict)
+    expected: dict[str, tuple[str, int]] = Factory(dict)
 
     def limit(self, key: str, name: str) -> Any:
         """The ``per_key`` or the ``rate_per_key`` of a key."""
@@ -218,9 +225,13 @@ class AdmissionsChecker:
         In a ``throttled`` report, the ``ticket`` field holds the delay in nanoseconds, and
         ``details`` begins with the key. For ``joined``, it has the key and the priority.
         """
-        for what, workflow_id, run_id, ticket, *details in payload_to_json(event.arguments)[0]:
+        news, *times = payload_to_json(event.arguments)
+        for what, workflow_id, run_id, ticket, *details in news:
             if what == "joined":
                 self._joined(shard, workflow_id, run_id, ticket, details)
+                _note_due_time(shard, (run_id, ticket), heard_ns=max(times, default=0))
+            elif what == "expected":
+                shard.expected[run_id] = (details[0], ticket)
             elif what == "began":
                 self._began((run_id, 0))  # a run that is admitted again has no activation
             elif what == "aside":
@@ -228,6 +239,7 @@ class AdmissionsChecker:
             elif what == "throttled":
                 shard.suspensions.append((details[0], now_ns + ticket))
             elif what in ("left", "withdrew"):
+                shard.expected.pop(run_id, None)
                 # A node that has lost the run may still begin its attempt, at any time.
                 shard.starting = {at: key for at, key in shard.starting.items() if at[0] != run_id}
                 for (whose, _), run in (*shard.waiting.items(), *shard.admitted.items()):
@@ -256,6 +268,19 @@ class AdmissionsChecker:
         shard.waiting[run_id, ticket] = entry
 
 
+def _note_due_time(shard: _Shard, ticket: _Ticket, heard_ns: int) -> None:
+    """Record when a run that has joined was due, and which delayed runs it must not overtake."""
+    run = shard.waiting[ticket]
+    _, run.due_ns = shard.expected.pop(ticket[0], (run.key, heard_ns))
+    if run.order > 0:  # it has not stepped aside
+        run.may_be_deferred = any(due_ns <= run.due_ns for _, due_ns in shard.expected.values())
+        run.predecessors = frozenset(
+            (run_id, due_ns)
+            for run_id, (key, due_ns) in shard.expected.items()
+            if key and key == run.key and due_ns < run.due_ns
+        )
+
+
 def _step_aside(shard: _Shard, run_id: str) -> None:
     """Record that a run steps aside. It counts as admitted, as it keeps the share of its key."""
     shard.starting.pop((run_id, 0), None)
@@ -275,11 +300,16 @@ def _admit(shard: _Shard, ticket: _Ticket) -> str:
     run = shard.waiting.pop(ticket, None)
     if run is None:
         raise shard.actor.failure("I97", f"admits run {ticket[0]}, which does not wait in it")
+    for run_id, due_ns in sorted(run.predecessors):
+        if shard.expected.get(run_id) == (run.key, due_ns):
+            raise shard.actor.failure("I97", f"admits run {ticket[0]} before delayed run {run_id}")
     per_key = shard.queue.per_key if shard.queue else None
     slots = Counter(other.key for other in shard.admitted.values())
     for other in shard.waiting.values():
         may_be_unread = other.number > max(shard.known, run.number)
         if other.has_left or may_be_unread:
+            continue
+        if other.may_be_deferred and (other.key != run.key or other.due_ns >= run.due_ns):
             continue
         if other.key == run.key:
             is_overtaken = (-other.priority, other.order) < (-run.priority, run.order)

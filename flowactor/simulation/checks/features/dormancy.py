@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from flowactor.identity import RunId
 from flowactor.machine import Machine, RunState, StepState
-from flowactor.machine.dormancy.index import FailingWith, Label, OfVersion, WithPromises
+from flowactor.machine.dormancy.index import FailingWith, Label, OfTask, OfVersion, WithPromises
 from flowactor.simulation.failure import CheckFailed
 
 
@@ -39,8 +39,9 @@ def check_dormant_runs(machine: Machine) -> None:
         if problem := _problem_of(machine, run, dormant.due_ns):
             raise CheckFailed("I104", f"run {run.run_id} is dormant, but {problem}", [run.run_id])
         due_times.append(dormant.due_ns)
-        # The last argument says whether the run has begun.
-        totals[OfVersion(run.workflow_type, run.version, bool(run.position))] += 1
+        has_begun = bool(run.position)
+        totals[OfVersion(run.workflow_type, run.version, has_begun, dormant.is_reindexed)] += 1
+        totals.update(each.label for each in dormant.listings if isinstance(each.label, OfTask))
         totals[WithPromises()] += len(machine.promises.open(run.run_id))
         for error_type in machine.failing.first_by_error(run):
             totals[FailingWith(run.workflow_type, error_type, machine.retention.task_of(run))] += 1
