@@ -24,6 +24,10 @@ from flowactor.limits import NANOSECONDS, PERMIT_SECONDS
 
 _QUIET_LOOKS: Final = 3
 """A body that has not used half a switch interval in so many looks is only polling."""
+_GATE_DELAYS: Final = (0, 0.02, 0.1, 0.5, 2)
+"""For how many seconds a body must be blocked to get its first gate, its second, and so on. A gate
+costs up to a millisecond, and a body may queue for a short lock thousands of times.
+"""
 _REPORTED_WAIT_SECONDS: Final = 0.05
 _ROUNDING_SECONDS: Final = 0.001
 
@@ -62,6 +66,10 @@ class PacedBody:
     """The id of the thread's CPU clock, and its latest reading."""
     _quiet_looks = 0
     """The number of consecutive looks at which the body had used hardly any CPU time."""
+    _ran_at = 0.0
+    """When the body was last known to run."""
+    _gates = 0
+    """The index of its next delay in ``_GATE_DELAYS``."""
 
     def __init__(
         self,
@@ -88,7 +96,15 @@ class PacedBody:
         """The body continues after a wait."""
         self.is_blocked = self.is_interrupted = False
         self.slice_seconds = self._quiet_looks = 0
-        self._accounted_until = monotonic()
+        self._accounted_until = self._ran_at = monotonic()
+
+    def needs_gate(self, now: float) -> bool:
+        """True if the body has been blocked for long enough to count as asleep."""
+        return now - self._ran_at >= _GATE_DELAYS[self._gates]
+
+    def fall_asleep(self) -> None:
+        """The body gets a gate while it is blocked."""
+        self._gates = min(self._gates + 1, len(_GATE_DELAYS) - 1)
 
     def is_spared(self, blocks: frozenset[tuple[str, int]]) -> bool:
         """True if the body should not be interrupted inside these blocks just yet. It has entered
@@ -154,6 +170,8 @@ class PacedBody:
         if self.is_blocked:  # it may wait for a lock, so it should not pause once it has the lock
             self.is_interrupted = False
             self.slice_seconds = 0
-        elif seconds > SWITCH_SECONDS_MAX / 2:
+            return 0
+        self._ran_at = monotonic()
+        if seconds > SWITCH_SECONDS_MAX / 2:
             self._quiet_looks = 0
         return seconds

@@ -21,6 +21,14 @@ wakes up and measures them is called a *look*.
 A body that uses hardly any CPU time for several looks is *polling*, and does not count as
 computing. A timeout does not run while the pacer holds its body back (``set_waiting``).
 
+If a body loses the GIL while it has a lock, the others queue for that lock, and from then on they
+switch at every use of it. Such a *lock convoy* doubles their CPU time. It leaves the GIL easy to
+get, so the pacer recognizes it by the rate of context switches, and lets it drain.
+
+A short switch interval protects the engine from threads that the pacer cannot hold back, but it
+slows down computing and causes convoys. So a backlog of short bodies runs with Python's own
+interval: if the engine falls behind, no more of them start.
+
 There is no lock here, because the engine would have to queue for it behind every thread. All shared
 state changes through atomic operations, and a race at worst grants one permit too many.
 
@@ -42,8 +50,8 @@ from flowactor._support.timed_queue import Empty, TimedQueue, sleep
 from flowactor.concurrency.gil.bodies import PacedBody
 from flowactor.concurrency.gil.on_demand import OnDemandThread
 from flowactor.concurrency.gil.pauses import Pauses
-from flowactor.concurrency.gil.switch_interval import SWITCH_INTERVAL
-from flowactor.concurrency.gil.system import monotonic, process_time
+from flowactor.concurrency.gil.switch_interval import PYTHON_SWITCH_SECONDS, SWITCH_INTERVAL
+from flowactor.concurrency.gil.system import context_switches, monotonic, process_time
 from flowactor.concurrency.gil.watch import GIL_WATCH
 from flowactor.concurrency.system_clock import cpu_ns_of, thread_cpu_clock
 from flowactor.limits import NANOSECONDS, PERMITS_MAX, PERMITS_MIN
@@ -62,6 +70,10 @@ _GIL_WAIT_SECONDS_MAX: Final = 0.006
 """The acceptable waits for the GIL. A request needs the GIL some dozens of times, and must be
 answered within a second.
 """
+_CONVOY_SWITCHES_PER_SECOND: Final = 8000
+"""Threads that merely share the GIL switch less often than this, and a convoy far more often."""
+_CONVOY_CPU_SHARE: Final = 0.75
+"""A convoy also keeps a core busy, unlike a crowd of bodies that poll."""
 _OWN_SHARE: Final = 0.6
 """Engines and bodies may claim this share of the CPU time from other busy threads. Up to it, the
 longer of the two waits above is acceptable.
@@ -124,7 +136,12 @@ class _Pacer:
     def reset(self) -> None:
         """Forget all bodies, since a forked child has none of their threads."""
         self.engines: dict[EngineLoop, None] = {}
-        self._thread = OnDemandThread("flowactor pacer", self._has_work, self._look, self._release)
+        self._thread = OnDemandThread(
+            "flowactor pacer",
+            lambda: self._is_flowing or self._has_work(),
+            self._look,
+            self._release,
+        )
         # An item in this queue wakes the pacer's thread before ``_REST_SECONDS`` have passed.
         self._alarm: TimedQueue[None] = TimedQueue()
         self._pauses = Pauses(self._on_pause)
@@ -137,6 +154,8 @@ class _Pacer:
         self._limit = self._window = PERMITS_MAX
         # An engine is in a long pass, so no body may start.
         self._is_engine_behind = False
+        # Only a few short bodies compete with the engines, so the switch interval is long.
+        self._is_flowing = False
         # Bodies wait to start, but none has ended for ``_WINDOW_SECONDS``.
         self._has_stalled = False
         # The last times at which no body waited, a body ended, and a permit's holder ended.
@@ -257,6 +276,7 @@ class _Pacer:
         Without that thread, nobody would notice that a holder is blocked.
         """
         self._pauses.release()
+        self._set_flowing(is_flowing=False)
         self._holders.clear()
         self._recent.clear()
         self._limit = PERMITS_MAX
@@ -273,6 +293,7 @@ class _Pacer:
         """
         began = monotonic()
         cpu_time = process_time()
+        switches_before = context_switches()
         waiting_bodies, _ = self.backlog()
         if not waiting_bodies:
             with suppress(Empty):
@@ -281,27 +302,54 @@ class _Pacer:
         # Bodies *hurry*, taking very short turns, while a paused one may hold a lock that another
         # thread needs. Turns change only at a look.
         pause = _LOOK_SECONDS / 3 if self._pauses.is_hurrying else _LOOK_SECONDS
-        if began - self._passed_on_at < _FLOWING_SECONDS and not self._pauses.paused:
+        has_just_passed_on = began - self._passed_on_at < _FLOWING_SECONDS
+        if self._is_flowing or (has_just_passed_on and not self._pauses.paused):
             pause = _FLOWING_SECONDS
         due = monotonic() + pause
         sleep(pause)
         now = monotonic()
         engines = [engine.measure(now) for engine in list(self.engines)]
         self._own_seconds += sum(cpu_seconds for cpu_seconds, _ in engines)
-        self._all_seconds += process_time() - cpu_time
+        process_seconds = process_time() - cpu_time
+        self._all_seconds += process_seconds
         gil_wait = now - due
         self._measure_bodies(gil_wait)
         is_mostly_own = self._own_seconds > _OWN_SHARE * self._all_seconds
         self._own_seconds *= 0.9  # so that older looks count less
         self._all_seconds *= 0.9
         bearable = _GIL_WAIT_SECONDS if is_mostly_own else _GIL_WAIT_SECONDS_MAX
-        self._update_permits(now, is_bearable=gil_wait < bearable)
+        switches = context_switches() - switches_before
+        is_convoy = is_mostly_own and _is_convoy(switches, process_seconds, now - began)
+        self._update_holders(now, is_convoy=is_convoy)
+        is_bearable = gil_wait < bearable and not is_convoy
+        self._update_limits(now, is_bearable=is_bearable)
         pass_seconds = max((duration for _, duration in engines), default=0)
         is_stuck = pass_seconds > _STUCK_PASS_SECONDS
         is_long = is_stuck or (is_mostly_own and pass_seconds > _LONG_PASS_SECONDS)
         self._is_engine_behind = is_long and self._has_work()
         self._pauses.balance(now - began, gil_wait, is_engine_stuck=is_stuck)
+        # To start more bodies quickly, the pacer needs frequent looks, and so the short interval.
+        is_saturated = is_mostly_own and not (is_bearable and self._queue)
+        self._set_flowing(is_flowing=is_saturated and self._has_only_short_bodies(now))
         self._hand_out()
+
+    def _has_only_short_bodies(self, now: float) -> bool:
+        """True if bodies keep ending within their permits, and only a few new ones are running."""
+        running = [body for body in list(self._pauses.awake) if not body.is_blocked]
+        return (
+            now - self._passed_on_at < _WINDOW_SECONDS
+            and not self._pauses.paused
+            and len(running) <= _WINDOW_MIN
+            and all(body.needs_permit for body in running)
+        )
+
+    def _set_flowing(self, *, is_flowing: bool) -> None:
+        """Choose the switch interval. The pacer's thread does not end while it is long."""
+        self._is_flowing = is_flowing
+        if is_flowing:
+            SWITCH_INTERVAL.request(self, PYTHON_SWITCH_SECONDS)
+        else:
+            SWITCH_INTERVAL.release(self)
 
     def _measure_bodies(self, wait: float) -> None:
         """Measure the CPU time of the awake bodies. If they had to compete for the GIL, extend
@@ -323,13 +371,12 @@ class _Pacer:
             for body, cpu in cpu_by_body.items():
                 body.note_wait(lost * cpu / total)
 
-    def _update_permits(self, now: float, *, is_bearable: bool) -> None:
-        """Find out which bodies hold permits now. Then raise the limit by about a quarter if the
-        wait for the GIL ``is_bearable``, and lower it otherwise.
-        """
+    def _update_holders(self, now: float, *, is_convoy: bool) -> None:
+        """Find out which bodies have permits now."""
         for body in list(self._pauses.awake):
-            # It was neither blocked nor polling at this look, and is within ``PERMIT_SECONDS``.
-            if body.is_computing and body.needs_permit:
+            # In a convoy, each body gets so little CPU time that it seems to be polling.
+            is_active = not body.is_blocked if is_convoy else body.is_computing
+            if is_active and body.needs_permit:
                 self._holders[body] = None
             else:
                 self._holders.pop(body, None)
@@ -341,16 +388,28 @@ class _Pacer:
         if self._has_stalled:
             for body in self._pauses.idle():  # enough bodies that poll look as if they computed
                 self._holders.pop(body, None)
+
+    def _update_limits(self, now: float, *, is_bearable: bool) -> None:
+        """If the competition for the GIL ``is_bearable`` and bodies are waiting, raise the number
+        of permits by about a quarter. If it is not, lower that number.
+        """
         for body, began in list(self._recent.items()):
             if now - began > _WINDOW_SECONDS:
                 self._forget_start(body)
-        if is_bearable:
+        if is_bearable and self._queue:
             self._limit = min(self._limit + 1 + self._limit // 4, PERMITS_MAX)
-        else:
+        elif not is_bearable:
             self._limit = max(PERMITS_MIN, min(self._limit, len(self._holders)) * 3 // 4)
             # If this many bodies compute at once, too many must have started together.
             if len(self._holders) > _WINDOW_MIN * 3 // 2:
                 self._window = max(_WINDOW_MIN, self._window // 2)
+
+
+def _is_convoy(switches: int, cpu_seconds: float, seconds: float) -> bool:
+    return (
+        switches > _CONVOY_SWITCHES_PER_SECOND * seconds
+        and cpu_seconds > _CONVOY_CPU_SHARE * seconds
+    )
 
 
 PACER: Final = _Pacer()

@@ -7,7 +7,8 @@ Pacing the starts cannot help when hundreds of bodies wake up together, and neit
 interval. Beside 500 computing threads, another thread waited more than 20 s for the GIL, whether
 the interval was 5 ms or 50 ms. So bodies pause in a *gate*, a hook that fires once:
 
-- While many bodies are blocked, they get gates. Only a few may pass between two looks.
+- While many bodies are blocked, they get gates. Only a few may pass between two looks. A body that
+  waits for a lock reaches its gate with that lock, so each further gate comes later.
 - While more bodies compute than the node can bear, all but ``PERMITS_MIN`` get gates.
 - While the engine is stuck in a long pass, all computing bodies get gates.
 
@@ -23,7 +24,8 @@ the bodies *hurry*: each runs for about a millisecond in turn.
 limit on each pause would release the whole crowd at once.
 
 **Limits.** Other processes can wait longer for a lock of a paused body. On Python 3.11, a thread
-that runs under a debugger or a coverage tool never pauses.
+that runs under a debugger or a coverage tool never pauses. Beside running bodies, a crowd that has
+already woken up several times gets no gates during a short wait, and must be interrupted instead.
 """
 
 import os
@@ -168,6 +170,10 @@ class Pauses:
         # A blocked body has used no CPU time since the last look. A body that only polls is neither
         # blocked nor computing.
         blocked = [body for body in awake if body.is_blocked]
+        if len(blocked) < len(awake) or self.paused:
+            # They may be queueing for a lock that the others pass around.
+            now = monotonic()
+            blocked = [body for body in blocked if body.needs_gate(now)]
         if len(blocked) > _WAKEUPS_MAX:
             self._add_gates(blocked, is_interrupted=False)
         if monotonic() - self._checked_at > _CHECK_SECONDS:
@@ -281,6 +287,7 @@ class Pauses:
                 if not is_interrupted:
                     self.awake.pop(body, None)
                     self.asleep[body] = None
+                    body.fall_asleep()
                 body.is_interrupted = is_interrupted
                 was_idle = not is_interrupted and is_idle(frame)
                 gate = partial(self._at_gate, body, was_idle)

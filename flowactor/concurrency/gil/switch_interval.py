@@ -10,6 +10,8 @@ SWITCH_SECONDS_MAX: Final = 0.0005
 """How long a busy thread can delay one that needs the GIL. Python's default of 5 ms would be added
 to every commit under load (see ``storage.log_store``). A shorter interval only adds switches.
 """
+PYTHON_SWITCH_SECONDS: Final = 0.005
+"""Python's default. With the short interval, threads that compute can be a third slower."""
 
 
 class _SwitchInterval:

@@ -50,6 +50,11 @@ def usage() -> UsageCounters:
     )
 
 
+def context_switches() -> int:
+    """How often the threads of this process have blocked so far."""
+    return resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
+
+
 @cache
 def _statistics() -> list[bytes]:
     return [bytes(path) for path in throttling_statistics()]

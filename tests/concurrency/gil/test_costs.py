@@ -1,0 +1,106 @@
+"""Pacing stays cheap. These tests count its interventions, and bench_pacing.py measures time."""
+
+import queue
+import random
+import sys
+import threading
+import time
+from contextlib import contextmanager
+
+import pytest
+
+from flowactor.concurrency.gil import PACER, PacedBody
+from flowactor.concurrency.gil.switch_interval import PYTHON_SWITCH_SECONDS, SWITCH_SECONDS_MAX
+from tests.concurrency.gil.paced import Bodies, compute, until
+
+pytestmark = [pytest.mark.processes, pytest.mark.long]
+
+
+def lock_of(kind):
+    lock = kind()
+    return lambda: lock
+
+
+def pool_of(size):
+    connections = queue.Queue()
+    for _ in range(size):
+        connections.put(None)
+
+    @contextmanager
+    def connection():
+        connections.get()
+        yield
+        connections.put(None)
+
+    return connection
+
+
+@pytest.mark.parametrize("count", [10, 40, 150, 500])
+def test_bodies_that_queue_for_short_locks_pass_few_gates(count, monkeypatch):
+    """Each takes hundreds of locks, between computing and a few sleeps. They start in a queue."""
+    choices, gates, begin_slice = random.Random(count), [], PacedBody.begin_slice
+    monkeypatch.setattr(PacedBody, "begin_slice", lambda body: gates.append(begin_slice(body)))
+    first = lock_of(choices.choice([threading.Lock, threading.RLock, threading.Condition]))
+    others = [lock_of(threading.Lock), lock_of(threading.Semaphore), pool_of(3)]
+    locks = [first, *choices.choices([first, choices.choice(others)], [9, 1], k=200)]
+    sleeps = {choices.randrange(200): choices.choice([0.001, 0.02]) for _ in range(2)}
+
+    def body():
+        for number, lock in enumerate(locks):
+            with lock():
+                sum(range(300))
+            sum(range(300))
+            if number in sleeps:
+                time.sleep(sleeps[number])
+
+    with Bodies() as bodies, first():
+        bodies.start(body, count)
+        until(lambda: len(bodies.threads) == count)
+    assert len(gates) < 30 * count
+
+
+def test_a_crowd_gets_gates_however_often_it_waits(monkeypatch):
+    """While all bodies are blocked, none is in a queue that moves."""
+    monkeypatch.setattr("flowactor.concurrency.gil.bodies._GATE_DELAYS", (0, 1e9))
+    barrier = threading.Barrier(41, timeout=60)
+    with Bodies() as bodies:
+        bodies.start(lambda: [barrier.wait() for _ in range(4)], 40)
+        for _ in range(4):
+            until(lambda: barrier.n_waiting == 40 and len(PACER._pauses.asleep) > 30)
+            barrier.wait()
+
+
+def is_interval(seconds):
+    return sys.getswitchinterval() == pytest.approx(seconds)
+
+
+def test_a_backlog_of_short_bodies_gets_pythons_switch_interval():
+    """The interval is short again once they have ended."""
+    seen = []
+    with Bodies() as bodies:
+        bodies.start(lambda: seen.append(compute(0.01) or is_interval(PYTHON_SWITCH_SECONDS)), 100)
+        until(lambda: len(seen) == 100 and is_interval(SWITCH_SECONDS_MAX))
+    assert any(seen)
+
+
+@pytest.mark.parametrize("busy", ["thread", "body"])
+def test_the_interval_stays_short_beside_code_that_keeps_computing(busy):
+    """Holding back other bodies would not protect the node from such code."""
+    seen, is_long = [], threading.Event()
+
+    def keep_computing():
+        compute(0.2)
+        is_long.set()
+        while len(seen) < 100:
+            pass
+
+    with Bodies() as bodies:
+        if busy == "body":
+            bodies.start(keep_computing)
+        else:
+            threading.Thread(target=keep_computing, daemon=True).start()
+        assert is_long.wait(60)
+        for _ in range(100):
+            bodies.start(lambda: seen.append(time.sleep(0.05) or is_interval(SWITCH_SECONDS_MAX)))
+            time.sleep(0.01)
+    assert sum(seen) > 70
