@@ -69,6 +69,8 @@ POLL_SECONDS: Final = 0.15
 """On average, a row waits half of this time, unless its commit wakes the relay."""
 _LISTENING_POLL_SECONDS: Final = 0.25
 """A relay that listens polls only for retries, and for the rows whose notification was lost."""
+_HEAD_START_SECONDS: Final = 0.025
+"""For how long a relay without a backlog leaves the CPU to the runs that it has just started."""
 KEEP: Final = timedelta(days=7)
 """The default age at which the row of a step, or a delivered row, may be pruned."""
 _GAP_SECONDS: Final = 86_400
@@ -253,7 +255,7 @@ class Round:
             if is_scheduled and should_finish():
                 break
             next_poll = min(anyio.current_time() + pause, until)
-            has_more = await self.deliver_batch()
+            has_more = await self.deliver_batch(wait)
             is_pruning = is_pruning and await self._prune(state)
             if not (has_more or is_pruning):
                 if not is_scheduled:
@@ -481,7 +483,7 @@ class Round:
 
     # -- the work ---------------------------------------------------------------------------------
 
-    async def deliver_batch(self) -> bool:
+    async def deliver_batch(self, wait: waking.Wait = anyio.sleep_forever) -> bool:
         """Deliver the oldest rows. Returns True if more rows may be waiting.
 
         After a full batch, busy ids, busy lines and retries wait until other rows had a batch.
@@ -533,9 +535,15 @@ class Round:
         else:
             outcomes = [delivery.TurnOutcome(turn, is_sent=False) for turn in batch.turns]
         delivered = [each.turn.row for each in outcomes if each.is_delivered and each.turn.row]
+        has_more = is_full or overtaken is not None or not all(each.is_sent for each in outcomes)
+        if delivered and not has_more and wait is not anyio.sleep_forever:
+            # Settling takes as long as a run needs to reach its first step, and would delay it.
+            with anyio.move_on_after(_HEAD_START_SECONDS):
+                await wait()
+                has_more = True
         last = await self._advance() if lease and delivered else 0
         await self._use(settle)
-        return is_full or overtaken is not None or not all(each.is_sent for each in outcomes)
+        return has_more
 
     async def _prune(self, state: State) -> bool:
         """Delete old rows. Returns True if there may be more."""
