@@ -90,6 +90,8 @@ class Pauses:
         # How many bodies may compute at once.
         self._capacity = float(PERMITS_MAX)
         self._checked_at = 0.0
+        # When a body was last seen running or paused.
+        self._active_at = 0.0
         # When a body last woke up while more than ``PERMITS_MAX`` were asleep.
         self._crowd_woke_at = 0.0
 
@@ -170,9 +172,11 @@ class Pauses:
         # A blocked body has used no CPU time since the last look. A body that only polls is neither
         # blocked nor computing.
         blocked = [body for body in awake if body.is_blocked]
+        now = monotonic()
         if len(blocked) < len(awake) or self.paused:
+            self._active_at = now
+        if now - self._active_at < _CHECK_SECONDS:
             # They may be queueing for a lock that the others pass around.
-            now = monotonic()
             blocked = [body for body in blocked if body.needs_gate(now)]
         if len(blocked) > _WAKEUPS_MAX:
             self._add_gates(blocked, is_interrupted=False)

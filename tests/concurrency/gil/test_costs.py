@@ -56,7 +56,7 @@ def test_bodies_that_queue_for_short_locks_pass_few_gates(count, monkeypatch):
     with Bodies() as bodies, first():
         bodies.start(body, count)
         until(lambda: len(bodies.threads) == count)
-    assert len(gates) < 30 * count
+    assert len(gates) < 20 * count
 
 
 def test_a_crowd_gets_gates_however_often_it_waits(monkeypatch):
