@@ -24,6 +24,11 @@ SLOW_VOTE_TICKS_MAX: Final = 100
 """10 s. The most by which an election timeout is extended when votes are slow to become durable."""
 RECEIVING_TICKS_MAX: Final = 50
 """5 s. How long a large message that is arriving from a peer stands in for its heartbeats."""
+STORM_SILENCE_SECONDS: Final = 2.5
+"""While dormant runs are overdue, a connected node may be silent for this long before any timeout
+begins. Waking them uses all spare CPU time, so a machine that is throttled or shared can stall for
+longer than an election timeout.
+"""
 SETTLED_SECONDS: Final = 2.0
 """A group reports its run count once it has been stable for this long. Must be shorter than
 ``QUIET_TICKS``.

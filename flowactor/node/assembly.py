@@ -42,7 +42,7 @@ from flowactor.cluster.group.replicas import NodeContext, Replica, Replicas
 from flowactor.cluster.group_runtime import GroupRuntime
 from flowactor.cluster.hash_seed import report_hash_seed
 from flowactor.cluster.peers.connections import PeerConnections
-from flowactor.cluster.peers.failure_detector import FailureDetector, quiet_ticks
+from flowactor.cluster.peers.failure_detector import FailureDetector, monitored_nodes, quiet_ticks
 from flowactor.cluster.peers.wall_clocks import WallClocks
 from flowactor.cluster.runs.message_delivery import RoutedGroups
 from flowactor.cluster.runs.owner_leases import common_level
@@ -641,6 +641,15 @@ class Assembly:
         """Called after each tick of a group."""
         self.controller.on_tick(group)
         self.replicas.writer.retry()
+        # In a storm of timers, an election would only add to the load. This concerns every group,
+        # since they share the stalled process.
+        for peer in () if group.status.quiet else monitored_nodes(group.status):
+            if self._links.may_be_stalled(peer) and self._has_overdue_runs():
+                group.mailbox.put_always(Completion(Receiving(peer)))
+
+    def _has_overdue_runs(self) -> bool:
+        """True during a storm of timers, in any group of this node."""
+        return any(group.machine.dormancy.is_behind for group in self.replicas.groups.values())
 
     def _on_node_change(self, node: NodeId, silent_ticks: int) -> None:
         """Called when a node has become silent, or is heard from again."""

@@ -123,6 +123,8 @@ class Receiving:
     A follower also answers its leader then. That confirms no entry and no read, so it can only
     delay an election. Only an append or a reply renews the allowance. If a vote request did, a
     former leader that keeps sending large messages for another group would prevent every election.
+
+    During a storm of timers, a node also uses this event to excuse a peer's brief silence.
     """
 
     peer: NodeId

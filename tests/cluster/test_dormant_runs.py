@@ -20,11 +20,13 @@ from flowactor.limits import (
     IDLE_RUNS_MAX,
     UNLOAD_PATIENCE_SECONDS,
     WAITING_RUNS_PER_VOTER,
+    WAKE_NS_MAX,
     WAKES_AT_ONCE_MAX,
 )
+from flowactor.machine.dormancy import pace
 from flowactor.machine.dormancy.rules import Dormancy
 from flowactor.machine.level import LEVEL
-from flowactor.observability.events import SnapshotInstalled
+from flowactor.observability.events import LeaderChanged, SnapshotInstalled
 from flowactor.placement.operations import CreateGroup
 from flowactor.protocol.problems import problems_of
 from flowactor.stores import MemoryStore
@@ -460,3 +462,24 @@ async def test_a_query_reports_a_mismatch_before_its_run_is_parked(
         await trio.sleep(3)
         with pytest.raises(fa.DeterminismViolation):
             await c.client(1).get_handle(run.id).query("so_far")
+
+
+@pytest.mark.parametrize(
+    ("fault", "seconds", "is_replaced"),
+    [("stall", 2, False), ("stall", 5, True), ("kill", 2, True)],
+)
+async def test_a_leader_may_stall_briefly_in_a_storm(
+    tmp_path, autojump_clock, monkeypatch, fault, seconds, is_replaced
+):
+    """A leader that has died is replaced as quickly as ever."""
+    monkeypatch.setattr(pace, "WAKES_AT_ONCE_MAX", 2)
+    monkeypatch.setattr(pace, "WAKE_NS_MIN", WAKE_NS_MAX)
+    async with cluster(tmp_path, APP, waiting_runs=0) as c:
+        for _ in range(15):
+            await c.client(1).start(Waiter.run, "signal", delay=5)
+        await c.until(lambda: all(machine.dormancy.is_behind for machine in machines(c)))
+        c.events.clear()
+        (c.kill if fault == "kill" else c.isolate)(c.leader())
+        await trio.sleep(seconds)
+        assert bool(c.seen(LeaderChanged)) == is_replaced
+        c.heal()

@@ -40,6 +40,7 @@ from flowactor.limits import (
     CONNECT_TIMEOUT_SECONDS,
     KNOCK_SECONDS,
     OPERATION_BYTES_MAX,
+    STORM_SILENCE_SECONDS,
     TICK_SECONDS,
 )
 from flowactor.observability.events import ForeignCluster, LinkDown, LinkUp, Observer
@@ -213,6 +214,11 @@ class PeerConnections:
             link.level = level_of(theirs)
             self._clocks.on_hello(link.peer, facts_of(theirs).get("clock", ""))
         self._on_greeted(theirs)
+
+    def may_be_stalled(self, peer: NodeId) -> bool:
+        """True if a peer has recently fallen silent, but still has its connection."""
+        seconds = self._failure_detector.silent_seconds(peer)
+        return self.connected(peer) and TICK_SECONDS < seconds < STORM_SILENCE_SECONDS
 
     def is_alive(self, peer: NodeId) -> bool:
         """Whether the peer was heard from recently."""

@@ -93,6 +93,10 @@ class FailureDetector:
         """
         return node in self._last_heard_ns and node not in self._lost
 
+    def silent_seconds(self, node: NodeId) -> float:
+        """The time since the latest message from a node, or infinity if there was none."""
+        return (self._awake_time_ns() - self._last_heard_ns.get(node, -math.inf)) / NANOSECONDS
+
     def on_message(self, node: NodeId) -> None:
         """Record any message from a node."""
         self._last_heard_ns[node] = self._awake_time_ns()
