@@ -278,7 +278,22 @@ def nothing_depends_on_assert(source: Source) -> Iterator[str]:
             yield at(source, node, "a check that protects data must raise AssertionError itself")
 
 
+def levels_are_named_and_in_order(source: Source) -> Iterator[str]:
+    """A reader can then see what each level has changed."""
+    if not source.within("flowactor"):
+        return
+    for node in source.of(ast.Call):
+        if dotted(node.func) == "since" and isinstance(node.args[0], ast.Constant):
+            yield at(source, node, "a level without a name: use a constant of flowactor.levels")
+    if source.path == "flowactor/levels.py":
+        for earlier, later in pairwise(source.of(ast.AnnAssign)):
+            if later.value.value < earlier.value.value:
+                yield at(source, later, "the levels are out of order")
+
+
 RULES: tuple[tuple[Rule, str, str, str], ...] = (
+    (levels_are_named_and_in_order, "flowactor/a.py", "since(4, 0)", "since(TRACES, 0)"),
+    (levels_are_named_and_in_order, "flowactor/levels.py", "A: F = 3\nB: F = 2", "A: F = 2"),
     (nothing_depends_on_assert, "flowactor/a.py", "assert a.pop()", "assert len(a)"),
     (nothing_depends_on_assert, "flowactor/raft/a.py", "if a: assert b", "if a: assert b is None"),
     (
