@@ -86,12 +86,14 @@ class Results:
         return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
 
     def ratio(self, one: tuple[System, Case], other: tuple[System, Case], figure: str) -> str:
-        """The median of the rounds' ratios, with the lowest and the highest."""
+        """The ratio of the two medians, with the lowest and the highest ratio of a single round."""
         first, second = self._rounds[one], self._rounds[other]
         ratios = [first[n][figure] / second[n][figure] for n in first if n in second]
         if not ratios:
             return "failed"
-        return f"{statistics.median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
+        ours = statistics.median(each[figure] for each in first.values())
+        theirs = statistics.median(each[figure] for each in second.values())
+        return f"{ours / theirs:.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
 
     def exit_if_incomplete(self) -> None:
         if self.failures:

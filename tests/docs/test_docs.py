@@ -67,3 +67,13 @@ def test_every_example_is_listed():
         x for x in page.parent.rglob("*.py") if x.stat().st_size and x.parent.name != "migrations"
     }
     assert files - linked == set()
+
+
+def test_each_ratio_agrees_with_the_figures_above_it():
+    """A reader who divides the two rows gets the same number."""
+    rows = [line.split("|")[1:-1] for line in (DOCS / "comparison.md").read_text().splitlines()]
+    triples = [rows[n - 2 : n + 1] for n, row in enumerate(rows) if row[:1] == [" **ratio** "]]
+    assert triples
+    for triple in triples:
+        for ours, theirs, ratio in list(zip(*triple, strict=True))[1:]:
+            assert float(ratio.split()[0]) == pytest.approx(float(ours) / float(theirs), abs=0.02)
