@@ -308,11 +308,11 @@ PAGE_BYTES_MAX: Final = 4 * 1024 * 1024
 """Values in one page of events or in the description of one run. A single larger event still
 fits.
 """
-HELD_SECONDS_MAX: Final = 0.02
+DEFERRED_SECONDS_MAX: Final = 0.02
 """Operations wait for the commit of the entry before them until it is so old. That covers a commit
 in one region, and adds little to one between regions.
 """
-HELD_BYTES_MAX: Final = 16 * 1024
+DEFERRED_BYTES_MAX: Final = 16 * 1024
 """Operations of this size together are worth an entry of their own: about a hundred."""
 LINGER_OPERATIONS_MIN: Final = 8
 """A leader lingers only after an entry with so many operations, so a light load never waits."""
@@ -831,8 +831,8 @@ STORAGE_VERSION: Final = 2
 SCHEMA_VERSION: Final = 1
 """The format of a batch in a log entry."""
 DIRECTORY_VERSION_SECONDS: Final = 10.0
-"""How often a busy node writes a mark to its data directory. An old copy is recognized by the marks
-that it lacks.
+"""How often a busy node writes a new version to its data directory. An old copy is recognized by
+the versions that it lacks.
 """
 LEVEL: Final = 11
 """The highest group level that this version knows. Rules, records, fields and tables that the first
@@ -862,7 +862,7 @@ assert BLOCKED_REPORT_SECONDS < CODE_CPU_SECONDS <= CODE_SECONDS
 assert SUSPICION_TRIED < SUSPICION_MAX
 assert HELLO_BYTES_MAX <= FRAME_BYTES_TARGET <= FRAME_BYTES_MAX <= LINK_QUEUE_BYTES_MAX
 assert PAYLOAD_BYTES_MAX * 2 <= FRAME_BYTES_MAX, "a message with a payload fits a frame"
-assert HELD_BYTES_MAX <= LARGE_BYTES_MIN, "a large operation is never held for the next entry"
+assert DEFERRED_BYTES_MAX <= LARGE_BYTES_MIN, "a large operation is never held for the next entry"
 assert APPEND_BYTES_MAX <= INFLIGHT_BYTES_MAX <= UNCOMMITTED_BYTES_MAX
 assert 2 * ACTIVATION_BYTES_MAX + 3 * PAYLOAD_BYTES_MAX <= OPERATION_BYTES_MAX, (
     "an activation fits: its first result, the payload it was cut after, and the run's own result"

@@ -1,10 +1,4 @@
-"""Tables of nodes, groups and workers.
-
-Runs are distributed over Raft groups, the *execution groups*, by the *hash slot* of their workflow
-id. The *management group* (group 0) records the nodes and which group has which slots. A *move*
-transfers slots between groups. A *pin* is an operator's choice of whether a node votes in the
-management group. A *level* is a version of the replicated rules.
-"""
+"""Formats the tables of nodes, groups and workers that commands print."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final

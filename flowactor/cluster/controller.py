@@ -68,7 +68,7 @@ class LocalReplicas(Protocol):
         """The running replicas."""
 
     @property
-    def held(self) -> frozenset[GroupId]:
+    def open_groups(self) -> frozenset[GroupId]:
         """All groups with data on this node, running or not."""
 
     def open(self, step: OpenReplica) -> None:
@@ -194,9 +194,9 @@ class NodeController:
         self._busy_groups.discard(MANAGEMENT_GROUP)
         topology = self.topology
         self._announce(topology)
-        if self._replicas.held != self._replicas.groups.keys():
+        if self._replicas.open_groups != self._replicas.groups.keys():
             self._busy_groups.add(MANAGEMENT_GROUP)  # a replica is being opened or closed
-        steps = steps_for_node(topology, self._node, self._replicas.held, self._configured)
+        steps = steps_for_node(topology, self._node, self._replicas.open_groups, self._configured)
         for step in steps:
             self._busy_groups.add(MANAGEMENT_GROUP)
             match step:

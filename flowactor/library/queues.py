@@ -1,11 +1,8 @@
-"""The actor of a queue, or of one of its shards: it decides which waiting run begins next.
+"""Decides which waiting run of a queue begins next. Each shard of a queue is one such actor.
 
-A run's *key*, such as a customer id, groups it with others for limits and fairness. Each key has a
-*line* of waiting runs, sorted by priority and arrival. A key whose first run may begin has a
-*turn*, and turns are sorted by that run's priority and then by age. A run holds a *slot*, one unit
-of the concurrency, from its admission until the queue has handled its end. A *shard* has a part of
-the queue's runs, and a share of its concurrency and rate. A *release* is the version number of the
-app that declares the queue.
+Each key has a line of waiting runs, sorted by priority and arrival. A key whose first run may begin
+has an entry in ``turns``, which is sorted by that run's priority and then by age. A run has a queue
+slot from its admission until the queue has handled its end.
 
 The state machine reports each run's progress to ``hear``:
 
@@ -29,9 +26,9 @@ The rate of a key works like a set of tokens: an admission takes one, and it com
 after the run has begun. All tokens wait in a single map that is sorted by time, so one reminder
 serves any number of keys, and a key that is not used leaves nothing behind.
 
-**Stepping aside.** A run can *step aside*, as a parked job does. It gives back its slot and any
-unused share of the rate, but still counts for its key. When it joins again, it is ahead of all runs
-of its key and priority that have never been admitted.
+**Stepping aside.** A parked job, for example, steps aside. It gives back its slot and any unused
+share of the rate, but still counts for its key. When it joins again, it is ahead of all runs of its
+key and priority that have never been admitted.
 
 **Deadlocks.** A run that starts a child in its own queue can deadlock. Two seconds after any
 change, the queue looks for parents whose children are still waiting and cannot get any other run's
@@ -663,8 +660,8 @@ class QueueActor:
             self._line_up(key)
 
     def _return_at(self, due_ns: int, window: Window) -> None:
-        """Schedule the return of a token, or the end of a suspension if the window's length is
-        0.
+        """Schedule the return of a token, or the end of a suspension if the window's length is zero
+        seconds.
         """
         self.number += 1
         self.returns[due_ns, self.number] = window

@@ -1,4 +1,5 @@
-"""Log entries. An entry is a *batch*: the leader's timestamp and a list of operations.
+"""Defines and encodes the contents of log entries. An entry has the leader's timestamp and a batch
+of operations.
 
 The proposer encodes each operation once. The leader joins these bytes to a batch, and the same
 bytes are written to every log. Client requests are wrapped in ``ClientOperation`` and applied at

@@ -4,11 +4,11 @@ Each kind of state has a class of its own, such as ``Inboxes``, ``PendingSteps``
 ``LiveState`` creates these objects, and coordinates the changes that affect all of them. For
 example, ``close_run`` empties the run's inbox, drops its steps and timers, and tells its queue.
 
-An open run is in one of three places:
+An open run is in one of three states:
 
-- *Loaded* (``open``): it is in memory, and the rules of the state machine can change it.
-- *Dormant* (``dormant``): it is waiting and is kept only on disk, until something wakes it.
-- *Frozen* (``frozen``): its hash slot is moving to or from another group, so it must not change.
+- Loaded (``open``): it is in memory, and the rules of the state machine can change it.
+- Dormant (``dormant``): it is waiting and is kept only on disk, until something wakes it.
+- Frozen (``frozen``): its hash slot is moving to or from another group, so it must not change.
 
 Changes do not become rows at once. Each object only remembers which of its rows have changed, and
 ``take_writes`` reads their values later. So a step that begins and ends between two calls of
@@ -16,9 +16,7 @@ Changes do not become rows at once. Each object only remembers which of its rows
 
 The method ``record`` adds a history row. ``self.records`` is unrelated: it has the tables in which
 features store data for each run, and the *resident* ones are also kept in memory. ``self.load``
-counts busy runs, and has nothing to do with loading. A run's ``epoch`` rises when it is frozen or
-becomes dormant, so that the late operations of its former owner are refused. A run's ``floor_ns``
-keeps its time from going back in a group whose clock is behind.
+counts busy runs, and has nothing to do with loading.
 
 **What a change must preserve.** A machine that is restored from its rows must equal the one that
 wrote them (``tests/machine/test_machine_properties.py``). A run's own row is written only if the
@@ -296,7 +294,7 @@ class LiveState:
         return min((item for item in items if item in self.due), default=None)
 
     def set_hold(self, run: RunState, hold: Hold | None) -> None:
-        """Change why a run is held (a pause, a delay or a queue), or release it with None."""
+        """Change a run's hold, or release it with None."""
         self._unschedule_due(run)
         self._holds.replace(run.run_id, hold)
         self._schedule_due(run)

@@ -3,11 +3,9 @@
 They have no reply, and may be committed late or more than once. Each therefore names the state that
 it was based on, and is refused if that state has changed by the time it is applied.
 
-For a run, that state is its *epoch*, which counts its owners, and its *position*, which counts its
-activations (the rounds in which its code has run). For example, if a node proposes an ``Advance``
+For a run, that state is its epoch and its position. For example, if a node proposes an ``Advance``
 in epoch 1, but the run is reassigned first, the run is in epoch 2 and the ``Advance`` has no
-effect. Other operations name a step's attempt, the leader's term, or a node's *incarnation*, which
-changes when the node restarts.
+effect. Other operations name a step's attempt, the leader's term, or a node's incarnation.
 """
 
 from attrs import evolve, frozen

@@ -1,11 +1,5 @@
 """The live state of a group: open runs with their pending items, nodes, summaries of runs.
 
-A *group* is a Raft group, and the *machine* is its replicated state machine. A run's *owner* is the
-node that executes its code. Each turn of that code is an *activation*, which the owner records in
-the log as an *advance*. Events wait in the run's *inbox* until an advance consumes them. A *parked*
-run is open, but cannot execute. *Log time* is the clock of the log's entries, and a *level* is a
-version of the replicated rules.
-
 Only the machine changes this state. The mappings of a run are in log order, or in key order after a
 restore from rows. Sort them before emitting anything.
 """

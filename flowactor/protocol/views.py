@@ -1,13 +1,4 @@
-"""Views of the cluster for clients: its nodes, groups, and slot migrations.
-
-Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
-that stores runs. The *management group* (group 0) records the nodes, the desired members of each
-group, and the owner of each slot.
-
-``@record(n)`` gives a class its permanent tag on the wire. Fields are encoded by position, so they
-may only be appended. ``since(level, ...)`` marks a field that was added at that *level*, a version
-number of the protocol.
-"""
+"""Views of the cluster for clients: its nodes, groups, and slot migrations."""
 
 from typing import TYPE_CHECKING
 

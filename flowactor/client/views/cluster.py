@@ -1,9 +1,4 @@
-"""Nodes, groups and hash slot moves as JSON.
-
-``shape`` makes a key of every field that is not excluded, so a new field of a view changes the
-JSON. In the views, a level of 0 is unknown, ``family`` is empty for a node without a key file, and
-``machine`` is 0 unless the node is a further process of ``--cores``.
-"""
+"""Converts the views of nodes, groups and hash slot moves to JSON."""
 
 from collections.abc import Collection, Iterable
 

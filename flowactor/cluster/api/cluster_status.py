@@ -1,8 +1,8 @@
 """Builds views of the cluster from this node's state and the reports of other nodes.
 
-The *topology* is the management group's record of nodes and groups. Only the other groups, whose
-state machine is a ``Machine``, have runs. A node has replicas of only some groups, so totals need
-the reports of other nodes. A total is None, rather than too low, if a group is in no report.
+Only execution groups, whose state machine is a ``Machine``, have runs. A node has replicas of only
+some groups, so totals need the reports of other nodes. A total is None, rather than too low, if a
+group is in no report.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

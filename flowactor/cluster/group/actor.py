@@ -1,22 +1,17 @@
-"""The group actor: one Raft group on this node, and the state machine that its log drives.
+"""Runs one Raft group on this node, together with the state machine that its log drives.
 
-The Raft *core* is pure: it takes events and returns *effects*, such as messages to send and entries
-that are now committed. One such call is a *step* of the core, which is unrelated to a workflow's
-steps. This actor feeds the core and carries out its effects. A client's change, called an
-*operation*, takes this path when it arrives at a follower:
+This actor feeds the Raft core and carries out its effects. A client's operation takes this path
+when it arrives at a follower:
 
 1. ``submit`` puts it into the mailbox, and ``process`` forwards it to the leader.
 2. The leader's ``process`` combines it with other operations into one log entry.
 3. Once the entry is committed, ``_apply`` runs it through the state machine on every node.
 4. The follower's own machine has now computed the reply, so ``submit`` returns. The machine's
-   *notices*, which say what has changed, go to the actors of the runs.
+   notices go to the actors of the runs.
 
 All input passes through the mailbox, and ``process`` handles a whole batch of it without awaiting.
 The machine and the applied index change only there, so every task on the event loop sees a
 consistent state.
-
-A periodic *tick* drives Raft's timeouts and all retries. An idle group becomes *quiet* and stops
-its heartbeats. If nothing else is pending either, it *rests*, which means that it gets no ticks.
 
 Installing a snapshot replaces ``GroupActor.machine`` and ``.state``, so do not keep references to
 them. The skipped entries produce no notices. Instead, actors check their state (``resync``), and
@@ -756,8 +751,8 @@ class GroupActor(Generic[M]):
             due_ns = self._stamps.next_due_ns(self.machine, self.applied)
             left_ns = self._stamps.left_ns(due_ns, rests=rests)
             if self._next.is_holding:
-                held_ns = self._next.left_ns()
-                left_ns = held_ns if left_ns is None else min(left_ns, held_ns)
+                deferred_ns = self._next.left_ns()
+                left_ns = deferred_ns if left_ns is None else min(left_ns, deferred_ns)
         if rests:
             left_ns = earliest(left_ns, self._callbacks.rest_ns())
         self.ticking.set_alarm(rests=rests, left_ns=left_ns)

@@ -10,7 +10,7 @@ before an entry is applied.
 Operations that arrive while an entry is in flight share the next entry. Batches therefore grow with
 the load, and a single request never waits for a timer. After a large entry with forwarded
 operations, the leader also *lingers* briefly, because most operations have a successor. The price
-is that under load an operation may wait up to ``HELD_SECONDS_MAX`` for the previous entry, plus
+is that under load an operation may wait up to ``DEFERRED_SECONDS_MAX`` for the previous entry, plus
 ``LINGER_SECONDS_MAX``. Batching on followers too gave no clear gain.
 
 The path of a step, 6 of 20. Next: ``cluster.group.raft_driver``.
@@ -25,8 +25,8 @@ from flowactor.cluster.group.messages import BatchInput, chunks
 from flowactor.cluster.group.state_machine import StateMachine
 from flowactor.identity import NodeId
 from flowactor.limits import (
-    HELD_BYTES_MAX,
-    HELD_SECONDS_MAX,
+    DEFERRED_BYTES_MAX,
+    DEFERRED_SECONDS_MAX,
     LINGER_OPERATIONS_MIN,
     LINGER_SECONDS_EACH,
     LINGER_SECONDS_MAX,
@@ -38,7 +38,7 @@ from flowactor.machine.entries import encode_batch
 from flowactor.ports import Clock
 from flowactor.raft import Entry
 
-_DEFERRED_NS_MAX: Final = round(HELD_SECONDS_MAX * NANOSECONDS)
+_DEFERRED_NS_MAX: Final = round(DEFERRED_SECONDS_MAX * NANOSECONDS)
 _RESUMED: Final = -1
 
 
@@ -122,7 +122,7 @@ class NextEntry:
         if not must_wait and not self.is_holding:
             return
         self._take(batch)
-        if not must_wait or self._bytes >= HELD_BYTES_MAX:
+        if not must_wait or self._bytes >= DEFERRED_BYTES_MAX:
             batch.operations, batch.forwarded = deferred.operations, deferred.forwarded
             batch.senders = deferred.senders
             self._deferred = BatchInput()

@@ -1,9 +1,4 @@
-"""The callbacks through which the task that runs a Raft group (its *actor*) informs the higher
-layers of the node, such as the actors of runs.
-
-A *notice* is a hint from the group's state machine that something has changed. A *tick* is the
-periodic timer event that drives Raft's timeouts.
-"""
+"""The callbacks through which a group's actor informs the higher layers of the node."""
 
 from collections.abc import Callable
 

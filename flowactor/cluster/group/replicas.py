@@ -212,7 +212,7 @@ class Replicas:
         return self._groups
 
     @property
-    def held(self) -> frozenset[GroupId]:
+    def open_groups(self) -> frozenset[GroupId]:
         """The execution groups with a replica here, including those that are opening or closing."""
         return frozenset(self._replicas).union(self._opening) - {MANAGEMENT_GROUP}
 
@@ -259,7 +259,7 @@ class Replicas:
     def open(self, step: OpenReplica) -> None:
         """Open a replica of an execution group, unless there is one. Runs in the background."""
         group = step.group
-        if group in self.held:
+        if group in self.open_groups:
             return
         self._opening.add(group)
         initial = _InitialState(step.founders, step.all_slots)

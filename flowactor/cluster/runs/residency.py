@@ -1,7 +1,6 @@
 """Decides which runs have an actor in this node's memory.
 
-One node *owns* a run and executes its code. Other nodes may *follow* it as standbys: they repeat
-each activation, so that they can take over without a replay. Both need a ``RunActor``.
+A node needs a ``RunActor`` both to own a run and to follow it as a standby.
 
 ``IdleRuns`` evicts idle runs, which wait for a signal, a timer or a retry. The actor and suspended
 code of such a run take 14 KB, plus the objects that the code holds, and all of it can be rebuilt

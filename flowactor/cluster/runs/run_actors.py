@@ -1,9 +1,8 @@
-"""The actors of all open runs of a group on this node. Starts them, passes them notices, and
+"""Manages the actors of a group's open runs on this node. It starts them, passes them notices, and
 restarts them after a crash.
 
-A *notice* reports a change that the state machine has applied. A ``RunActor`` *follows* its run,
-which means that it keeps an interpreter up to date. That costs memory and a replay, so many open
-runs have no actor. Such a run is in one of these states:
+Following a run costs memory and a replay, so many open runs have no actor. Such a run is in one of
+these states:
 
 - *Sleeping*: it was found open after a restart or a snapshot. Replaying all runs at once would
   delay the restart, so every tick wakes a few. Each is replayed in the end, because its code may
@@ -17,7 +16,7 @@ A sleeping or dropped run gets an actor as soon as it advances, is queried, or h
 node. A young run gets one only if it is queried or assigned to this node.
 
 All these runs are loaded in the state machine. If too many of them wait, their owners make some
-*dormant* (``Unloader``). This class forgets a dormant run, and treats it as a new run when it
+dormant (``Unloader``). This class forgets a dormant run, and treats it as a new run when it
 wakes.
 
 A run that a mismatch has parked gets an actor on every node that could own it, to find out whether
@@ -34,9 +33,8 @@ invariant (``AssertionError``) does stop the node, as nothing it did afterwards 
 group has learned of that. Such a run must not get an actor yet, or it could kill this process
 before the report.
 
-A ``StepsDue`` without steps makes an actor compare all its steps with the state. "Actor" alone
-means a ``RunActor``. A *keyed* actor (``ACTOR_VERSION``, ``ActorWoke``) is a user's object, and a
-kind of run.
+A ``StepsDue`` without steps makes an actor compare all its steps with the state. ``ACTOR_VERSION``
+and ``ActorWoke`` concern keyed actors, which are a kind of run.
 """
 
 from collections.abc import Callable, Container, Iterable, Sequence
@@ -471,7 +469,7 @@ class RunActors:
         return hold is not None and bool(hold.queue)
 
     def _hold_changed(self, run_id: RunId) -> None:
-        """React to a change of the run's *hold*, such as a pause or a wait in a queue."""
+        """React to a change of the run's hold."""
         if run_id in self._dropped and not self._calls.must_wait(run_id):
             self._forget(run_id)
             self._opened(run_id)  # a run is young from its admission on

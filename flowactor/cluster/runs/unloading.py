@@ -1,7 +1,5 @@
 """Decides which of this node's waiting runs become dormant (see ``machine.dormancy``).
 
-A *dormant* run exists only on disk, and is loaded again when something happens to it.
-
 A group has an allowance of waiting runs, so that a small installation never unloads any.
 Beyond it, each owner proposes to unload the runs that are unlikely to be needed soon. It judges a
 portion of its *candidates* in every tick, oldest first. A run that has to stay becomes a candidate

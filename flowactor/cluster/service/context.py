@@ -9,10 +9,6 @@ A handler is a function ``async def name(context, request, body) -> Answer``. Th
 - ``barrier`` makes a following read of this node's state linearizable.
 - ``locate`` finds the run that a request is about.
 - ``relay`` sends the request to a node that has the workflow's code.
-
-A group's *level* is the version of the replicated rules that all its nodes support. Constants such
-as ``CONTEXTS`` are the levels that introduced a feature. To *seal* a value is to compress or
-encrypt it for storage.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -145,7 +141,7 @@ class RequestContext:
         run_actors, variables: the actors of the group's runs and variables on this node.
         queries: reads lists, histories and events.
         leases: its ``announced`` waits until the group has registered this process's workflows.
-        code: the *workflow side*, which runs users' code outside the engine's thread.
+        code: the workflow side.
         serve: answers a request about any group.
         refusal_for: returns the answer to a request about a workflow id, if its group is stopped.
         wake_throttle: slows down requests that wake dormant runs, which are only on disk.
@@ -175,8 +171,8 @@ class RequestContext:
         Raises:
             WrongGroup: another group serves the id.
         """
-        # Older nodes cannot decode a fingerprint (a hash of the input) or the id of a signal.
-        # ``announced`` waits until a group that has just started has reached the cluster's level.
+        # Older nodes cannot decode a fingerprint or the id of a signal. ``announced`` waits until a
+        # group that has just started has reached the cluster's level.
         if isinstance(body, (StartRun, SignalRun, UpdateRun)) and body.fingerprint:
             await self.leases.announced()
             self.check_level(body)
@@ -255,7 +251,6 @@ class RequestContext:
         """Give the run that a change starts the searchable keys of its context."""
         if isinstance(body, StartRun):
             attributes = context_attributes(self.app.searchable, body.arguments)
-            # A run's *filing* holds its attributes and its retention.
             return evolve(body, filing=with_attributes(body.filing, attributes))
         if isinstance(body, ForkRun | SignalRun | UpdateRun) and body.start:
             return evolve(body, start=self._with_attributes(body.start))

@@ -17,7 +17,7 @@ from being used. Both make a query start from the small set of runs.
 The queries read these tables. The imported constants stand for ``TABLE INDEXED BY ...``:
 
 - ``attributes`` has a row for each run and attribute. ``BY_VALUE`` is sorted by name, value,
-  workflow type, phase and start time. The *phase* is ``open``, or the run's final status.
+  workflow type, phase and start time. The column ``phase`` is ``open``, or the run's final status.
 - ``runs`` is sorted by type, status and then the start (``BY_START``) or the end (``BY_END``).
   ``ERRORS_BY_END`` has the error type of each failed run.
 - ``steps`` has the pending steps. A task's only step is named like its workflow type.

@@ -1,6 +1,6 @@
 """Slows down callers that wake dormant runs faster than the group can handle them.
 
-A *dormant* run is a waiting run that exists only on disk. Waking it means loading and replaying it.
+Waking a run means loading and replaying it.
 """
 
 import trio

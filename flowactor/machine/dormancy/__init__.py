@@ -1,7 +1,6 @@
 """Dormant runs: open runs that only wait, and exist only on disk. Since level 10.
 
-An open run is in one of three places. It is *loaded* if it is in ``LiveState.open``, *frozen* while
-its hash slot moves, and *dormant* if it has been unloaded. A dormant run still has the status
+A dormant run still has the status
 ``running``, but it has no owner and uses no memory. So a restart or a failover does not touch it.
 
 Take a trial period that sends a mail and then sleeps for a month:

@@ -1,14 +1,14 @@
-"""What a group stores about its dormant runs, so that it never has to read them all.
+"""Indexes a group's dormant runs, so that it never has to read them all.
 
-A *dormant* run is open, but is waiting and has left memory. The group must still wake it on time,
-and answer questions such as "how many runs of version 2 are open?".
+The group must still wake a dormant run on time, and answer questions such as "how many runs of
+version 2 are open?".
 
 Each run has a ``DormantRun`` record, and a wake-up time if anything in it can fall due.
 
-Counts and reports use *labels*. A dormant run always has the label of its workflow version. It has
-further labels if it has open promises, or if its steps are failing. For each hash slot and label,
-one table lists the runs from oldest to newest, and another has their total. Only the totals are
-kept in memory. The keys of both tables begin with the slot, so their rows move with the runs.
+Counts and reports use *index labels*. A dormant run always has the label of its workflow version.
+It has further labels if it has open promises, or if its steps are failing. For each hash slot and
+label, one table lists the runs from oldest to newest, and another has their total. Only the totals
+are kept in memory. The keys of both tables begin with the slot, so their rows move with the runs.
 """
 
 from collections import Counter

@@ -1,9 +1,7 @@
 """Unloads waiting runs, and wakes them when something happens (rule *dormancy_is_invisible*).
 
-A *dormant* run is open, but is kept only on disk and has no owner. A *held* run is paused, delayed
-or queued, so it cannot read its inbox. Any other run with an owner is *busy* if it has an unread
-event or a running step. Apart from timing, a run must behave the same whether or not it was
-unloaded, which ``tests/machine/dormancy/test_twin.py`` checks.
+Apart from timing, a run must behave the same whether or not it was unloaded, which
+``tests/machine/dormancy/test_twin.py`` checks.
 
 Timers wake runs at a limited pace (``pace``). The time that a run loses that way is added to its
 timeouts (rule *pacing_spares_timeouts*).

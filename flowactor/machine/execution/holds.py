@@ -1,19 +1,15 @@
-"""Holds: the pause of a run, the delay of its start, and its wait in a queue. Since level 4.
+"""Puts runs on hold and releases them: for a pause, a delayed start, or a wait in a queue. Since
+level 4.
 
 A run that is held keeps its status, owner and epoch. It has no activation, and no attempt of a step
 begins. Everything else continues, and waits in its inbox: timers, messages, outcomes of attempts.
 
 ``Hold`` is a run's current state, while ``Held`` and ``Released`` are rows of its history.
-A hold can have several reasons at once: ``paused``, ``until_ns`` (a delay, or 0) and ``queue`` (the
-queue that has yet to admit the run, or ""). With ``is_aside``, the run does not want a slot yet.
-``is_in_line`` means that only its queue holds the run. ``run.position`` is 0 until its code has
-run. ``queued.ticket`` counts how often it has joined the queue, and ``queued.aside_ns`` is nonzero
-if it has ever stepped aside.
 
 A background *task*, such as a Django task, holds no queue slot during a backoff (rule
 *backoff_frees_the_slot*, since level 10):
 
-1. When an attempt fails, the run *steps aside*: it is held, and its queue gets the slot back.
+1. When an attempt fails, the run steps aside: it is held, and its queue gets the slot back.
 2. When the retry is due, the run joins the queue again. Its step is still backing off.
 3. The admission ends the hold, and so the overdue retry begins.
 """
@@ -166,8 +162,8 @@ def step_aside(live: LiveState, run: RunState, queued: QueuedRun) -> None:
 
 
 def step_aside_if_parked(live: LiveState, run: RunState) -> None:
-    """Free the slot of a parked run that has not begun, or is a *job* (a run of a single step). Any
-    other workflow keeps its slot, which may protect work that is half done.
+    """Free the slot of a parked run that has not begun, or is a job. Any other workflow keeps its
+    slot, which may protect work that is half done.
     """
     if run.status is not RunStatus.PARKED or live.level < PARKED_JOBS_STEP_ASIDE:
         return
@@ -259,8 +255,8 @@ def _change(
 def keep_result(live: LiveState, operation: KeepResult) -> None:
     """Move the result of an attempt to the inbox of a run that cannot have an activation now.
 
-    The run is either held, or is a retry that is about to be parked at a *doubtful call*, which may
-    repeat finished work. Only its owner knows the latter, so newer levels require no hold.
+    The run is either held, or is a retry that is about to be parked at a doubtful call. Only its
+    owner knows the latter, so newer levels require no hold.
     """
     run = live.open.get(operation.run_id)
     result = operation.result

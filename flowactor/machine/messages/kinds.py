@@ -1,15 +1,8 @@
 """The kinds of messages that one run can send to another. ``receive`` has the rule for each kind.
 
-Every message gets an *answer*, which says whether the target's group accepted it. Some messages
-also get a *reply*, which arrives later as a separate message: the outcome of a run or of an update.
-
 To add a kind, add its record to ``Message``, ``payload_of`` and ``describe_message``, and its rule
 to ``receive``. To reply later, keep the sender's ``Address`` and call ``GroupOutbox.reply``.
 Workflow code calls ``send``, and then ``answer_to`` or ``reply_to``.
-
-These classes are a stored format. Never change the tag in ``@record`` or the order of fields.
-``since(level, ...)`` marks a field that may be used once all nodes support that feature level. "The
-machine" is the replicated state machine, as opposed to workflow code.
 """
 
 import enum

@@ -1,8 +1,8 @@
 """Moves hash slots between two groups. Each group applies its own side of the protocol.
 
-Every workflow id hashes to a *slot*, and one group serves each slot. To move slots, the *source*
-group freezes them, the *target* group imports their rows and activates them, and the source deletes
-its copy. The groups share no log, so a *coordinator* proposes each transition:
+To move slots, the *source* group freezes them, the *target* group imports their rows and activates
+them, and the source deletes its copy. The groups share no log, so a *coordinator* proposes each
+transition:
 
 ```
 source   SERVED --freeze--> LEAVING --forget--> AWAY        (rows are deleted in batches)
@@ -28,7 +28,7 @@ A move treats each kind of state differently:
   their tables, and are hidden while their slot is ``ARRIVING``. The cost of activation therefore
   depends only on the number of open runs.
 - **Sessions** are copied completely, after the rows. Without its reply, a request could be applied
-  twice. A session's *floor* is the sequence number below which it refuses requests. Without it, a
+  twice. A session's floor is the sequence number below which it refuses requests. Without it, a
   late duplicate would look new. Merging takes the higher floor and the union of the replies, so
   extra entries are harmless even if the move is aborted.
 - **Due times** stay the same, and fire by the log time of the serving group. The target's clock is

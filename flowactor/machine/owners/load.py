@@ -1,8 +1,6 @@
 """Counts the busy runs of each owner, so that new work can go to a node that has capacity.
 
-A run is busy while it has an owner, is not held (paused, delayed or queued), and has an event in
-its inbox or a step in progress. The number of open runs would be the wrong measure, because most of
-them wait for days.
+The number of open runs would be the wrong measure, because most of them wait for days.
 
 The counts are not stored. They are brought up to date at the end of each log entry, from the runs
 that the entry has changed, so a machine that was restored from rows has the same counts.

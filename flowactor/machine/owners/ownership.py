@@ -1,6 +1,6 @@
-"""Decides which node *owns* each run, which means that it runs the code and executes the steps.
+"""Decides which node owns each run.
 
-Every assignment raises the run's *epoch*, and the owner's proposals carry that number. This makes
+Every assignment raises the run's epoch, and the owner's proposals carry that number. This makes
 it safe to replace an owner that only seems dead:
 
 1. Node 1 owns a run at epoch 4, and is cut off while it executes a step.
@@ -9,11 +9,9 @@ it safe to replace an owner that only seems dead:
 
 **Candidates.** A node can become an owner if it is a voter, is alive (announced, and not declared
 lost since), is not draining, and has registered the run's type and version. The candidate with the
-fewest open runs is chosen, and ties go to the lowest id. An *incarnation* identifies one process of
-a node, so a new incarnation means that the node has restarted.
+fewest open runs is chosen, and ties go to the lowest id.
 
-**Parking.** A loaded run has an owner unless it is *parked*, which means that it cannot continue.
-``run.parking`` says why:
+**Parking.** A loaded run has an owner unless it is parked. ``run.parking`` says why:
 
 - ``NO_NODE``: it has no candidate, and continues automatically once there is one.
 - ``MISMATCH``: its owner's code did not match its history. The first candidate that replays it
@@ -23,22 +21,17 @@ a node, so a new incarnation means that the node has restarted.
 - ``KILLS``: its workflow code kills processes. It waits for an operator, and its code does not even
   run for queries.
 
-A *hold* is independent of parking: the run is paused, delayed or queued.
-
 A script that calls ``resume`` after a fix may find the run already recovered, so the first
 ``resume`` after a recovery succeeds anyway.
 
-**Balance.** A run is *busy* if it is not held, and has an unread event or a running step. Work goes
-where there is capacity (rule *work_follows_capacity*). A run that starts stays on the node that
-took the request, which is fastest, unless another candidate has fewer busy runs (``load``). A run
-that wakes up leaves a busier owner too, which covers timers, signals, retries, delayed starts and
-admissions by a queue. A run never moves while a step is in progress. Round-robin would be simpler,
-but would make a single run on an idle cluster pay for another hop.
+**Balance.** Work goes where there is capacity (rule *work_follows_capacity*). A run that starts
+stays on the node that took the request, which is fastest, unless another candidate has fewer busy
+runs (``load``). A run that wakes up leaves a busier owner too, which covers timers, signals,
+retries, delayed starts and admissions by a queue. A run never moves while a step is in progress.
+Round-robin would be simpler, but would make a single run on an idle cluster pay for another hop.
 
-**What a change must preserve.** All replicas must get the same result, also from old logs. So new
-behavior needs a new *level*, the version of the replicated rules. A different owner always gets a
-new epoch. Set owners through ``nodes.set_owner``, which counts each node's runs. See
-``tests/machine/test_ownership.py``.
+**What a change must preserve.** A different owner always gets a new epoch. Set owners through
+``nodes.set_owner``, which counts each node's runs. See ``tests/machine/test_ownership.py``.
 """
 
 from collections.abc import Iterable, Iterator

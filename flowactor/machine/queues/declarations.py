@@ -1,7 +1,7 @@
-"""The queues and schedules that apps declare, and delivery to their actors. Since level 4.
+"""Records the queues and schedules that apps declare, and passes them on to their actors. Since
+level 4.
 
-Each queue or schedule is run by a built-in actor, and a queue may have several, its *shards*. A
-*declaration* holds the settings from an ``fa.App``. During a rolling deploy, nodes disagree about
+A *declaration* holds the settings from an ``fa.App``. During a rolling deploy, nodes disagree about
 them, so each declaration carries the app's ``release`` number.
 
 Every group knows all declarations, so it can refuse a start that names an unknown queue and can

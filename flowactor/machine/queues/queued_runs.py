@@ -1,7 +1,7 @@
-"""Runs that were started in a queue, and the events that they send to it. Since level 4.
+"""Makes runs wait in their queue, and reports their progress to it. Since level 4.
 
-A queue is a built-in actor with a limited number of *slots*, and it may be in another group. So a
-run talks to it with messages, which arrive in order and exactly once (``machine.messages``).
+A queue's actor may be in another group. So a run talks to it with messages, which arrive in order
+and exactly once (``machine.messages``).
 
 ``run.slot`` is unrelated to queue slots: it is the hash slot of the workflow id, a part of row
 keys.

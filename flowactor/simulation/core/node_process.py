@@ -1,20 +1,14 @@
-"""One node process at core depth: its actors, and their turns.
+"""Simulates one node process at core depth, by giving its actors their turns.
 
-*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
-``heap`` is the queue of callbacks in virtual time.
-
-An *actor* here is an object with a mailbox: one for the Raft group, and one for each run in memory.
-In a *turn*, an actor handles its waiting messages. Actors have no tasks at this depth. Instead,
-whoever gives them work must set ``touched``, so that the cluster calls ``settle``. Work for a run's
-actor must also set ``look_at_runs``. Only the functions of steps (*bodies*) run as Trio tasks.
+There is one actor for the Raft group, and one for each run in memory. Actors have no tasks at this
+depth. Instead, whoever gives them work must set ``touched``, so that the cluster calls ``settle``.
+Work for a run's actor must also set ``look_at_runs``. Only step bodies run as Trio tasks.
 
 For example, when the disk finishes a write, ``_brought`` tells the group and sets ``touched``. In
 ``settle``, the group applies the committed entries, ``_notified`` passes their results to the runs'
 actors, and these take their turns.
 
-A *point* is a numbered moment in a simulation, such as the start of a step, and a *strike* is a
-fault injected at one point. So the process can die in the middle of a turn, and every write or send
-must check ``alive``.
+A strike can kill the process in the middle of a turn, so every write or send must check ``alive``.
 
 The order in ``NodeProcess.__init__`` matters. The group calls back into the leases, the run actors
 and the courier, so it begins only after they exist. Reordering the draws from ``rng`` changes the
@@ -100,7 +94,7 @@ class NodeProcess:
         life: number of this process on its machine, from 1.
         context: what all nodes share.
         rng: source of randomness.
-        known: the highest *level* (version of the replicated rules) that its flowactor supports.
+        known: the highest level that its flowactor supports.
         clock, disk, states, memory: these belong to its machine (``CoreHost``), and outlive it.
 
     Attributes:

@@ -1,4 +1,4 @@
-"""The cluster's nodes and groups, its workers, and the workflow versions that are in use."""
+"""The pages that show the cluster's nodes, groups and workers, and the workflow versions in use."""
 
 from itertools import chain
 

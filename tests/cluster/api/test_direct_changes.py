@@ -5,7 +5,7 @@ import trio
 
 import flowactor as fa
 from flowactor.errors import CallerError
-from flowactor.limits import HELD_SECONDS_MAX, LINGER_SECONDS_EACH
+from flowactor.limits import DEFERRED_SECONDS_MAX, LINGER_SECONDS_EACH
 from tests.cluster.api.direct_changes import direct
 from tests.cluster.harness import cluster
 
@@ -98,9 +98,9 @@ async def test_operations_share_the_next_entry(tmp_path, autojump_clock, nursery
         async with trio.open_nursery() as writing:
             for number in range(5):
                 writing.start_soon(variable.set, number)
-                await trio.sleep(HELD_SECONDS_MAX / 10)
+                await trio.sleep(DEFERRED_SECONDS_MAX / 10)
             assert group.progress().last_index == before + 1
-            await trio.sleep(HELD_SECONDS_MAX)
+            await trio.sleep(DEFERRED_SECONDS_MAX)
             assert group.progress().last_index == before + 2
             await c.until(lambda: not group.is_leader, "it has stepped down")
             c.heal()

@@ -16,10 +16,6 @@ signals and messages, and keeps its own lists of waiting and admitted runs in a 
 Both rules apply to each shard separately. Nodes and groups disagree about the time, so windows
 are measured by the clock of the queue's actor. A run is earlier than another if the queue heard
 of it first, unless one of them was delayed: then the run that was due first is earlier.
-
-The word *hold* has two uses here. ``_Shard.suspensions`` and ``suspended_until_ns`` are the pauses
-of a key after a ``RetryAfter``. ``AdmissionsChecker.held`` concerns the hold of a single run: the
-reasons why it may not execute, such as waiting in a queue.
 """
 
 from collections import Counter, deque
@@ -59,9 +55,9 @@ class _Entry:
     """A run or step in a queue.
 
     ``number`` is its position in the order of arrival, and ``order`` is its position in line.
-    They are equal until the run *steps aside*, which means that it gives up its slot
-    temporarily. ``order`` then becomes negative, so that the run returns to the front of its
-    priority. An entry with ``has_left`` stays listed until the actor has surely read that report.
+    They are equal until the run steps aside. ``order`` then becomes negative, so that the run
+    returns to the front of its priority. An entry with ``has_left`` stays listed until the actor
+    has surely read that report.
     """
 
     workflow_id: str
@@ -98,7 +94,7 @@ class _Shard:
             kept for each key, and under None for the whole shard.
         suspensions: (key, end) of each ``RetryAfter`` that the actor was sent, but may not have
             read.
-        suspended_until_ns: key -> the end of the holds that the actor has surely read.
+        suspended_until_ns: key -> the end of the suspensions that the actor has surely read.
         expected: the key and the due time of each delayed run that has not joined.
         latest_child: for each parent, the number of the message that started its latest child.
     """
@@ -140,7 +136,7 @@ class AdmissionsChecker:
         """A run has sent a message. Keep the parent and the number of a queued child."""
         start = sent.send.message
         is_queued = isinstance(start, StartChild) and start.place and not start.delay_ns
-        # Older versions of the replicated rules (*levels*) do not promise the children's order.
+        # Older levels do not promise the children's order.
         if is_queued and level >= CHILDREN_IN_TURN:
             self._children[sent.send.run_id] = (sent.lane.run_id, sent.number)
 

@@ -1,9 +1,7 @@
-"""I104: the indexes of dormant runs agree with their rows, and no dormant run has work to do.
+"""Checks that the indexes of dormant runs match their rows, and that none has work to do (I104).
 
 Other checkers use ``open_runs``. With ``machine.runs`` they would not see dormant runs,
 and would pass without having checked anything.
-
-A *dormant* run is open but only waiting, and has been unloaded from memory.
 """
 
 from collections import Counter
@@ -56,7 +54,7 @@ def check_dormant_runs(machine: Machine) -> None:
 
 def _problem_of(machine: Machine, run: RunState, wakes_ns: int) -> str:
     """Say why the run must not be dormant until ``wakes_ns`` (0: indefinitely), or return ""."""
-    # A hold is a pause, a delayed start or a wait in a queue. A held run may have unread events.
+    # A held run may have unread events.
     hold = machine.hold_of(run.run_id)
     if run.owner or run.run_id in machine.runs or not run.status.is_open:
         return "it is also owned, loaded or closed"
