@@ -234,13 +234,14 @@ def test_a_cluster_is_lost_and_moved(operator):
     confirm(operator, "10.1.0.1:7400", orders[4:])
 
 
-@follows("cores.md#using-several-cores", "sizing.md#machines")
+@follows("cores.md#using-several-cores", "sizing.md#machines", "sizing.md#the-check-after-a-deploy")
 def test_a_node_with_four_cores(operator):
     """Its processes are one machine, which says what the setting needs."""
     operator.environment["FLOWACTOR_CONNECT"] = operator.local("127.0.0.1:7400")
     # The supervisor repeats the command line, so the command needs an interpreter of its own.
     node = operator.type(f"exec {sys.executable} -m {operator.command('--cores 4')}").serving()
     confirm(operator, "127.0.0.1:7400", place_orders(operator, "127.0.0.1:7400"))
+    until(lambda: json.loads(operator.run("status --json"))["runs_unchecked"] == 0)
     operator.run("failures=1")
     assert "single machine; failures=1 needs 3 machines" in operator.run("flowactor status")
     node.stop()
