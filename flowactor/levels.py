@@ -682,5 +682,8 @@ runs that start at this level, a node that LangGraph retries reuses its checkpoi
 KEPT_KEYS: Final = 11
 """From this level on, a fork can keep the idempotency keys of the steps that it resumes."""
 
+ORDERED_BURSTS: Final = 11
+"""From this level on, the actor of a queue has the signal ``restore_order``."""
+
 UNRESOLVED_FAILURES: Final = 11
 """From this level on, a search can select the failed runs that nobody has retried or replaced."""

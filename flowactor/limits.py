@@ -462,6 +462,10 @@ QUEUE_STALLED_SECONDS: Final = 600
 """A queue with waiting runs is reported as a problem if no run has begun for this long."""
 FINDINGS_MAX: Final = 100
 """How many queues, schedules and actor types each group reports in a status, of each kind."""
+BURST_STARTS_MIN: Final = 16
+"""With fewer queued starts in progress at once, the runs of different groups alternate anyway."""
+BURST_STARTS_MAX: Final = 200
+"""The most runs whose order a node reports to a queue in one message."""
 QUEUE_BACKLOG_MAX: Final = 8
 """Starts in a queue are answered later while its actor has more unread messages."""
 LONG_HISTORY_EVENTS: Final = 10_000

@@ -88,6 +88,8 @@ DEADLOCK_SECONDS: Final = 2
 """How long after a change the queue looks for a deadlock, and so how often at most."""
 CHILDREN_MAX: Final = 32
 """Only this many of a run's latest children are checked for a deadlock."""
+_SPACING: Final = 256
+"""The distance between new numbers of arrivals and turns. It leaves room for ``restore_order``."""
 _AHEAD: Final = 2**62
 """Subtracted from the arrival number of a run that steps aside, to put it before new runs."""
 
@@ -365,7 +367,7 @@ class QueueActor:
             elif what == "joined" and self._need_not_wait(key):
                 await self._let_begin(key, workflow_id, run_id, ticket)
             elif what == "joined":
-                self.number += 1
+                self.number += _SPACING
                 self._add((key, -priority, self.number), workflow_id, run_id, ticket)
             elif what == "waits":
                 # Here ``key`` is the child's run id.
@@ -391,6 +393,49 @@ class QueueActor:
                 self._line_up(waiting_key)
         self._watch()
         await self.admit()
+
+    @signal
+    def restore_order(self, run_ids: list[str]) -> None:
+        """One node has received the starts of these runs in this order. Move each run that has
+        fallen behind a later one to just before it (see ``cluster.api.queued_bursts``).
+
+        No run moves back, so it stays ahead of everything that was started after it. The runs of
+        one key keep their order, and only the key's turn moves.
+        """
+        if self.queue is None or self.queue.concurrency == 1:
+            return
+        first_arrival = first_turn = self.number + 1
+        for run_id in reversed(run_ids):
+            place = self.places.get(run_id)
+            if place is None or place[2] < 0:  # a negative number belongs to a run that returns
+                continue
+            if place[0]:
+                first_turn = self._move_turn(place, first_turn)
+            else:
+                first_arrival = self._move_run(place, first_arrival)
+
+    def _move_run(self, place: Place, before: int) -> int:
+        """Give a run an arrival number below ``before``, and return the lower of the two."""
+        key, rank, number = place
+        if number < before or before - 1 in self.arrivals:
+            return min(number, before)
+        arrived_ns = self.arrivals[before]
+        self._add((key, rank, before - 1), *self._remove(place))
+        self.arrivals[before - 1] = arrived_ns
+        return before - 1
+
+    def _move_turn(self, place: Place, before: int) -> int:
+        """Like ``_move_run``, for the turn that a run's key got when the run joined."""
+        key, rank, arrival = place
+        number = arrival + _SPACING
+        if self.turns.get((rank, number)) != key:
+            return before
+        if number < before or (rank, before - 1) in self.turns:
+            return min(number, before)
+        admitted, _ = self.keys[key]
+        self.turns[rank, before - 1] = self.turns.pop((rank, number))
+        self.keys[key] = (admitted, (rank, before - 1))
+        return before - 1
 
     @signal
     async def admit(self) -> None:
@@ -570,7 +615,7 @@ class QueueActor:
             del self.turns[turn]
             turn = None
         if place and turn is None:
-            self.number += 1
+            self.number += _SPACING
             turn = (place[1], self.number)
             self.turns[turn] = key
         # A throttled key stays listed, so that ``review`` finds it if its limits change.

@@ -16,7 +16,7 @@ start recovers them from the log.
 
 import math
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import cache, partial
 from importlib.metadata import version
 from random import Random
@@ -58,8 +58,8 @@ from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import EventLoop, LoopPortal, has_mock_clock
 from flowactor.concurrency.gil import GIL_WATCH
-from flowactor.errors import DeadlineExceeded
-from flowactor.identity import GroupId, NodeId
+from flowactor.errors import DeadlineExceeded, FlowactorError
+from flowactor.identity import QUEUE_TYPE, GroupId, NodeId
 from flowactor.limits import DRAIN_SECONDS, LOOK_SECONDS, RESEND_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node.directories import refuse_several_cores
@@ -394,7 +394,7 @@ class Assembly:
         closing.callback(replicas.close_files)
         replicas.recover(identity.founders)
         controller = self.controller = self._create_controller(nursery)
-        router = self.router = self._create_router(closing)
+        router = self.router = self._create_router(closing, nursery)
         portal = self.portal = LoopPortal(nursery)
         self.client = Client(router, entropy=world.entropy, home=portal)
         self._step_client = self.client
@@ -522,7 +522,13 @@ class Assembly:
         callbacks.leader = controller.leader_changed
         return controller
 
-    def _create_router(self, closing: ExitStack) -> Router:
+    async def _report_order(self, queue: str, run_ids: list[str]) -> None:
+        """See ``queued_bursts``. Of a queue with several shards, only the first gets the report."""
+        with suppress(FlowactorError):
+            actor = without_waiting(self.client).get_handle(f"{QUEUE_TYPE}/{queue}")
+            await actor.signal("restore_order", run_ids)
+
+    def _create_router(self, closing: ExitStack, nursery: trio.Nursery) -> Router:
         membership = self.membership
         replicas = self.replicas
         links = self._links
@@ -574,6 +580,7 @@ class Assembly:
             peers=links,
             reachability=self._reachability,
             reach=links.check_reachable,
+            report_order=partial(nursery.start_soon, self._report_order),
             has_keys=self.sealer.keys is not None,
             observer=self._observe,
         )

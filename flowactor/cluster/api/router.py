@@ -29,6 +29,7 @@ from flowactor.cluster.api.cluster_status import ClusterStatus
 from flowactor.cluster.api.direct import VariableChange, begin_change
 from flowactor.cluster.api.event_feed import EventFeed
 from flowactor.cluster.api.inspector import Inspector
+from flowactor.cluster.api.queued_bursts import QueuedBursts, ReportOrder
 from flowactor.cluster.api.reachability import Reachability
 from flowactor.cluster.api.run_lists import list_everywhere, select_everywhere
 from flowactor.cluster.api.statistics import statistics_everywhere
@@ -60,6 +61,7 @@ from flowactor.identity import (
     actor_of,
     slot_of,
 )
+from flowactor.levels import ORDERED_BURSTS
 from flowactor.limits import LOOK_SECONDS
 from flowactor.machine.clients.sessions import is_expired
 from flowactor.machine.operations import OpenSession
@@ -98,6 +100,7 @@ the caller may be looking for that node.
 _REPORTS_MS: Final = int(_REPORTS_SECONDS * 1000)
 _FREQUENT: Final = (WriteVariable, CompareAndSetVariable, StartRun, SignalRun, requests.GetResult)
 """These go straight to their group, which keeps their timeout."""
+_STARTS: Final = (StartRun, requests.StartJson)
 _TRANSFER_SHARE: Final = 0.9
 """Share of the timeout spent on the transfer. The rest leaves time to return a useful error."""
 
@@ -115,6 +118,7 @@ class Router:
         overview: builds views of the cluster.
         reachability: knows which nodes and groups are up.
         reach: raises ``Refused`` if this node cannot connect to an address.
+        report_order: called after a burst of queued starts.
         observer: told when the node is overloaded.
         has_keys: this node can decrypt values.
 
@@ -137,11 +141,13 @@ class Router:
         peers: Peers,
         reachability: Reachability,
         reach: Callable[[str], Awaitable[None]],
+        report_order: ReportOrder,
         observer: Observer = ignore,
         has_keys: bool = False,
     ) -> None:
         self._has_keys: Final = has_keys
         self.admission: Final = Admission(observer, self._why_stuck)
+        self._bursts: Final = QueuedBursts(report_order)
         self._reach: Final = reach
         self._node: Final = node
         self._topology: Final = topology
@@ -228,9 +234,16 @@ class Router:
         already admitted by the client's node. If it waited here too, two nodes could wait for each
         other.
         """
-        if type(request.body) in CHANGES and not request.hops:
-            return self.admission.answer(request, self._group_of(request), self._ask)
-        return self._ask(request, self._group_of(request))
+        body = request.body
+        if type(body) not in CHANGES or request.hops:
+            return self._ask(request, self._group_of(request))
+        answer = self.admission.answer(request, self._group_of(request), self._ask)
+        if isinstance(body, _STARTS) and body.policy and body.policy.place:
+            topology = self._topology()
+            may_bunch = len(topology.groups) > 1 and not body.policy.delay_ns
+            if may_bunch and topology.feature_level >= ORDERED_BURSTS:
+                return self._bursts.follow(body.policy.place.queue, body.run_id, answer)
+        return answer
 
     def _why_stuck(self, group: GroupId) -> str:
         service = self._service(group)

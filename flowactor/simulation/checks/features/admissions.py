@@ -19,7 +19,7 @@ of it first, unless one of them was delayed: then the run that was due first is 
 """
 
 from collections import Counter, deque
-from math import ceil
+from math import ceil, inf
 from typing import Any, Final
 
 from attrs import Factory, define, evolve
@@ -67,6 +67,8 @@ class _Entry:
     order: int
     has_left: bool = False
     is_aside: bool = False
+    may_overtake_from: float = inf
+    """It was started before the run with this ``order``, so it may begin before that run."""
     due_ns: int = 0
     may_be_deferred: bool = False
     """It joined while the queue expected a run that was due no later."""
@@ -176,6 +178,8 @@ class AdmissionsChecker:
         for event in fact.events:
             if isinstance(event, SignalReceived) and event.name == "hear":
                 self._hear(shard, event, fact.advance.now_ns)
+            elif isinstance(event, SignalReceived) and event.name == "restore_order":
+                _allow_overtaking(shard, payload_to_json(event.arguments)[0])
             elif isinstance(event, SignalReceived | UpdateReceived):
                 has_new_settings |= event.name in ("declare", "redeclare", "change", "change_key")
                 if event.name == "resume_key":
@@ -277,6 +281,15 @@ def _note_due_time(shard: _Shard, ticket: _Ticket, heard_ns: int) -> None:
         )
 
 
+def _allow_overtaking(shard: _Shard, run_ids: list[str]) -> None:
+    """Record that these runs were started in this order. That concerns only runs without a key."""
+    waiting = {run_id: run for (run_id, _), run in shard.waiting.items() if not run.key}
+    first = inf
+    for run in filter(None, map(waiting.get, reversed(run_ids))):
+        if run.order > 0:
+            first = run.may_overtake_from = min(first, run.order, run.may_overtake_from)
+
+
 def _step_aside(shard: _Shard, run_id: str) -> None:
     """Record that a run steps aside. It counts as admitted, as it keeps the share of its key."""
     shard.starting.pop((run_id, 0), None)
@@ -300,6 +313,7 @@ def _admit(shard: _Shard, ticket: _Ticket) -> str:
         if shard.expected.get(run_id) == (run.key, due_ns):
             raise shard.actor.failure("I97", f"admits run {ticket[0]} before delayed run {run_id}")
     per_key = shard.queue.per_key if shard.queue else None
+    order = min(run.order, run.may_overtake_from)
     slots = Counter(other.key for other in shard.admitted.values())
     for other in shard.waiting.values():
         may_be_unread = other.number > max(shard.known, run.number)
@@ -308,7 +322,7 @@ def _admit(shard: _Shard, ticket: _Ticket) -> str:
         if other.may_be_deferred and (other.key != run.key or other.due_ns >= run.due_ns):
             continue
         if other.key == run.key:
-            is_overtaken = (-other.priority, other.order) < (-run.priority, run.order)
+            is_overtaken = (-other.priority, other.order) < (-run.priority, order)
         else:
             is_full = other.key and per_key and slots[other.key] >= per_key
             is_overtaken = other.priority > run.priority and not (is_full or shard.is_reviewed)

@@ -1,0 +1,62 @@
+"""Keeps all groups busy after a burst of queued starts, by reporting its order to the queue.
+
+Each group sends a queue its share of a burst in one piece. The queue would therefore admit a
+hundred runs of one group, and then a hundred of the next, while the other processes are idle. The
+node that received the starts knows their real order, in which the groups alternate.
+
+The report is only a hint. No start waits for it, and losing it costs nothing but speed.
+
+**Rejected alternatives.** Passing the starts on a few at a time would make their callers wait for
+many round trips between groups. A queue that preferred idle groups would break the order of runs
+that were started one after another.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from attrs import Factory, define
+
+from flowactor.limits import BURST_STARTS_MAX, BURST_STARTS_MIN
+from flowactor.machine.replies import Rejected, Started
+from flowactor.protocol.requests import Answer
+
+ReportOrder = Callable[[str, list[str]], None]
+"""Sends a queue the ids of runs, in the order of their starts. It must not wait."""
+
+
+@define
+class _Burst:
+    """Starts in one queue, each of which arrived while another was still in progress."""
+
+    run_ids: list[str] = Factory(list)
+    in_progress: int = 0
+    most_in_progress: int = 0
+
+
+class QueuedBursts:
+    """The queued starts of this node's clients that are in progress."""
+
+    def __init__(self, report: ReportOrder) -> None:
+        self._report: Final = report
+        self._latest: Final[dict[str, _Burst]] = {}
+
+    async def follow(self, queue: str, run_id: str, start: Awaitable[Answer]) -> Answer:
+        """Wait for the answer to a start, which comes once the queue has heard of the run."""
+        burst = self._latest.get(queue)
+        if burst is None or len(burst.run_ids) == BURST_STARTS_MAX:
+            burst = self._latest[queue] = _Burst()
+        burst.run_ids.append(run_id)
+        burst.in_progress += 1
+        burst.most_in_progress = max(burst.most_in_progress, burst.in_progress)
+        try:
+            answer = await start
+            # A run that existed before has an old position, which the others must not overtake.
+            if isinstance(answer, Rejected) or (isinstance(answer, Started) and not answer.created):
+                burst.run_ids.remove(run_id)
+        finally:
+            burst.in_progress -= 1
+            if not burst.in_progress and self._latest.get(queue) is burst:
+                del self._latest[queue]
+        if not burst.in_progress and burst.most_in_progress >= BURST_STARTS_MIN and burst.run_ids:
+            self._report(queue, burst.run_ids)
+        return answer
