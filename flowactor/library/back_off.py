@@ -5,9 +5,8 @@ import functools
 from collections.abc import Awaitable, Callable
 from typing import Final, ParamSpec, TypeVar
 
-from attrs import field
+from attrs import field, frozen
 
-from flowactor._support.lazy_classes import frozen
 from flowactor.errors import ConfigurationError
 from flowactor.levels import FAITHFUL_VALUES
 from flowactor.library.copies import isolated

@@ -3,9 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import Any, Generic, Literal, TypeVar
 
-from attrs import field
-
-from flowactor._support.lazy_classes import frozen
+from attrs import field, frozen
 
 C = TypeVar("C")
 

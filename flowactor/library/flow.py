@@ -3,7 +3,8 @@
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Generic, TypeVar, cast
 
-from flowactor._support.lazy_classes import frozen
+from attrs import frozen
+
 from flowactor.library.annotations import generic
 from flowactor.library.facts import OnNode, Outcome
 from flowactor.library.flow_edges import Edge, Transition

@@ -21,7 +21,8 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
 from typing import Any, Final
 
-from flowactor._support.lazy_classes import frozen
+from attrs import frozen
+
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.levels import ISOLATED_NODES
 from flowactor.library.annotations import shown

@@ -4,9 +4,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, Generic, Never, TypeVar, get_args, get_origin
 
-from attrs import field
+from attrs import field, frozen
 
-from flowactor._support.lazy_classes import frozen
 from flowactor.errors import ConfigurationError
 from flowactor.library.annotations import is_union, union_of
 

@@ -11,10 +11,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from attrs import define, field
+from attrs import define, field, frozen
 
 from flowactor._support.lazy_annotations import required_keys
-from flowactor._support.lazy_classes import frozen
 from flowactor.errors import ConfigurationError
 from flowactor.library.annotations import (
     add_signals,

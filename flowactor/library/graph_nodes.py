@@ -15,9 +15,8 @@ import dataclasses
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NoReturn, Protocol
 
-from attrs import field, fields, has
+from attrs import field, fields, frozen, has
 
-from flowactor._support.lazy_classes import frozen
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.library.annotations import name_of
 from flowactor.library.branches import Branches

@@ -5,7 +5,8 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 
-from flowactor._support.lazy_classes import frozen
+from attrs import frozen
+
 from flowactor.errors import ConfigurationError, WorkflowMisuse
 from flowactor.library.facts import NodeError, NodeProgress, PendingWork
 from flowactor.library.pictures import Picture, to_dot, to_mermaid

@@ -4,7 +4,7 @@ import enum
 from collections.abc import Iterator
 from typing import Final
 
-from flowactor._support.lazy_classes import frozen
+from attrs import frozen
 
 _MERMAID_CODES: Final = {
     "#": "#35;",

@@ -11,7 +11,8 @@ from abc import ABC, abstractmethod
 from contextlib import suppress
 from typing import Final
 
-from flowactor._support.lazy_classes import frozen
+from attrs import frozen
+
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.levels import FAITHFUL_VALUES, ONE_CRON
 from flowactor.workflow import Cron, checked_cron, has_level, span_seconds, worded

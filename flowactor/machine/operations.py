@@ -8,9 +8,10 @@ in epoch 1, but the run is reassigned first, the run is in epoch 2 and the ``Adv
 effect. Other operations name a step's attempt, the leader's term, or a node's incarnation.
 """
 
-from attrs import evolve, frozen
+from attrs import evolve
 
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
 from flowactor.levels import (

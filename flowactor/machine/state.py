@@ -7,9 +7,10 @@ restore from rows. Sort them before emitting anything.
 import enum
 from typing import Final
 
-from attrs import Factory, define, field, frozen
+from attrs import Factory, define, field
 
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import BUILT_IN_TYPES, NodeId, RunId, Slot, StepKey, TimerKey, slot_of
 from flowactor.levels import PARKED_JOBS_STEP_ASIDE

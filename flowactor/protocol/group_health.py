@@ -2,8 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.placement.state import Liveness, NodeState
 from flowactor.placement.tolerance import usual_failures
 from flowactor.protocol.views import ClusterView, NodeView

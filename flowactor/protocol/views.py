@@ -2,8 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
 from flowactor.levels import (

@@ -15,8 +15,9 @@ from types import MappingProxyType
 from typing import Any, Final
 
 import apsw
-from attrs import field, frozen
+from attrs import field
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.errors import StorageCorrupt, StorageRefused
 from flowactor.identity import ClusterId, NodeId
 from flowactor.limits import STORAGE_VERSION

@@ -7,10 +7,11 @@ follower needs it. A follower that is further behind gets a snapshot.
 
 from collections.abc import Iterable
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 from attrs.validators import ge
 
 from flowactor import limits
+from flowactor._support.lazy_classes import frozen
 from flowactor.raft import PeerStatus
 from flowactor.storage import LogSize
 

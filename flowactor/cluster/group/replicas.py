@@ -16,8 +16,8 @@ from types import MappingProxyType
 from typing import Any, Final, TypeVarTuple
 
 import trio
-from attrs import frozen
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.group.actor import ExecutionGroup, GroupActor, ManagementGroup
 from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.group.compaction import Compaction

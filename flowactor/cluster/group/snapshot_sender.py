@@ -32,8 +32,9 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Final
 
-from attrs import Factory, define, frozen
+from attrs import Factory, define
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.group.storage_ports import AppliedStates, Defer, DurableLog, StateCopy
 from flowactor.errors import StorageError, StorageFull, WorldError
 from flowactor.identity import GroupId, NodeId

@@ -24,8 +24,7 @@ from itertools import islice, takewhile
 from typing import Final
 from zlib import crc32
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.runs.background_check import CheckBudget
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.unloading import UnloadPolicy

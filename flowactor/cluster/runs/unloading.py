@@ -21,8 +21,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec.records import encode
 from flowactor.identity import NodeId, RunId

@@ -17,8 +17,9 @@ from functools import partial
 from typing import Any, Final, TypeVar, get_args, get_type_hints
 
 import trio
-from attrs import Factory, evolve, frozen
+from attrs import Factory, evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.cluster.runs.call_waiters import WOKE
 from flowactor.cluster.runs.large_sealing import by_size

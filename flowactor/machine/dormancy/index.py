@@ -16,8 +16,7 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Final, NamedTuple, TypeVar
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId, Slot

@@ -8,8 +8,7 @@ Workflow code calls ``send``, and then ``answer_to`` or ``reply_to``.
 import enum
 from hashlib import blake2b
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import InputDigest, NotPayload, Payload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain

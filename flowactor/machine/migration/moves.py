@@ -66,8 +66,9 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import Any, Final, assert_never
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.identity import GroupId, RunId, SessionId, Slot
 from flowactor.levels import MOVED_DECLARATIONS

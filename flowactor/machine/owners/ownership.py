@@ -37,8 +37,7 @@ Round-robin would be simpler, but would make a single run on an idle cluster pay
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from attrs import frozen
-
+from flowactor._support.lazy_classes import frozen
 from flowactor._support.shell_words import last_argument
 from flowactor.codec.record_layouts import record
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId

@@ -31,8 +31,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from typing import Any, Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads

@@ -24,8 +24,9 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import decode
 from flowactor.identity import RunId

@@ -19,8 +19,9 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.payloads.bytes_kinds import StartInput
 from flowactor.codec.record_layouts import record
