@@ -45,7 +45,6 @@ def repeated_definitions(glossary: str, sources: dict[Path, str]) -> list[str]:
 def test_each_term_is_defined_once():
     """No docstring or comment defines a term again, whether with the same meaning or another."""
     paths = [*(ROOT / "flowactor").rglob("*.py"), *(ROOT / "simulations").rglob("*.py")]
-    paths = [path for path in paths if path.parent.name != "gil"]  # it still repeats its terms
     sources = {path.relative_to(ROOT): path.read_text() for path in sorted(paths)}
     assert repeated_definitions((ROOT / "docs/reference/glossary.md").read_text(), sources) == []
 

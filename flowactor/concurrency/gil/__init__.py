@@ -7,6 +7,16 @@
 - ``switch_interval``: shortens the interpreter's switch interval, and restores it.
 - ``on_demand``: the background thread of the pacer and of the watchdog.
 - ``system``: real time, and a hook that runs before each line of another thread.
+
+The *pacer* limits how many steps compete with the node for the GIL, and the *watchdog* finds the
+threads that hold it for too long.
+
+- A *look* is one round in which the pacer measures the running bodies.
+- A *permit* allows a body to start. The body needs it only for its first moments of CPU time.
+- A *gate* is a one-time hook in the body's thread, in which it can be paused (see ``pauses``).
+- A *slice* is the time since the body last waited.
+- The *switch interval* is how long a thread waits for the GIL before it asks its holder to yield.
+- A *credit* is time that the body lost waiting for the GIL. It extends the step's timeouts.
 """
 
 from flowactor.concurrency.gil.bodies import PacedBody

@@ -1,16 +1,4 @@
-"""Tracks the CPU time of one plain (non-async) step, so that the pacer can schedule its thread.
-
-The *pacer* (see ``pacing``) limits how many steps compete with the node for the GIL. This module
-uses its terms:
-
-- A *body* is the user's step function, running in its own thread.
-- A *look* is one round in which the pacer measures the running bodies.
-- A *permit* allows a body to start. The body needs it only for its first moments of CPU time.
-- A *gate* is a one-time hook in the body's thread, in which it can be paused (see ``pauses``).
-- A *slice* is the time since the body last waited.
-- The *switch interval* is how long a thread waits for the GIL before it asks its holder to yield.
-- A *credit* is time that the body lost waiting for the GIL. It extends the step's timeouts.
-"""
+"""Tracks the CPU time of one plain (non-async) step, so that the pacer can schedule its thread."""
 
 from _queue import SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Callable
@@ -45,7 +33,7 @@ class PacedBody:
 
     Attributes:
         cpu_seconds, slice_seconds: its CPU time in total, and since it last waited.
-        places: its function, and the ``with`` and ``try`` blocks in which it has paused.
+        locations: its function, and the ``with`` and ``try`` blocks in which it has paused.
         thread: its registration with the watchdog, or None until ``enter``.
         resumed: a paused body blocks on this queue until the pacer puts an item into it.
         is_blocked: it used no CPU time between the last two looks.
@@ -61,7 +49,7 @@ class PacedBody:
     _began_at = _credited_seconds = 0.0
     _accounted_until = 0.0
     """When the body began or last continued, plus the CPU time and the credits since then."""
-    places: frozenset[object] = frozenset()
+    locations: frozenset[object] = frozenset()
     _cpu_clock = _cpu_ns = 0
     """The id of the thread's CPU clock, and its latest reading."""
     _quiet_looks = 0
@@ -111,12 +99,14 @@ class PacedBody:
         one of them since its last pause, so it may be holding a lock for a moment.
 
         A body is never spared twice in a row, so it cannot avoid pausing forever. Each call records
-        its answer in ``_was_spared``, and a False answer also sets ``places``. So ask only once per
-        gate.
+        its answer in ``_was_spared``, and a False answer also sets ``locations``. So ask only once
+        per gate.
         """
-        self._was_spared = self.is_interrupted and not (self._was_spared or blocks <= self.places)
+        self._was_spared = self.is_interrupted and not (
+            self._was_spared or blocks <= self.locations
+        )
         if not self._was_spared:
-            self.places = blocks | {self.thread and self.thread.function}
+            self.locations = blocks | {self.thread and self.thread.function}
         return self._was_spared
 
     @property

@@ -1,12 +1,10 @@
 """Starts plain steps at a pace that leaves the GIL to the engine, while any number wait for I/O.
 
-The *engine* is the event loop of a node or worker, and a *pass* is one iteration of it. A *body* is
-the function of a plain (not async) step, which runs in a thread. ``Pauses`` has the bodies in
-progress: ``awake`` ones may run, ``asleep`` ones are blocked in their own code, and ``paused`` ones
-wait for their turn.
+``Pauses`` has the bodies in progress: ``awake`` ones may run, ``asleep`` ones are blocked in their
+own code, and ``paused`` ones wait for their turn.
 
 The engine releases the GIL for every system call, and then waits behind each thread that computes.
-So a body needs a *permit* to start. It holds one while it computes, and only for its first
+So a body needs a permit to start. It holds one while it computes, and only for its first
 ``PERMIT_SECONDS`` of CPU time, so that long steps do not keep short ones from starting. The number
 of permits follows from how long the pacer's own thread waits for the GIL. A backlog of short jobs
 therefore runs in a few threads, since more would only add switches.
@@ -15,8 +13,7 @@ Most steps wait first and compute afterwards. So the number of recent starts is 
 *window* that grows while the GIL is easy to get, like the slow start of TCP. Bodies that still end
 up computing in a crowd are made to take turns (``pauses``).
 
-The pacer's thread runs only while more than ``PERMITS_MIN`` bodies are in progress. Each time it
-wakes up and measures them is called a *look*.
+The pacer's thread runs only while more than ``PERMITS_MIN`` bodies are in progress.
 
 A body that uses hardly any CPU time for several looks is *polling*, and does not count as
 computing. A timeout does not run while the pacer holds its body back (``set_waiting``).
@@ -299,7 +296,7 @@ class _Pacer:
             with suppress(Empty):
                 self._alarm.get(timeout=_REST_SECONDS)
             self._caught_up_at = monotonic()
-        # Bodies *hurry*, taking very short turns, while a paused one may hold a lock that another
+        # Bodies hurry, taking very short turns, while a paused one may hold a lock that another
         # thread needs. Turns change only at a look.
         pause = _LOOK_SECONDS / 3 if self._pauses.is_hurrying else _LOOK_SECONDS
         has_just_passed_on = began - self._passed_on_at < _FLOWING_SECONDS

@@ -1,11 +1,10 @@
 """Makes plain steps take turns when too many of them compute at once. This is the last resort.
 
-A *body* is a step function in its thread. The *pacer* (see ``pacing``) limits how fast bodies
-start. It measures them in rounds called *looks*, and then calls ``Pauses.balance``.
+After each look, the pacer calls ``Pauses.balance``.
 
 Pacing the starts cannot help when hundreds of bodies wake up together, and neither can the switch
 interval. Beside 500 computing threads, another thread waited more than 20 s for the GIL, whether
-the interval was 5 ms or 50 ms. So bodies pause in a *gate*, a hook that fires once:
+the interval was 5 ms or 50 ms. So bodies pause in a gate:
 
 - While many bodies are blocked, they get gates. Only a few may pass between two looks. A body that
   waits for a lock reaches its gate with that lock, so each further gate comes later.
@@ -59,7 +58,7 @@ _HURRY_SECONDS: Final = 5.0
 _HURRYING: Final = 4
 """How many bodies run at once while they hurry."""
 _FAVORED_MAX: Final = 4
-"""The most bodies that are favored at once. A place with more paused bodies is not rare."""
+"""The most bodies that are favored at once. A location with more paused bodies is not rare."""
 _FAVORED_SLICE_SECONDS: Final = 0.03
 
 
@@ -122,7 +121,7 @@ class Pauses:
             # A stampede begins (see ``balance``), so lengthen Python's GIL switch interval.
             SWITCH_INTERVAL.request(self, len(self.asleep) * _SWITCH_SECONDS_PER_SLEEPER)
         # A body that has entered a new ``with`` or ``try`` block is spared once, since it may hold
-        # a lock briefly. Otherwise ``is_spared`` sets ``body.places``, which ``_favor`` reads.
+        # a lock briefly. Otherwise ``is_spared`` sets ``body.locations``, which ``_favor`` reads.
         if must_pause and not body.is_spared(open_blocks(frame)):
             body.is_favored = False
             body.set_waiting(True)
@@ -261,10 +260,10 @@ class Pauses:
     def _favor(self, count: int) -> None:
         """Resume some of the bodies that have paused where few others have."""
         paused = list(self.paused)
-        counts = Counter(place for body in paused for place in body.places)
-        rare = {place for place, bodies in counts.items() if bodies <= _FAVORED_MAX}
-        in_rare_places = [body for body in paused if body.places & rare]
-        for body in in_rare_places[: max(0, count)]:
+        counts = Counter(location for body in paused for location in body.locations)
+        rare = {location for location, bodies in counts.items() if bodies <= _FAVORED_MAX}
+        in_rare_locations = [body for body in paused if body.locations & rare]
+        for body in in_rare_locations[: max(0, count)]:
             body.is_favored = True
             body.resumed.put(None)
             self.paused.remove(body)

@@ -1,8 +1,8 @@
 """Guesses from a thread's stack whether it holds a lock or is waiting for one.
 
-When too many steps compute at once, ``pauses`` suspends some of their threads in a hook called a
-*gate*. Pausing a thread that holds a lock, inside ``logging`` for example, would also block every
-thread that needs the lock. Python cannot list the locks of a thread, so these are heuristics.
+When too many steps compute at once, ``pauses`` suspends some of their threads in a gate. Pausing a
+thread that holds a lock, inside ``logging`` for example, would also block every thread that needs
+the lock. Python cannot list the locks of a thread, so these are heuristics.
 
 They only decide where a thread pauses and which continues first. A wrong guess only costs time.
 """

@@ -1,8 +1,8 @@
 """Tells a process that gets no CPU time apart from one in which a thread holds the GIL.
 
-The *watchdog* (see ``watch``) is a thread that sleeps briefly and measures how late it wakes up. It
-should not blame a step for a delay if the operating system did not run the process at all, which is
-called *starvation*. So it needs to distinguish starvation from a held GIL.
+The watchdog sleeps briefly and measures how late it wakes up. It should not blame a step for a
+delay if the operating system did not run the process at all, which is called *starvation*. So it
+needs to distinguish starvation from a held GIL.
 
 Both make the watchdog wake up late, and neither needs to use CPU time. But a thread that waits for
 the GIL wakes up after each switch interval to ask for it again, and the kernel counts those

@@ -1,7 +1,6 @@
 """The watchdog's access to the system: real time, CPU usage, and a hook on another thread.
 
-The *watchdog* (``watch``) finds threads that hold the GIL for too long. Python 3.12 has
-``sys.monitoring`` for such hooks. Python 3.11 has only a function in its C API.
+Python 3.12 has ``sys.monitoring`` for such hooks. Python 3.11 has only a function in its C API.
 
 A thread cannot be paused from outside. So a ``LineHook`` makes the thread itself call a function,
 which may block. There are two implementations:

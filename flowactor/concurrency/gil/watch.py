@@ -1,19 +1,18 @@
 """Pauses code that holds the GIL in one long call after another.
 
-A call in C, such as ``json.loads`` of a large string, cannot be interrupted. The *engine*, which is
-the node's event loop, releases the GIL for each system call, and would have to wait for one such
-call each time, about a hundred times for a run of one step. So a thread that has held the GIL for
-long is made to pause.
+A call in C, such as ``json.loads`` of a large string, cannot be interrupted. The engine releases
+the GIL for each system call, and would have to wait for one such call each time, about a hundred
+times for a run of one step. So a thread that has held the GIL for long is made to pause.
 
 A watchdog thread notices that it wakes up late. It then traces the lines of the threads that run
 users' code. Each line, and each of its own wake-ups, records a *sample*. If two samples are far
-apart, the thread of the first one has held the GIL in between. That is called a *hold*.
+apart, the thread of the first one has held the GIL in between. That is called a *stall*.
 
 A process that gets no CPU time has such gaps too, and nobody is blamed for them (``starvation``).
 
-At its next function call or loop iteration, that thread pauses for half the length of the hold, up
-to 250 ms. A thread without holds never pauses. The program's other threads are not watched, so a
-step can be blamed for their holds. With holds of 100 ms, other runs wait 0.3 to 1.2 s until the
+At its next function call or loop iteration, that thread pauses for half the length of the stall, up
+to 250 ms. A thread without stalls never pauses. The program's other threads are not watched, so a
+step can be blamed for their stalls. With stalls of 100 ms, other runs wait 0.3 to 1.2 s until the
 thread is found, and up to 2 s if many such steps start at once. Debugger and coverage hooks stay in
 place, but on Python 3.11 a thread that has such a hook does not pause.
 
@@ -62,18 +61,18 @@ _PUNCTUAL_SAMPLES_MAX: Final = 10
 _TRACED_SECONDS: Final = 0.5
 """How long a suspect is traced."""
 _LINES_MAX: Final = 30_000
-"""Tracing also ends after this many lines without a hold, which take about 0.1 s when traced. The
+"""Tracing also ends after this many lines without a stall, which take about 0.1 s when traced. The
 node gets the GIL between such lines anyway.
 """
-_TRACED_HOLDS: Final = 4
-"""After a hold, tracing continues for this multiple of its length. Rarer holds do no harm."""
-_HOLDS_PROVEN: Final = 3
-"""A suspect is reported after this many holds. With fewer it is exempt for ``_EXEMPT_SECONDS``."""
+_TRACED_STALLS: Final = 4
+"""After a stall, tracing continues for this multiple of its length. Rarer stalls do no harm."""
+_STALLS_PROVEN: Final = 3
+"""A suspect is reported after this many stalls. With fewer it is exempt for ``_EXEMPT_SECONDS``."""
 _EXEMPT_SECONDS: Final = 3.0
 _LATE_IN_A_ROW: Final = 3
 """After this many late wake-ups, exempt threads are traced too, since one may hold the GIL now."""
 _STARVED_SECONDS: Final = 0.25
-"""For this long after the process was starved, only gaps that use CPU time count as holds."""
+"""For this long after the process was starved, only gaps that use CPU time count as stalls."""
 _RESUME: Final = opmap["RESUME"]
 _WARNING: Final = (
     "%s holds the GIL for %.2f s at a time, which stops the whole node, so flowactor"
@@ -87,12 +86,12 @@ _STARVED: Final = (
 
 @define(eq=False)
 class _Suspect:
-    """A thread, or all threads of one function. ``holds`` counts the holds since tracing began,
-    and ``lines`` the lines since the last hold.
+    """A thread, or all threads of one function. ``stalls`` counts the stalls since tracing began,
+    and ``lines`` the lines since the last stall.
     """
 
     traced_until: float = -_EXEMPT_SECONDS
-    holds: int = 0
+    stalls: int = 0
     lines: int = 0
 
 
@@ -102,7 +101,7 @@ class _Sample(NamedTuple):
     time: float
     cpu_time: float
     suspect: _Suspect | None = None
-    place: str = ""
+    location: str = ""
 
 
 class Enrolled:
@@ -111,7 +110,7 @@ class Enrolled:
     Args:
         is_busy: True while it runs such code. Called by another thread.
         function: the name of the only function that it runs. Threads of one function are judged
-            together, since each may end after a single hold.
+            together, since each may end after a single stall.
     """
 
     def __init__(self, is_busy: Callable[[], object] = lambda: True, function: str = "") -> None:
@@ -182,14 +181,15 @@ class _GilWatch:
         self._objections: Final[list[None]] = []
         # The threads that record a sample at each line.
         self.traced: Final[set[Enrolled]] = set()
-        # The places that have had their warning, and the next warning as (place, seconds held).
+        # The locations that have had their warning, and the next warning as (location, seconds
+        # held).
         self._reported: Final[set[str]] = set()
         self._to_report: tuple[str, float] | None = None
         # The latest sample of any thread.
         self._last = _Sample(0, 0)
         # When the CPU time of the process was last read, and its value.
         self._cpu_reading = 0.0, 0.0
-        # Threads with holds sleep until this time.
+        # Threads with stalls sleep until this time.
         self._paused_until = 0.0
         self._starved_until = 0.0  # see ``_STARVED_SECONDS``
         self._is_sampling = False  # the watchdog is in ``_trace``
@@ -242,23 +242,23 @@ class _GilWatch:
             suspect.lines += 1
         if suspect.lines == _LINES_MAX:
             suspect.traced_until = monotonic()
-            suspect.holds = 0
+            suspect.stalls = 0
         # Other threads can extend the common pause. Limit it, since this thread may hold a lock.
         pause_ends = monotonic() + 2 * GIL_PAUSE_SECONDS_MAX
         while self._is_sampling:
-            # Look up the line only if the next hold would be reported.
-            is_wanted = suspect.holds == _HOLDS_PROVEN - 1
-            place = user_line(frame) if frame and is_wanted else thread.function
-            now = self._sample(suspect, place).time
-            is_due = suspect.holds and now < min(self._paused_until, suspect.traced_until)
+            # Look up the line only if the next stall would be reported.
+            is_wanted = suspect.stalls == _STALLS_PROVEN - 1
+            location = user_line(frame) if frame and is_wanted else thread.function
+            now = self._sample(suspect, location).time
+            is_due = suspect.stalls and now < min(self._paused_until, suspect.traced_until)
             if not (is_due and may_pause and now < pause_ends):
                 return
             sleep(max(0, min(self._paused_until, pause_ends) - now))
 
-    def _sample(self, suspect: _Suspect | None = None, place: str = "") -> _Sample:
+    def _sample(self, suspect: _Suspect | None = None, location: str = "") -> _Sample:
         """Record that the calling thread has the GIL now.
 
-        If the gap since the previous sample was a hold, blame that sample's suspect: extend its
+        If the gap since the previous sample was a stall, blame that sample's suspect: extend its
         tracing, and schedule a pause.
         """
         now = monotonic()
@@ -266,25 +266,25 @@ class _GilWatch:
         if now - read_at > _CPU_READING_SECONDS:
             self._cpu_reading = now, process_time()
         _, cpu_time = self._cpu_reading
-        sample = _Sample(now, cpu_time, suspect, place)
+        sample = _Sample(now, cpu_time, suspect, location)
         if sample.time < self._last.time:
             return sample  # other threads have run since this one read the clock
         last = self._last
         self._last = sample
         holder = last.suspect
         is_traced = holder and last.time < holder.traced_until and not self._objections
-        if holder and is_traced and self._is_hold(last, sample):
+        if holder and is_traced and self._is_stall(last, sample):
             seconds = sample.time - last.time
-            until = sample.time + min(seconds, GIL_PAUSE_SECONDS_MAX) * _TRACED_HOLDS
-            holder.holds = holder.holds + 1
+            until = sample.time + min(seconds, GIL_PAUSE_SECONDS_MAX) * _TRACED_STALLS
+            holder.stalls = holder.stalls + 1
             holder.lines = 0
             holder.traced_until = max(holder.traced_until, until)
             self._paused_until = sample.time + min(seconds * GIL_PAUSE_SHARE, GIL_PAUSE_SECONDS_MAX)
-            if holder.holds == _HOLDS_PROVEN and last.place:
-                self._to_report = last.place, seconds
+            if holder.stalls == _STALLS_PROVEN and last.location:
+                self._to_report = last.location, seconds
         return sample
 
-    def _is_hold(self, earlier: _Sample, later: _Sample) -> bool:
+    def _is_stall(self, earlier: _Sample, later: _Sample) -> bool:
         """True if a thread probably held the GIL between two samples. A gap without CPU time counts
         only if it is long and the process was free to run.
         """
@@ -312,7 +312,7 @@ class _GilWatch:
         return (thread for thread in list(self.enrolled) if thread.is_busy())
 
     def _trace(self) -> None:
-        """Record samples while there are long holds or starvation, or a thread is being traced."""
+        """Record samples while there are long stalls or starvation, or a thread is being traced."""
         sample = self._last = _Sample(monotonic(), process_time())
         punctual_streak = 0
         late_streak = 0
@@ -321,7 +321,7 @@ class _GilWatch:
             is_starved = self._sleep_between_samples()
             before = sample
             sample = self._sample()
-            is_late = self._is_hold(before, sample) and not self._objections
+            is_late = self._is_stall(before, sample) and not self._objections
             is_delayed = is_late or (is_starved and self._has_work())
             if is_delayed or sample.time < self._paused_until:
                 punctual_streak = 0
@@ -354,7 +354,7 @@ class _GilWatch:
     def _trace_busy_threads(self, now: float, *, exempts: bool) -> None:
         """Attach line hooks to the threads that may have caused a late wake-up.
 
-        With ``exempts``, skip suspects that were traced recently and had too few holds.
+        With ``exempts``, skip suspects that were traced recently and had too few stalls.
         """
         frames = current_frames()
         # With this frame in it, the dict would be a cycle that keeps the locals of all threads.
@@ -367,25 +367,25 @@ class _GilWatch:
             suspect = thread.suspect
             if now > suspect.traced_until:
                 is_recent = now < suspect.traced_until + _EXEMPT_SECONDS
-                if exempts and is_recent and suspect.holds < _HOLDS_PROVEN:
+                if exempts and is_recent and suspect.stalls < _STALLS_PROVEN:
                     continue
                 suspect.traced_until = now + _TRACED_SECONDS
-                suspect.holds = 0
+                suspect.stalls = 0
                 suspect.lines = 0
             if frame := frames.get(thread.hook.thread):
                 self.traced.add(thread)
                 thread.hook.attach(frame)
 
     def _report(self) -> None:
-        """Log the pending warning, at most once for each place."""
+        """Log the pending warning, at most once for each location."""
         pending = self._to_report
         self._to_report = None
         if pending is None:
             return
-        place, seconds = pending
-        if place not in self._reported:
-            self._reported.add(place)
-            warn(_WARNING, place, seconds)
+        location, seconds = pending
+        if location not in self._reported:
+            self._reported.add(location)
+            warn(_WARNING, location, seconds)
 
 
 GIL_WATCH: Final = _GilWatch()

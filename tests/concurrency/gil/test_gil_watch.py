@@ -168,7 +168,7 @@ def test_a_watch_that_is_switched_off_leaves_threads_alone():
         with Enrolled() as enrolled:
             for _ in range(10):
                 hold()
-                seen.append((enrolled in GIL_WATCH.traced, enrolled.suspect.holds))
+                seen.append((enrolled in GIL_WATCH.traced, enrolled.suspect.stalls))
 
     with GIL_WATCH.switched_off(), threads(work):
         pass
