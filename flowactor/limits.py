@@ -97,11 +97,13 @@ groups.
 WATCH_SECONDS: Final = 0.25
 """How often event loops with step bodies are looked at, for those that are blocked."""
 GIL_HELD_CPU_SECONDS: Final = 0.02
-"""Users' code that keeps the GIL for so long, again and again, is made to pause. A run of one step
-needs the lock about 100 times.
+"""Users' code that keeps the GIL for this long, again and again, is made to pause. A run of one
+step needs the lock about 100 times.
 """
 GIL_HELD_SECONDS: Final = 0.07
-"""The same for code that waits while it has the lock. An overloaded machine causes shorter gaps."""
+"""Like ``GIL_HELD_CPU_SECONDS``, for code that waits while it has the lock. An overloaded machine
+causes shorter gaps.
+"""
 GIL_PAUSE_SHARE: Final = 0.5
 """The pause, as a share of the time for which it has kept the lock."""
 GIL_PAUSE_SECONDS_MAX: Final = 0.25
@@ -147,9 +149,10 @@ CODE_CPU_SECONDS: Final = 10.0
 ``NodeConfig`` says otherwise. A hundred times as much as the largest activations need.
 """
 CODE_SECONDS: Final = 30.0
-"""The same for all time, as the code may wait for something."""
+"""Like ``CODE_CPU_SECONDS``, but in elapsed time, because the code may wait for something."""
 CODE_REQUEST_SECONDS: Final = 5.0
-"""The same for queries and checks of arguments. Their clients wait, and ask again after 10 s."""
+"""The time limit for queries and checks of arguments. Their clients wait, and ask again after 10 s.
+"""
 LOOK_SECONDS: Final = 0.02
 """Polling interval while something is handed over or moved; a fifth of a tick."""
 PASS_SECONDS: Final = 0.02
@@ -317,11 +320,13 @@ DEFERRED_BYTES_MAX: Final = 16 * 1024
 LINGER_OPERATIONS_MIN: Final = 8
 """A leader lingers only after an entry with so many operations, so a light load never waits."""
 LINGER_SHARE: Final = 2 / 3
-"""It lingers until this share of them has a successor. Waiting for all would mostly time out."""
+"""A leader lingers until this share of the entry's operations has a successor. Waiting for all
+would mostly time out.
+"""
 LINGER_SECONDS_EACH: Final = 0.0005
-"""It waits at most so long for each operation of that entry: about the work of one step."""
+"""The longest time that a leader lingers for each operation: about the work of one step."""
 LINGER_SECONDS_MAX: Final = 0.01
-"""And at most so long in all."""
+"""The longest time that a leader lingers after one entry."""
 BATCH_BYTES_MAX: Final = 1024 * 1024
 """A log entry takes no more operations beyond this size. A single larger operation still fits."""
 BATCH_OPERATIONS_MAX: Final = 1024
@@ -365,8 +370,8 @@ LOG_CACHE_BYTES_MAX: Final = 32 * 1024 * 1024
 disk.
 """
 LOG_CACHE_ALONE_BYTES_MAX: Final = 1024 * 1024
-"""The same in a group of one member, which has no followers. Dropping entries in batches is cheaper
-than keeping none.
+"""The size of the log cache in a group of one member, which has no followers. Dropping entries in
+batches is cheaper than keeping none.
 """
 LOG_ENTRIES_MAX: Final = 10_000
 LOG_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -457,7 +462,9 @@ ACTOR_PAGE_ROWS: Final = 64
 ACTOR_CACHE_BYTES_MAX: Final = 1024 * 1024
 """Rows that the owner of a keyed actor keeps in memory from one activation to the next."""
 QUEUE_CACHE_BYTES_MAX: Final = 128 * 1024 * 1024
-"""The same for a queue, which reads all over its rows. Its waiting runs take more memory anyway."""
+"""Like ``ACTOR_CACHE_BYTES_MAX``, for a queue, which reads all over its rows. Its waiting runs take
+more memory anyway.
+"""
 QUEUE_STALLED_SECONDS: Final = 600
 """A queue with waiting runs is reported as a problem if no run has begun for this long."""
 FINDINGS_MAX: Final = 100
@@ -482,8 +489,8 @@ beyond this size wait for the next activation.
 FILLED_BYTES_MAX: Final = 2 * 1024 * 1024
 """The arguments in one activation whose defaults its owner fills in. They are recorded twice."""
 ACTIVATION_CHILDREN_MAX: Final = 128
-"""The same for the children that it starts, a rule of level 8. Each child costs every node as much
-as ten other commands.
+"""An activation that has started this many children is recorded before the code continues, since
+level 8. Each child costs every node as much as ten other commands.
 """
 
 # -- counts -------------------------------------------------------------------------------------
@@ -503,8 +510,8 @@ this is in an endless loop. Finding out takes a quarter of a second of CPU time.
 on this number, so another one needs a new level.
 """
 LOOP_TURNS_REPLAYED_MAX: Final = 100 * LOOP_TURNS_MAX
-"""The same for replays of runs that started at level 1. Their code was not limited, but an owner
-that was busy for so long had lost the run.
+"""Like ``LOOP_TURNS_MAX``, for replays of runs that started at level 1. Their code was not limited,
+but an owner that was busy for this long had lost the run.
 """
 SLICE_TURNS_MAX: Final = 1000
 """After so many turns of tasks the owner interrupts an activation, so that the node can do other
@@ -648,7 +655,9 @@ CONNECTIONS_IDLE_SECONDS: Final = 1.0
 OVERLOAD_SECONDS: Final = 2.0
 """A node is overloaded once steps have been waiting this long for CPU time or for connections."""
 OVERLOAD_SLOTS_SECONDS: Final = 60.0
-"""The same for slots. It is longer, because operators lower ``slots`` to make steps wait."""
+"""Like ``OVERLOAD_SECONDS``, for steps that wait for slots. It is longer, because operators lower
+``slots`` to make steps wait.
+"""
 
 STEP_LOOPS_MAX: Final = 64
 """Beyond this number of event loops, bodies of steps that block them share one."""
@@ -669,8 +678,8 @@ with an eighth of a core. Unfinished replays of earlier ticks count too. Runs th
 replayed at once.
 """
 WARM_SECONDS: Final = 1.0
-"""A warm standby follows a run that has been open for so long. That is less than an owner's lease,
-so the replay is usually done before the run can change its owner.
+"""A warm standby follows a run that has been open for this long. That is less than an owner's
+lease, so the replay is usually done before the run can change its owner.
 """
 WARM_RENEWALS_MAX: Final = 9
 """How often it waits for another ``WARM_SECONDS`` while the run is busy with steps. This bounds the

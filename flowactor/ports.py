@@ -2,7 +2,7 @@
 
 The packages below never use the system's clock, randomness, files or sockets directly; the
 composition root passes these objects in. ``system.py`` in each layer implements them for real,
-``flowactor.simulation`` for simulated runs.
+``flowactor.simulation`` for simulations.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

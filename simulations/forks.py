@@ -2,6 +2,10 @@
 
 Each workflow returns ``RIGHT`` or says what went wrong. A run that starts below level 6 keeps the
 earlier rules, so it returns at once.
+
+Several workflows must fail at first and succeed in a fork. They read their run id before the fork
+point, so a fork still has the origin's id in ``first``. Their steps raise ``SoldOut`` only in the
+run with that id. Steps also return their run id, which shows whether a fork has reused a result.
 """
 
 from collections.abc import Iterator
@@ -35,11 +39,13 @@ PREFIX: Final = "forked/"
 RIGHT: Final = "right"
 DELAY: Final = 3.0
 GARDENER_SHARE: Final = 0.2
-"""Its run lasts a day, which two groups must measure alike."""
+"""The share of scenarios with a ``Gardener``. It sleeps for a day, which two groups must measure
+alike, so scenarios with clock faults never have one.
+"""
 
 
 class SoldOut(Exception):
-    """Only a fork gets past this."""
+    """The deliberate failure of these workloads."""
 
 
 def _is_old() -> bool:
@@ -66,7 +72,7 @@ async def take_seat(first_run: str) -> str:
 
 @fa.step(retry=fa.RetryPolicy(non_retryable_error_types=(SoldOut,)))
 async def post_entry(first_run: str) -> bool:
-    """Tells whether it has an older key. In the first run, it fails instead."""
+    """Fail in the first run. In a fork, return whether the call has an older ``original_key``."""
     info = fa.step_info()
     if info.run_id == first_run:
         raise SoldOut
@@ -75,7 +81,7 @@ async def post_entry(first_run: str) -> bool:
 
 @fa.workflow
 class Ledger:
-    """Its first run fails in a step. A fork resumes that call, and makes the next one itself."""
+    """Fails in a step at first. A fork resumes that call, and makes the next one itself."""
 
     async def run(self) -> str:
         if _is_old():
@@ -100,7 +106,7 @@ class Voucher:
 
 @fa.workflow
 class Booking:
-    """Its first run compensates. A fork must take the deposit and issue the voucher again."""
+    """Compensates at first. A fork must take the deposit and issue the voucher again."""
 
     async def run(self) -> str:
         if _is_old():
@@ -127,6 +133,8 @@ def _last_voucher(child: str) -> str:
 
 @fa.workflow
 class WakeUpCall:
+    """Is terminated and forked during its start delay. The fork must still wait."""
+
     async def run(self) -> str:
         waited = (fa.time_ns() - fa.workflow_info().started_ns) / 1e9
         return RIGHT if _is_old() or waited > DELAY / 2 else f"it began after {waited} s"
@@ -153,6 +161,8 @@ class PiggyBank:
 
 @fa.workflow
 class Saver:
+    """Sends a coin to a ``PiggyBank``, always with the same update id."""
+
     async def run(self, bank: str) -> str:
         with suppress(fa.AlreadyClosed, fa.NotFound, fa.UpdateFailed):
             await fa.get_handle(bank).update(PiggyBank.insert, id="coin")
@@ -161,6 +171,8 @@ class Saver:
 
 @fa.workflow
 class Audition:
+    """A child that returns its number, or fails if the number is 0."""
+
     async def run(self, number: int) -> int:
         if not number:
             raise SoldOut
@@ -185,7 +197,7 @@ class Casting:
 
 @fa.workflow
 class Encore:
-    """Its second child is refused, because the first one has the id. A fork must be refused too."""
+    """Starts two children with one id. The second start must be refused, in a fork too."""
 
     async def run(self) -> str:
         if current("level").level < OWN_CHILDREN:
@@ -201,7 +213,7 @@ class Encore:
 
 @fa.workflow
 class Payday:
-    """Its first run goes on after an error, and raises it last. A retry repeats only that call."""
+    """Continues after a failed call, and raises its error last. A retry repeats only that call."""
 
     async def run(self) -> str:
         if current("level").level < REUSED_CALLS:
@@ -233,7 +245,7 @@ async def print_ticket() -> str:
 
 @fa.workflow
 class BoxOffice:
-    """Its first run fails for the first guest. A retry cannot tell the calls for tickets apart, so
+    """Fails for one guest at first. A retry cannot tell the calls for tickets apart, so
     it asks: that guest needs a new ticket, and the others keep theirs.
     """
 
@@ -266,7 +278,7 @@ def decisions(name: str, at: float) -> Iterator[Act]:
 
 @fa.workflow
 class Usher:
-    """Its first run fails and cleans up. A retry must clean up again."""
+    """Fails and cleans up at first. A retry must clean up again."""
 
     async def run(self) -> str:
         if current("level").level < REPEATED_CLEANUP:
@@ -318,12 +330,16 @@ async def rewrite() -> str:
 
 @fa.workflow
 class Rewriter:
+    """Checks that a variable's versions keep rising after it is deleted."""
+
     async def run(self) -> str:
         return RIGHT if current("level").level < LASTING_VERSIONS else await rewrite()
 
 
 @fa.workflow
 class Chime:
+    """Checks that a scheduled run keeps its scheduled time after continue-as-new."""
+
     async def run(self, rounds: int) -> str:
         time, name = fa.scheduled_time(), fa.workflow_info().workflow_id
         if time is None or not name.endswith(time.isoformat().replace("+00:00", "Z")):

@@ -24,7 +24,7 @@ CHUNK_BYTES: Final = 256 * 1024
 """The content of a full chunk. It is part of the format."""
 TAG_BYTES: Final = 16
 _MAGIC: Final = b"fablob\0\1"
-"""Its last byte is the version of the format."""
+"""Identifies an encrypted blob. The last byte is the version of the format."""
 HEADER_BYTES: Final = len(_MAGIC) + 1
 
 

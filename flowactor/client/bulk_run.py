@@ -189,7 +189,7 @@ def _outcome(answer: Answer) -> str:
 
 @workflow(name=BULK_TYPE)
 class BulkRun:
-    """Its input is an encoded ``StartBulk``."""
+    """The workflow of a bulk operation. Its input is an encoded ``StartBulk``."""
 
     def __init__(self) -> None:
         self.so_far = BulkReport()

@@ -11,7 +11,9 @@ from flowactor.workflow import Call, actor, built_in, postpone, start_child, tim
 @actor(name=DEBOUNCE_TYPE, idle=5)
 @dataclass
 class DebounceActor:
-    """Its key is ``TYPE/ID``. It starts only that type, because rights are checked by the key.
+    """The actor that debounces the starts of one workflow id.
+
+    Its key is ``TYPE/ID``. It starts only that type, because rights are checked by the key.
 
     Attributes:
         last: workflow id and run id of the latest run.

@@ -108,7 +108,7 @@ OwnLimits = tuple[list[str], int | None, Rate | None]
 @actor(name=QUEUE_TYPE)
 @dataclass
 class QueueActor:
-    """Its key is the name of the queue; for further shards ``NAME/1`` and so on.
+    """One shard of a queue. Its key is the queue's name, or ``NAME/1`` and so on for other shards.
 
     Attributes:
         is_withdrawn: a later release lacks the queue, so a rollback restores its limits.

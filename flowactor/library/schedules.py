@@ -64,7 +64,7 @@ class DueTimes:
 @actor(name=SCHEDULE_TYPE)
 @dataclass
 class ScheduleActor:
-    """Its key is the name of the schedule.
+    """The actor that starts the runs of one schedule. Its key is the name of the schedule.
 
     Attributes:
         schedule: None once it is deleted. ``release`` stays, so a restart does not bring it back.

@@ -144,7 +144,7 @@ class KeptKey:
 
     Attributes:
         digest: a digest of the arguments with which the key was used, if they are known.
-        first_key: that of the ``EarlierCall``, if the origin is a fork that has not reached the
+        first_key: ``EarlierCall.first_key``, if the origin is a fork that has not reached the
             call. Another call may have the same ``step`` then.
         arguments: those arguments, if the fork needs them and has room for them.
         context: the call's context and captured data, as in ``CallNote``.

@@ -14,7 +14,7 @@ Busy runs are kept in memory, and ``take_writes`` produces their rows later. Wri
 during ``apply`` would be wasted work, because most rows, such as inbox items and replies, are gone
 before the next flush.
 
-The path of a step, 10 of 20. Next: ``machine.requests.start``.
+The path of a request, 10 of 20. Next: ``machine.requests.start``.
 """
 
 import math

@@ -8,14 +8,16 @@ from flowactor.machine.forks.plan import ForkedFrom
 @record(745)
 @frozen
 class RepairView:
-    """A part of ``RunView``. A list of runs does not have ``forked_from``, and has ``replaced_by``
-    only for runs that did not complete.
+    """The part of a ``RunView`` that says why the run is held, and how it relates to forks.
+
+    When runs are listed, ``forked_from`` is never filled in, and ``replaced_by`` is filled in only
+    for runs that did not complete.
 
     Attributes:
-        note: why it is paused.
-        delayed_until_ns: when it begins; 0 if it has begun.
-        replaced_by: the run that has taken over its workflow id.
-        queued_in: the queue that has yet to admit it.
+        note: why the run is paused.
+        delayed_until_ns: when a delayed run begins; 0 if it has begun.
+        replaced_by: the run that has taken over this run's workflow id.
+        queued_in: the queue that has yet to admit the run.
     """
 
     paused: bool = False

@@ -29,7 +29,7 @@ durable, so a driver cannot send it too early.
 ``flowactor.raft`` lists. Write acknowledgements must carry a term and an index, because an old
 write may complete after the log was truncated.
 
-The path of a step, 8 of 20. Next: ``storage.writer``.
+The path of a request, 8 of 20. Next: ``storage.writer``.
 """
 
 from collections.abc import Iterable

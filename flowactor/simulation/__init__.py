@@ -1,7 +1,7 @@
 """Deterministic simulation of a flowactor cluster.
 
 Runs the production code of a whole cluster, and its users' workflows, on simulated clocks, networks
-and disks, with injected faults. One seed reproduces a run exactly.
+and disks, with injected faults. One seed reproduces a simulation exactly.
 
 Needs neither pytest nor Hypothesis; ``flowactor.testing`` holds what depends on them.
 """

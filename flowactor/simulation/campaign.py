@@ -21,7 +21,7 @@ Draw = Callable[[int], Scenario]
 
 @frozen
 class FailedSeed:
-    """A seed whose run failed.
+    """A seed whose simulation failed.
 
     Attributes:
         seed: reproduces the failure.
@@ -63,7 +63,7 @@ class Campaign:
 
     Attributes:
         failures: failed seeds, in order.
-        digests: seed -> digest, for every run.
+        digests: seed -> digest, for every simulation.
         events: total number of simulated events.
         virtual_seconds: total virtual time.
         real_seconds: total real time, without shrinking.

@@ -1,5 +1,5 @@
-"""Changes of the cluster during a run: nodes join, leave, restart or are replaced. Changes of its
-groups are in ``orders``.
+"""Changes of the cluster during a simulation: nodes join, leave, restart or are replaced. Changes
+of its groups are in ``orders``.
 
 Changes are records with a time, like faults. They work at node depth only. Core depth has no
 management group and a fixed set of nodes; there only the set of voters can change (``Reshape``).

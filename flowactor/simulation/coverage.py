@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 OUTCOME_UNKNOWN: Final = "at-most-once step interrupted"
-"""The counter of a run in which a workflow got ``StepOutcomeUnknown``."""
+"""The counter of a simulation in which a workflow got ``StepOutcomeUnknown``."""
 
 QUERY_RAISED: Final = "query handler raised"
 """The counter of the queries whose answer was ``QueryFailed``."""
@@ -43,7 +43,7 @@ EXPECTED: Final = {
     "quiet group woken by a silence": "a quiet group was woken because a node had failed",
     "key rotated": "the nodes switched to a new encryption key",
 }
-"""Counter -> meaning, for every run."""
+"""Counter -> meaning, for every simulation."""
 
 WITH_WORKERS: Final = {
     "worker killed in a step": "a worker died while it executed a step",
@@ -100,7 +100,7 @@ SCENARIOS_ONLY: Final = {
 
 
 class Coverage(Counter[str]):
-    """Counter -> count, for one run, or summed over a campaign by ``update``."""
+    """Counter -> count, for one simulation, or summed over a campaign by ``update``."""
 
     def missing(self, expected: Iterable[str] = EXPECTED) -> list[str]:
         """The expected counters that were never reached, sorted."""

@@ -9,7 +9,7 @@ class EventQueue(Protocol):
 
     @property
     def now_ns(self) -> int:
-        """True virtual time in nanoseconds since the run began. Each node has its own clock."""
+        """True virtual time in nanoseconds since the start. Each node has its own clock."""
 
     def at(self, due_ns: int, action: Callable[[], None]) -> None:
         """Schedule ``action`` for this time, or for now if it has passed. Actions due at the same

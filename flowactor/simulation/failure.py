@@ -1,4 +1,4 @@
-"""Exceptions that end a simulated run."""
+"""Exceptions that end a simulation."""
 
 from collections.abc import Iterable
 
@@ -7,7 +7,7 @@ from flowactor.identity import RunId
 
 
 class CheckFailed(AssertionError):
-    """A checker found a violation. Ends the run at once.
+    """A checker found a violation. Ends the simulation at once.
 
     Attributes:
         checker: name of the invariant (``I8``) or of the user's check.
@@ -23,7 +23,7 @@ class CheckFailed(AssertionError):
 
 
 class Deadlocked(AssertionError):
-    """The run is not finished, but no task can ever continue. The message lists the tasks."""
+    """The simulation is unfinished, but no task can ever continue. The message lists the tasks."""
 
 
 class Endless(Deadlocked):

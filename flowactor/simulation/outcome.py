@@ -1,4 +1,4 @@
-"""The result of a simulated run."""
+"""The result of a simulation."""
 
 from collections.abc import Mapping
 from traceback import walk_tb
@@ -18,7 +18,7 @@ ENDLESS: Final = "endless"
 
 @frozen
 class Failure:
-    """The reason why a simulated run failed.
+    """The reason why a simulation failed.
 
     Attributes:
         checker: the violated invariant (``I8``), or ``liveness``, ``deadlock``, ``endless``,

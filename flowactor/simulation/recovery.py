@@ -160,7 +160,7 @@ class RecoveryTime(Protocol):
 
     @property
     def now_ns(self) -> int:
-        """True time since the start of the simulated run."""
+        """True time since the start of the simulation."""
 
     def skip(self, nanoseconds: int) -> None:
         """Advance the time without any event happening in between."""

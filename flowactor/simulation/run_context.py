@@ -1,4 +1,4 @@
-"""The state of a run that both depths share: checkers, world, and scheduled faults.
+"""The state of a simulation that both depths share: checkers, world, and scheduled faults.
 
 The simulator calls ``enter`` to schedule the faults, ``heal`` to end them, and ``leave`` after the
 cluster has recovered.
@@ -55,7 +55,7 @@ class FaultTarget(Protocol):
         """End a fault or change. Lasting damage stays."""
 
     def heal(self, nodes: Collection[int]) -> None:
-        """The fault phase is over: these nodes must work from now on. The others stay frozen."""
+        """The fault phase is over: these nodes must work from now on. The others stay paused."""
 
     def is_up(self, node: int) -> bool:
         """True if the node has a process."""
@@ -65,17 +65,17 @@ class FaultTarget(Protocol):
 
 
 class RunContext:
-    """One run of a scenario: the part common to both depths.
+    """One simulation of a scenario: the part common to both depths.
 
     Args:
         scenario: what to simulate.
         event_queue: schedules the faults.
-        trace: receives the record of the run.
+        trace: receives the record of the simulation.
         strike: one extra fault at one point.
         windows: flow-control limits of all Raft cores.
 
     Attributes:
-        checkers: all checkers of the run.
+        checkers: all checkers of the simulation.
         coverage: rare states reached so far.
         world: the simulated outside world.
         points: number of points passed so far (see ``strike``).
@@ -122,7 +122,8 @@ class RunContext:
     def heal(self) -> tuple[int, ...]:
         """End the fault phase and return the healed nodes.
 
-        Faults that only concern other nodes are never ended.
+        If ``scenario.core`` lists a majority, only those nodes are healed. Faults that only concern
+        other nodes are never ended.
         """
         self.checkers.write(0, Kind.PHASE, "healing")
         self.coverage["only a core healed"] += bool(self.scenario.core)
@@ -130,12 +131,12 @@ class RunContext:
         for number, one in list(self._active.items()):
             if isinstance(one, WorkerFault) or any(node in healed for node in _concerned(one)):
                 self._end(number)
-        self._active.clear()  # faults of frozen nodes stay
+        self._active.clear()  # the faults of the other nodes stay
         self._target.heal(healed)
         return healed
 
     def leave(self) -> None:
-        """Finish a successful run with the user's invariants.
+        """Finish a successful simulation with the user's invariants.
 
         Raises:
             AssertionError: an invariant is violated.

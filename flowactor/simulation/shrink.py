@@ -20,8 +20,8 @@ Without it, much of a large scenario would have to stay, because removing any pa
 events. Real steps are slower, so they get an even smaller guess first: one run with one fault.
 
 Rounds continue until one changes nothing. The result is then *minimal*: no single fault, request or
-detail can be removed. Each new candidate costs one run. When the budget is spent, the best scenario
-so far is returned.
+detail can be removed. Each new candidate costs one simulation. When the budget is spent, the best
+scenario so far is returned.
 
 Every step is simpler in a well-founded order, so shrinking terminates. It uses no randomness.
 """
@@ -66,7 +66,7 @@ number.
 
 @frozen
 class ShrinkProgress:
-    """Reported after each run of a candidate.
+    """Reported after each simulation of a candidate.
 
     Attributes:
         executions: runs so far.
@@ -112,7 +112,7 @@ def shrink(
         failure: its failure.
         runner: runs candidates.
         budget: maximum number of runs.
-        progress: called after each run.
+        progress: called after each simulation.
     """
     search = _Search(scenario, failure, runner, budget, progress)
     try:
@@ -201,7 +201,7 @@ class _Search:
         Invalid scenarios, and candidates that were tried before, return False without a run.
 
         Raises:
-            _BudgetUsedUp: a run is needed, and the budget is used up.
+            _BudgetUsedUp: a simulation is needed, and the budget is used up.
         """
         try:
             candidate = evolve(self.best, **changes)

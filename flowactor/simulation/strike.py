@@ -1,7 +1,7 @@
 """Injects one extra fault at one exact point of a simulation. Exhaustive search is built from these
 strikes.
 
-A simulated run numbers its points from 1 in order of occurrence, over all workflow runs together,
+A simulation numbers its points from 1 in order of occurrence, over all workflow runs together,
 and reports the total in ``Outcome.points``. Points are:
 
 - at the owner: just before and just after it applies a committed entry that concerns the run;
@@ -9,7 +9,7 @@ and reports the total in ``Outcome.points``. Points are:
   waits, and just after the body ended, before its result is proposed.
 
 A strike at point *k* changes nothing before that point: no random draw, no event, no digest. So the
-run always reaches point *k*, and strikes at 1 to ``points`` cover the whole run.
+simulation always reaches point *k*, and strikes at 1 to ``points`` cover the whole simulation.
 """
 
 from typing import Final
@@ -36,7 +36,7 @@ class Strike:
 
     Attributes:
         kind: one of ``STRIKES``.
-        point: number of the point, from 1. Nothing happens if the run has fewer points.
+        point: number of the point, from 1. Nothing happens if the simulation has fewer points.
         seconds: virtual time until the fault ends.
         node: target of a ``crash``; nothing happens if it is down at that moment. Other kinds hit
             the owner of the point's run or the workers, and need 0 here.

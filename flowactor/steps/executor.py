@@ -12,7 +12,7 @@ objects stay in the body's thread. Threads share only queues, and each event loo
 after it has run all its tasks. With 32 concurrent runs, that multiplies the engine's CPU time by
 1.06, where a wake-up for each job would multiply it by 1.35.
 
-The path of a step, 18 of 20. Next: ``cluster.attempts.step_reports``.
+The path of a request, 18 of 20. Next: ``cluster.attempts.step_reports``.
 """
 
 from collections.abc import Callable, Iterator, Mapping

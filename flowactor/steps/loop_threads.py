@@ -54,7 +54,7 @@ class LoopOwner(Protocol):
         """The context variables of the lifespan and the bodies."""
 
     def answered(self, loop: "LoopThread") -> None:
-        """A loop was asked to ``answer``, and has no bodies."""
+        """Take note that a loop is free for new jobs. This is the response to ``answer``."""
 
     def found_blocking(self, step: str) -> None:
         """The bodies of this step block their loop."""
@@ -64,8 +64,9 @@ class LoopOwner(Protocol):
 
 
 class LoopThread(ABC):
-    """An event loop in a daemon thread: a body that never ends does not keep the process. All
-    methods are called in this thread, through ``inbox``.
+    """An event loop in a daemon thread, so that an endless body cannot keep the process alive.
+
+    The node calls its methods through ``inbox``, so they run in this thread, except ``wait_end``.
 
     Attributes:
         opened: settled in the event loop of the node when this loop has its resources.
@@ -87,7 +88,7 @@ class LoopThread(ABC):
         self._thread.start()
 
     def wait_end(self, seconds: float) -> None:
-        """Block until the thread has ended, for so long at most. For another thread."""
+        """Wait up to ``seconds`` for the thread to end. Call this from another thread."""
         self._thread.join(seconds)
 
     @abstractmethod
@@ -100,7 +101,9 @@ class LoopThread(ABC):
 
     @abstractmethod
     def answer(self) -> None:
-        """Have ``LoopOwner.answered`` called once this loop has no bodies left. Jobs that were
+        """Tell the pool when this loop is free again, for example after a body has blocked it.
+
+        ``LoopOwner.answered`` is called once no bodies are left. Jobs that were
         queued before this call count too, even if their tasks have not started yet.
         """
 
@@ -172,7 +175,7 @@ def scope_of(job: Job) -> trio.CancelScope:
 
 
 class TrioThread(LoopThread):
-    """An event loop of Trio."""
+    """A thread with a Trio event loop."""
 
     _ending: trio.Event
     _bodies: trio.Nursery
@@ -286,7 +289,7 @@ async def _end_other_tasks() -> None:
 
 
 class AsyncioThread(LoopThread):
-    """An event loop of asyncio."""
+    """A thread with an asyncio event loop."""
 
     _loop: asyncio.AbstractEventLoop
     _ending: asyncio.Event

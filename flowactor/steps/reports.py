@@ -402,7 +402,7 @@ class AttemptReports:
         return details, tuple(values)
 
     async def wait_for_silence(self, seconds: float) -> None:
-        """Return when the body has sent no heartbeat for so long."""
+        """Return when the body has sent no heartbeat for ``seconds``."""
         due = self._now() + seconds
         while due > self._now():
             await trio.sleep_until(due)

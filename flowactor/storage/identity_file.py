@@ -47,10 +47,12 @@ def _frozen_mapping(facts: Mapping[str, str]) -> Mapping[str, str]:
 
 @frozen
 class Identity:
-    """Attributes:
-    cluster, node: the owner of the directory.
-    created_ns: the wall clock time of its first use.
-    facts: other data for the next start, such as the addresses of peers.
+    """Says which node a data directory belongs to.
+
+    Attributes:
+        cluster, node: the owner of the directory.
+        created_ns: the wall clock time of its first use.
+        facts: other data for the next start, such as the addresses of peers.
     """
 
     cluster: ClusterId

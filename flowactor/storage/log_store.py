@@ -102,9 +102,11 @@ _LAST_OF_ALL: Final = (1 << 63) - 1
 
 @fast_frozen
 class LogSize:
-    """Attributes:
-    first_index, last_index: the range of the log. The first is above the last if it is empty.
-    data_bytes: the size of all entries in the file, including those that are still to be deleted.
+    """The size of one group's log.
+
+    Attributes:
+        first_index, last_index: the range of the log. The first is above the last if it is empty.
+        data_bytes: the size of all entries in the file, including entries awaiting deletion.
     """
 
     first_index: int

@@ -9,7 +9,7 @@ A sync blocks, so it needs a thread. One thread with a queue takes 0.4 to 0.75 o
 ``to_thread.run_sync`` for each write, and keeps the order. Syncing in the event loop gave no clear
 gain.
 
-The path of a step, 9 of 20. Next: ``machine.machine``.
+The path of a request, 9 of 20. Next: ``machine.machine``.
 """
 
 from collections import deque
@@ -50,11 +50,13 @@ class _NoTurn(nullcontext[None]):
 
 @frozen
 class LogStatistics:
-    """Attributes:
-    persists: the number of transactions, each with one sync.
-    entries, bytes: the number of log entries written, and the size of their data.
-    waiting: the number of writes that are not durable yet.
-    full: the disk is full, and writes wait for space.
+    """The counters and the state of the log writer.
+
+    Attributes:
+        persists: the number of transactions, each with one sync.
+        entries, bytes: the number of log entries written, and the size of their data.
+        waiting: the number of writes that are not durable yet.
+        full: the disk is full, and writes wait for space.
     """
 
     persists: int

@@ -149,7 +149,7 @@ def _bind_dashboard(
 def bind_metrics(
     address: str | None, closing: ExitStack
 ) -> Callable[["MeasuredNode"], AbstractAsyncContextManager[str | None]]:
-    """The same for an address that serves the metrics and probes alone."""
+    """Like ``bind_dashboard``, for an address that serves only the metrics and probes."""
     if address is None:
         return lambda _: nullcontext()
     from flowactor.metrics.routes import probe_site

@@ -110,7 +110,7 @@ _STREAMS_SHOWN: Final = 5
 _VALUES_SHOWN: Final = 20
 """How many of its newest values are shown for each stream."""
 _PIECES_SHOWN: Final = 2000
-"""The same for the text of an agent, in which each value is about one word."""
+"""How many values are shown of an agent's text, in which each value is about one word."""
 _PROMISES_SHOWN: Final = 10
 _FAILED_SHOWN: Final = 10
 """Failed messages of an actor in one page."""

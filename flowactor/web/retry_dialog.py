@@ -24,7 +24,7 @@ from flowactor.workflow.engine.retries.retry_questions import shown_call
 _EVENTS_MAX: Final = 500
 """A longer history is only exported if the visitor asks for the lists."""
 _EXPORT_SECONDS: Final = 2.0
-"""The same holds for a short history whose values take longer than this to read."""
+"""A history whose values take longer than this to read is also exported only on request."""
 _CALLS_MAX: Final = 50
 """How many calls each list shows."""
 

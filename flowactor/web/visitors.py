@@ -43,7 +43,7 @@ class Visitors(Protocol):
         """The account of the caller, or None if the caller must log in."""
 
     def caller_of(self, request: Request, /) -> Account | None:
-        """The same for the HTTP API, where a cookie never counts."""
+        """Like ``account_of``, for the HTTP API, where a cookie never counts."""
 
     def must_be_local(self, request: Request, /) -> bool:
         """Whether the request must name this machine as its host. Without a login, a page of

@@ -147,7 +147,7 @@ def snapshot_without_members(original: Original, state: RaftState, snapshot: Sna
     test="tests/raft/test_membership.py::test_learner_votes_when_asked",
 )
 def learner_refuses_its_vote(original: Original, state: RaftState, vote: Vote) -> bool:
-    """A node that believes to be a learner votes for nobody, even if it is a voter by now."""
+    """A node that believes that it is a learner votes for nobody, even if it is a voter by now."""
     return state.membership.is_voter and bool(original(state, vote))
 
 

@@ -33,6 +33,7 @@ _KEPT: Final = "failed_message_is_kept"
 
 
 def _with_accounts(scenario: Scenario) -> Scenario:
+    """Keep the faults, but test only actors and continue-as-new, with no node at an old level."""
     rng = Random(f"only accounts {scenario.seed}")
     acts = (*draw_keyed_actors(rng, scenario.seconds), *draw_continue_as_new(rng, scenario.seconds))
     in_time = tuple(sorted(acts, key=lambda act: act.at))
@@ -47,6 +48,7 @@ def _with_accounts(scenario: Scenario) -> Scenario:
 
 KEYED_ACTORS: Final = Workload(lambda seed: _with_accounts(swarm.draw(seed)))
 SMALL_PIECES: Final = Workload(lambda seed: evolve(KEYED_ACTORS.draw(seed), direct_messages=1))
+"""A low ``direct_messages`` also deletes obsolete rows in tiny batches, so they stay for longer."""
 MOVING_KEYED_ACTORS: Final = Workload(
     lambda seed: _with_accounts(CHANGING_CLUSTER.draw(seed)), Depth.NODE
 )
@@ -84,6 +86,7 @@ LAGGING_KEYED_ACTORS: Final = Workload(_lagging_accounts, Depth.NODE)
 
 
 def _with_mailrooms(scenario: Scenario) -> Scenario:
+    """Keep the faults, but test only ``Mailroom`` actors, whose failed messages are redelivered."""
     acts = draw_redelivery(Random(f"only mailrooms {scenario.seed}"), scenario.seconds)
     in_time = tuple(sorted(acts, key=lambda act: act.at))
     return evolve(scenario, app=app, acts=in_time, old=(), invariants=())
@@ -104,7 +107,7 @@ def owner_keeps_old_rows(original: Original, rows: Any, end: Any) -> None:
 
 @mutant(Updates.find, rule=_RULE, workload=KEYED_ACTORS)
 def actor_forgets_answers(original: Original, updates: Any, run_id: Any, update: str) -> Any:
-    """An update that is sent again after its answer has a second turn."""
+    """An update that is sent again after its answer is handled a second time."""
     return updates.pending(run_id).get(update)
 
 

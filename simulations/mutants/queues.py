@@ -57,7 +57,7 @@ def batch_is_too_large(original: Original, queue: QueueActor, count: int) -> Any
 
 @mutant(ScheduleActor._ready, rule="slot_until_the_end", workload=QUEUES)
 def buffered_time_does_not_wait(original: Original, schedule: ScheduleActor) -> Any:
-    """It starts beside the open run."""
+    """A schedule starts the run for a buffered time while its previous run is still open."""
     return schedule.buffer or None
 
 

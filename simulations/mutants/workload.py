@@ -42,9 +42,11 @@ SIZES: Final = (3, 3, 3, 3, 3, 5, 4, 2, 1)
 
 @frozen
 class Workload:
-    """Attributes:
-    draw: makes the scenario of a seed.
-    depth: at which it is simulated.
+    """The simulations in which a mutant must be caught.
+
+    Attributes:
+        draw: returns the scenario for a seed.
+        depth: the depth at which the scenario is simulated.
     """
 
     draw: Callable[[int], Scenario]
@@ -184,9 +186,9 @@ CHANGING_VOTERS: Final = Workload(_changing_voters)
 SPLIT_MEMBERSHIP: Final = Workload(_split_membership)
 """Two leaders remove a voter each, without knowing of the other."""
 SWARM: Final = Workload(swarm.draw)
-"""The runs of ``simulations.swarm``. Their workflows wait for signals without a time-out."""
+"""The scenarios of ``simulations.swarm``. Their workflows wait for signals without a timeout."""
 LATE_CODE: Final = Workload(lambda seed: evolve(swarm.draw_reshaping(seed), late_code=True))
-"""The same with other voters, and with answers of workflow code that come late."""
+"""Like ``SWARM``, but workflow code answers late, and some scenarios change the voters."""
 CHANGING_CLUSTER: Final = Workload(_changing_cluster, Depth.NODE)
 """Whole nodes that join and leave, with groups that split and slots that move."""
 MACHINES_AND_ZONES: Final = Workload(_machines_and_zones, Depth.NODE)

@@ -42,9 +42,11 @@ __all__ = [
 
 @frozen(kw_only=True)
 class Regression:
-    """Attributes:
-    story: what went wrong, and what prevents it now.
-    scenario, depth, strike: the simulation.
+    """A simulation that once revealed a bug.
+
+    Attributes:
+        story: what went wrong, and what prevents it now.
+        scenario, depth, strike: the simulation.
     """
 
     story: str

@@ -26,7 +26,7 @@ async def _crash() -> None:
 
 @fa.step
 async def poison_job() -> None:
-    """It has been fixed by the time that it is resumed."""
+    """Crash the process in the first attempts, and succeed once the run has been resumed."""
     if fa.step_info().attempt <= SUSPICION_MAX:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_crash)

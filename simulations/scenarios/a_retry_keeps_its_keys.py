@@ -17,7 +17,7 @@ from simulations.scenario_test import ScenarioTest
 
 @fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
 async def pay_without_answer() -> None:
-    """Its error tells the key."""
+    """Fail with an error that contains the idempotency key."""
     await trio.sleep(0.5)
     raise TimeoutError(fa.step_info().idempotency_key)
 

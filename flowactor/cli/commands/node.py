@@ -76,7 +76,7 @@ from flowactor.steps import early_asyncio_loop
 from flowactor.workflow import App
 
 HASH_SEED: Final = "0"
-"""The same for the whole cluster. Standbys compare the commands that user code issues, so the
+"""All nodes use this hash seed. Standbys compare the commands that user code issues, so the
 iteration order of a set of strings must not differ between nodes.
 """
 OTHER_SYSTEM: Final = (

@@ -41,7 +41,7 @@ SEEDS_AT_ONCE: Final = 4
 
 @frozen(kw_only=True)
 class SimulationPlan:
-    """Everything that determines simulated runs, except their seeds.
+    """Everything that determines simulations, except their seeds.
 
     Attributes:
         app_path: ``MODULE:ATTR``.

@@ -50,7 +50,7 @@ PROGRESS_KINDS: Final = frozenset({"started", "step_completed", "completed"})
 connect_patiently = partial(
     connect, connect_timeout=2 * PATIENCE_SECONDS, request_timeout=2 * PATIENCE_SECONDS
 )
-"""Its timeouts are longer than the watchdog's, which gives the better explanation."""
+"""Connects with longer timeouts than the watchdog, which gives the better explanation."""
 
 
 class DemoFailed(FlowactorError):

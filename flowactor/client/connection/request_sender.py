@@ -29,7 +29,7 @@ a client in the node's own process (``DirectChange``).
 - Each sequence number is ended exactly once, after its last attempt. Ending it lets
   ``session.acknowledged`` rise, and the cluster forgets the replies below that number.
 
-The path of a step, 1 of 20. Next: ``cluster.api.router``.
+The path of a request, 1 of 20. Next: ``cluster.api.router``.
 """
 
 import math

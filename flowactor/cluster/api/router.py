@@ -13,7 +13,7 @@ a single leader, whereas the slot table has a fixed size.
 
 ``disks.blocking()`` lists the voters whose full disks stop a group.
 
-The path of a step, 2 of 20. Next: ``cluster.service.runs``.
+The path of a request, 2 of 20. Next: ``cluster.service.runs``.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping

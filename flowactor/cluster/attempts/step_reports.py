@@ -11,7 +11,7 @@ event ``StepCompleted``, and that activation's ``Advance`` records it. A failure
 A proposal is repeated until its key is *settled*. Settling too early could lose a report, so a
 report of a live attempt is settled only once the applied state has its attempt and number.
 
-The path of a step, 19 of 20. Next: ``machine.execution.steps``.
+The path of a request, 19 of 20. Next: ``machine.execution.steps``.
 """
 
 from collections.abc import Callable, Hashable

@@ -23,7 +23,7 @@ machine cannot do that, because only the owner knows whether a result is already
 - ``reports.is_claimed`` is set before a built-in step runs or an at-most-once start is recorded. A
   planned handover then waits for the attempt, instead of leaving it to the next owner.
 
-The path of a step, 17 of 20. Next: ``steps.executor``.
+The path of a request, 17 of 20. Next: ``steps.executor``.
 """
 
 import math

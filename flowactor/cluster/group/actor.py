@@ -24,7 +24,7 @@ pending requests are proposed again.
 - Any operation may be dropped before it is appended, because its proposer repeats it.
 - Work that needs ticks must make ``_may_rest`` false, or it would stall in an idle group.
 
-The path of a step, 5 of 20. Next: ``cluster.group.batching``.
+The path of a request, 5 of 20. Next: ``cluster.group.batching``.
 """
 
 from collections.abc import Callable, Sequence

@@ -13,7 +13,7 @@ operations, the leader also *lingers* briefly, because most operations have a su
 is that under load an operation may wait up to ``DEFERRED_SECONDS_MAX`` for the previous entry, plus
 ``LINGER_SECONDS_MAX``. Batching on followers too gave no clear gain.
 
-The path of a step, 6 of 20. Next: ``cluster.group.raft_driver``.
+The path of a request, 6 of 20. Next: ``cluster.group.raft_driver``.
 """
 
 from collections.abc import Callable, Sequence

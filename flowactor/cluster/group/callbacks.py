@@ -7,7 +7,7 @@ from attrs import define
 
 @define(eq=False)
 class GroupCallbacks:
-    """They run on the event loop and must not block.
+    """The callbacks of a group's actor. They run on the event loop and must not block.
 
     Attributes:
         notices: called with the notices of applied entries, in order.

@@ -15,7 +15,7 @@ To shorten that delay, the leader notifies forwarding nodes immediately (``Share
 Deadlines are checked once per tick, because a cancel scope for each request would cost more than
 the request itself.
 
-The path of a step, 4 of 20. Next: ``cluster.group.actor``.
+The path of a request, 4 of 20. Next: ``cluster.group.actor``.
 """
 
 from collections.abc import Collection, Iterable

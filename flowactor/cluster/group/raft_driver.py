@@ -5,7 +5,7 @@ are sent at once. The write goes to the log's thread, and its completion comes b
 group's mailbox as ``WritePersisted``. Until then the core holds back replies that depend on it, so
 nothing is acknowledged before it is durable, whichever finishes first.
 
-The path of a step, 7 of 20. Next: ``raft.core``.
+The path of a request, 7 of 20. Next: ``raft.core``.
 """
 
 from collections.abc import Callable, Sequence

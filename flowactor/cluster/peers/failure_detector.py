@@ -8,11 +8,14 @@ them to those that request them. Any other message counts as a heartbeat too.
 When a node falls silent, loses its connection or comes back, the affected groups wake up and decide
 for themselves. The detector decides nothing: a false alarm only costs some wake-ups.
 
-An owner's lease counts from its last message, so runs fail over as fast as in a busy group.
-Election timeouts start when the group wakes up, so a slow leader is not deposed. A group stays
-awake for longer than a lease after any work, and every change in who monitors whom counts as work,
-so monitoring begins in time. A removed member whose node is alive keeps the leader awake, because
-its replica may still be on its way.
+**Timing.**
+
+- An owner's lease counts from its last message, so runs fail over as fast as in a busy group.
+- Election timeouts start when the group wakes up, so a slow leader is not deposed.
+- Monitoring begins before a group goes quiet. Every change in who monitors whom counts as work, and
+  a group stays awake for longer than a lease after any work.
+- A leader stays awake while a member is silent although its node is alive. That member's replica
+  may still start, which the detector would not report.
 
 **Why.** Most groups are idle, and their ticks would be the main cost of an idle node. Merging their
 heartbeats into one message would not save the ticks. Waiting for the next request would reveal a

@@ -45,7 +45,7 @@ match it. ``Parking.KILLS`` means that it has crashed processes, so no node may 
 - ``_activate_at_once`` bypasses ``_perform``, so a new reason not to activate belongs in both.
 - Any new kind of unrecorded work must make ``is_idle`` false, because idle actors are dropped.
 
-The path of a step, 12 of 20. Next: ``cluster.user_code.hosted_run``.
+The path of a request, 12 of 20. Next: ``cluster.user_code.hosted_run``.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,6 +1,6 @@
 """Validates the values in the history that a client sends for a fork.
 
-The client builds a fork's history from that of its origin, so the node cannot trust it.
+The client builds a fork's history from the origin's history, so the node cannot trust it.
 ``refusals_in`` finds the values that would be refused as input. ``check_recorded`` then accepts
 those that the origin really has recorded.
 

@@ -6,7 +6,7 @@ therefore finds the workflow's definition, or relays the request to a node that 
 the arguments against the type hints. ``RequestContext.change`` then encrypts the values if the node
 has keys, proposes the operation, and waits for its reply.
 
-The path of a step, 3 of 20. Next: ``cluster.group.proposals``.
+The path of a request, 3 of 20. Next: ``cluster.group.proposals``.
 """
 
 from functools import partial

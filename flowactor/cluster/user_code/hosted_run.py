@@ -15,7 +15,7 @@ already encoded. Encrypted values are opened here before the interpreter gets th
 in the ``Advance`` are sealed here, so the interpreter sees only plain values and the log only
 sealed ones.
 
-The path of a step, 13 of 20. Next: ``workflow.engine.interpreter``.
+The path of a request, 13 of 20. Next: ``workflow.engine.interpreter``.
 """
 
 from collections.abc import Generator, Iterable, Iterator

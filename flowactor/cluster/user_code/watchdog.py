@@ -176,7 +176,7 @@ class Watched:
         self.work = task, item
 
     def end(self) -> None:
-        """It has ended this work."""
+        """Record that the current work has ended."""
         self.work = None
 
 

@@ -260,6 +260,6 @@ def _key_order(key: Any) -> tuple[int, bytes]:
 
 
 def _text_order(key: str) -> tuple[int, bytes]:
-    """The same order among strings, three times as fast."""
+    """Like ``_key_order``, but only for strings, and three times as fast."""
     data = key.encode("utf-8", "surrogatepass")
     return len(data), data

@@ -22,7 +22,9 @@ from flowactor.ext.django.framework import Task
 from flowactor.ext.django.transactions import once
 
 _MISFIT_KEY: Final = "flowactor.unchecked_task"
-"""Its value is the task's path, because the tasks that it enqueues inherit the context."""
+"""The context key that marks a call whose arguments did not fit when it was enqueued. Its value is
+the task's path, because the tasks that it enqueues inherit the context.
+"""
 _TRANSPARENT: Final = {wrap(lambda: None).__code__ for wrap in (once, ContextDecorator())}
 """The wrappers that are known to leave the arguments alone: ``once`` and ``transaction.atomic``."""
 

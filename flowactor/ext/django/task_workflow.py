@@ -6,6 +6,9 @@ options, which a replay ignores, so they can be edited while tasks are waiting.
 If a node cannot call a task, it parks the run, and the first node that can call the task recovers
 it. This uses neither a queue slot nor an attempt.
 
+A scheduled run may be *outdated*: a deploy has removed its task, or changed the task's parameters.
+Such a run makes the call that its schedule has now (``current_job``).
+
 **Why not a workflow type for each task.** Nodes announce their types at startup, whereas a task can
 live in any module. A type would also say nothing about a new parameter.
 """
@@ -56,6 +59,7 @@ def task_workflow(config: conf.Config) -> object:
     @fa.workflow(name=run_task.name)
     async def django_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         workflow_id = fa.workflow_info().workflow_id
+        # A call that was already wrong when it was enqueued must fail, not wait for other code.
         checks_arguments = fitted_at_enqueue(job.task)
         is_scheduled = fa.scheduled_time() is not None
 
@@ -86,8 +90,11 @@ def task_workflow(config: conf.Config) -> object:
 
 
 def _with_times(job: Job) -> Job:
-    """Fill in the times of a stored call. A run cannot tell a delay or a debounce from the wait in
-    its queue. A task must not expire before it is due, so none of that time counts.
+    """Fill in the times of a job that was prepared in advance, by a schedule or by ``fa.call``.
+
+    The option ``expires`` counts from these times. A scheduled job is due at its scheduled time.
+    Any other job counts as due now: its run cannot tell a delay or a debounce from the wait in its
+    queue, and a task must not expire before it is due.
     """
     if scheduled := fa.scheduled_time():
         return dataclasses.replace(job, enqueued_at=scheduled)

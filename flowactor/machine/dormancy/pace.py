@@ -1,14 +1,19 @@
 """Limits how fast timers wake dormant runs, and measures how much that has delayed a run.
 
 Without a limit, a million timers at midnight would fill the memory, and all other work would queue
-behind them. So each wake-up costs a span of log time, which grows with the load. With 500 active
-runs it costs 4 ms, so 250 runs wake per second. If the group finishes them faster than that, fewer
-are active, and the pace rises. Runs that wait for the engine weigh more than runs in a step. Unused
-time is saved up for ``WAKES_AT_ONCE_MAX`` wake-ups, so a few timers always fire on time.
+behind them. So each wake-up costs a span of log time, which grows with the load. A busy run is
+*active* if it has recently woken or had an activation. With 500 active runs a wake-up costs 4 ms,
+so 250 runs wake per second. If the group finishes them faster than that, fewer are active, and the
+pace rises. Runs that wait for the engine weigh more than runs in a step. Unused time is saved up
+for ``WAKES_AT_ONCE_MAX`` wake-ups, so a few timers always fire on time.
 
 The state does not show whether a step is executing, or is waiting for a worker or a slot. But a run
 that has made no progress for ``ACTIVE_RUN_NS`` gives the engine no work, so it does not count as
 active. If its step takes CPU time from the engine, the unread inboxes of other runs show that.
+
+A run's timeouts are extended by the delay that this limit has caused. That excludes any *outage*, a
+long period without log entries, because the timers of a loaded run would not have fired then
+either.
 """
 
 import math
@@ -37,7 +42,7 @@ WAKE_PACE: Final = declare_table("wake_pace", (("name", "TEXT"),), (("spent_ns",
 WAKE_OUTAGES: Final = declare_table(
     "wake_outages", (("after_ns", "INTEGER"), ("until_ns", "INTEGER"))
 )
-"""The periods without log entries in which runs fell due that may still be dormant."""
+"""The outages. Each is kept until all runs that fell due by its end have woken."""
 
 _OUTAGE_NS_MIN: Final = WAKES_AT_ONCE_MAX * WAKE_NS_MAX
 """Twice the longest pause between two entries that the pace itself can cause."""
@@ -68,7 +73,7 @@ class WakePace:
         return min(max(cost_ns, WAKE_NS_MIN), WAKE_NS_MAX)
 
     def _counted_runs(self) -> int:
-        """The busy runs that are active, or else those for which the owners have no room."""
+        """The number of active runs, or of busy runs beyond the owners' limit if that is higher."""
         live = self._live
         if live.level < TIMELY_WAKING:
             return live.load.total

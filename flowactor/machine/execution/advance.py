@@ -14,7 +14,7 @@ out its commands. ``ScheduleStep`` makes a step *pending*, and only then does th
 body. So a step never has an effect that the log does not know about, and an owner that has lost the
 run cannot start anything, because its epoch is outdated.
 
-The path of a step, 16 of 20. Next: ``cluster.attempts.steps``.
+The path of a request, 16 of 20. Next: ``cluster.attempts.steps``.
 """
 
 from functools import partial

@@ -23,7 +23,7 @@ reports any outcome, its time is up, or the run gets a new owner. No further att
 **What a change must preserve.** An attempt that may have begun must never begin again under the
 same number. See ``tests/machine/test_steps.py``.
 
-The path of a step, 20 of 20. The next activation begins at ``cluster.runs.run_actor`` again.
+The path of a request, 20 of 20. The next activation begins at ``cluster.runs.run_actor`` again.
 """
 
 from functools import partial

@@ -11,7 +11,7 @@ specific run. A run in memory is a ``RunState``. A closed or dormant run is a ``
 **What a change must preserve.** ``open`` must make all its refusals before it terminates the run
 that it replaces. See ``tests/machine/test_start.py``.
 
-The path of a step, 11 of 20. Next: ``cluster.runs.run_actor``.
+The path of a request, 11 of 20. Next: ``cluster.runs.run_actor``.
 """
 
 from typing import TYPE_CHECKING, Final

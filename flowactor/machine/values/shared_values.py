@@ -5,11 +5,13 @@ offset 100 of history row 5. The new row then holds only ``rest = A C``, and the
 ``SharedValue(offset=len(A), row=5, start=100, size=len(B))``. ``pieces_of`` turns that into three
 byte ranges, and ``joined`` concatenates them.
 
-A sealed delta is followed by its base (``codec.sealing``). The base is in the history already, so
-the owner of the run leaves it out and notes where it is stored (``cluster.runs.earlier_values``).
-The log and the history contain only this short form. The state machine puts the bytes back without
-a key, and never decompresses them. A value that outlives the history has no base. It refers only to
-the bytes that it shares with an earlier value.
+Deltas are the main use. The bytes of a sealed delta end with a copy of its base
+(``codec.sealing``), which the history already has. So the run's owner replaces that copy with
+references (``cluster.runs.earlier_values``), and the log and the history contain only this short
+form. The state machine puts the bytes back without decrypting or decompressing them.
+
+A value that outlives the history, such as a run's result, is never a delta. It can be sealed in
+parts instead, and its row then refers to the parts that an earlier value also has.
 
 Code that reads history rows must pass them through ``whole_row`` or ``restored``. A reference
 points at stored bytes, never at another reference, so reading a row needs only the rows it names.

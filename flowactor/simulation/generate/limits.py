@@ -1,6 +1,6 @@
 """Random limits of the nodes: log compaction, snapshot transfer rate, flow control, idle runs.
 
-A short simulated run would never reach the production limits, so the code that handles them
+A short simulation would never reach the production limits, so the code that handles them
 would go untested. These functions therefore choose tiny limits for some seeds.
 """
 

@@ -89,7 +89,7 @@ class NodeClients:
     """All clients of a run. See ``run_phases.SimulatedClients``.
 
     Args:
-        runtime: the simulated run.
+        runtime: the simulation.
         nursery: runs the clients.
         network: connects their machines.
         addresses: addresses of all nodes; each client starts with a different one.

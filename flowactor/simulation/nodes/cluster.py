@@ -123,7 +123,7 @@ class NodeCluster(Machines[NodeHost]):
     except ``pause``, which must be called from the event queue.
 
     Args:
-        runtime: the simulated run.
+        runtime: the simulation.
         app_of: returns the app of a machine.
         nodes: number of founders.
         checkers: all checkers of the run.

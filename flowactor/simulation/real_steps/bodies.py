@@ -267,7 +267,7 @@ class RealBody:
             await self._serve()
 
     def finish(self) -> None:
-        """Let a cancelled body run to its end at once, because the simulated run is over."""
+        """Let a cancelled body run to its end at once, because the simulation is over."""
         # The limit ends the loop if the body passes crash points forever.
         for _ in range(round(ABANDONED_SECONDS_MAX / LOOK_SECONDS)):
             if self.outcome is not None or not self._requests:

@@ -1,6 +1,6 @@
 """The real event loops in which async bodies and the lifespan run.
 
-A process has one loop of each kind, which outlives the simulated runs. A connection pool at module
+A process has one loop of each kind, which outlives the simulations. A connection pool at module
 level belongs to the loop that first used it, and would break if each run had a new loop.
 """
 

@@ -1,4 +1,4 @@
-"""The real world of one simulated run: the setup function, the lifespan and the step bodies.
+"""The real world of one simulation: the setup function, the lifespan and the step bodies.
 
 ``outside_world`` resets the test systems, opens the lifespan and installs an ``Outside``. Simulated
 nodes then call ``Outside.perform`` for each attempt, which creates a ``RealBody``. While the body
@@ -50,7 +50,7 @@ StepId = tuple[str, str]
 
 
 class Outside:
-    """Runs the bodies of one simulated run; a ``RealSteps``.
+    """Runs the bodies of one simulation; a ``RealSteps``.
 
     Args:
         app: the code.
@@ -58,7 +58,7 @@ class Outside:
         fault_seconds: virtual time until random faults end.
 
     Attributes:
-        id: differs in each simulated run, even with the same seed.
+        id: differs in each simulation, even with the same seed.
         held_seconds: the longest time for which a crash point has held a body.
         attempts: how many bodies of each step have begun.
         crashed: the names of the steps whose node died before their outcome was recorded, in order.
@@ -156,11 +156,11 @@ class Outside:
 
     @property
     def has_failed(self) -> bool:
-        """True if the simulated run has failed."""
+        """True if the simulation has failed."""
         return RUNTIME.get().failure is not None
 
     def fail(self, error: Exception) -> None:
-        """End the simulated run."""
+        """End the simulation."""
         RUNTIME.get().fail(error)
 
     def note_effect(self, host: StepHost, info: StepInfo) -> None:

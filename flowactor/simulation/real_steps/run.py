@@ -68,7 +68,7 @@ Simulate = Callable[[Scenario], Outcome]
 
 @frozen
 class _Played:
-    """A simulated run. It has a ``world`` and a ``state`` unless it failed."""
+    """A simulation. It has a ``world`` and a ``state`` unless it failed."""
 
     outcome: Outcome
     outside: Outside

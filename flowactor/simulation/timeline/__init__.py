@@ -1,4 +1,4 @@
-"""Timelines of a simulated run: an interactive page, an SVG picture, and a text table.
+"""Timelines of a simulation: an interactive page, an SVG picture, and a text table.
 
 ``Timeline.of(lines, ...)`` reads a trace; the renderers draw the result. Equal traces give equal
 bytes. ``elements`` and ``wording`` define what is drawn and what it is called. The page and the

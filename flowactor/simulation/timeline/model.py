@@ -1,4 +1,4 @@
-"""``Timeline``: everything that can be shown about a simulated run, before it is drawn."""
+"""``Timeline``: everything that can be shown about a simulation, before it is drawn."""
 
 from collections.abc import Iterable, Sequence
 from itertools import chain

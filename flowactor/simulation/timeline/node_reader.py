@@ -64,7 +64,7 @@ class NodeReader:
                 return
 
     def finish(self, end_ns: int) -> TimelineLane:
-        """End everything that still lasts, at the end of the simulated run."""
+        """End everything that still lasts, at the end of the simulation."""
         self._end_role(end_ns)
         if self._down:
             self._absence(end_ns)

@@ -61,7 +61,7 @@ class RunReader:
                 return
 
     def finish(self, end_ns: int) -> TimelineLane:
-        """End everything that still lasts, at the end of the simulated run."""
+        """End everything that still lasts, at the end of the simulation."""
         self._end_owner(end_ns)
         # The lane needs no rows for overlapping spans, because a run has one owner at a time.
         return TimelineLane(self._key, self._title, self._subtitle, 0)
@@ -132,7 +132,7 @@ class ClientReader:
             self._end(number, at_ns, "answered", description)
 
     def finish(self, end_ns: int) -> TimelineLane:
-        """End everything that still lasts, at the end of the simulated run."""
+        """End everything that still lasts, at the end of the simulation."""
         for number in list(self._asked):
             self._end(number, end_ns, "unanswered", "no answer")
         title = self._name if self._name.startswith("client") else f"client {self._name}"

@@ -425,7 +425,7 @@ def _mark_as_async(function: Callable[..., Body]) -> None:
 _THREAD_RUNNERS: Final = frozenset(
     {"threading", "concurrent.futures.thread", "concurrent.futures.process", "multiprocessing.pool"}
 )
-"""They call a function without the context of the step that passed it, and never await."""
+"""Modules that call a function without the context of the step that passed it, and never await."""
 _STEP_BODY: Final[contextvars.ContextVar["StepBody"]] = contextvars.ContextVar("flowactor_body")
 
 
@@ -507,7 +507,7 @@ _HOOK: Final = "_warn_unawaited_coroutine"
 The warning itself would not do, because the program's filters may suppress it.
 """
 _NOT_REPLAYED: Final = frozenset({"logging", "weakref", "importlib", "_frozen_importlib"})
-"""They call the program at moments that differ between the owner and a replay."""
+"""Modules that call the program at moments that differ between the owner and a replay."""
 
 
 class _NeverStarted:

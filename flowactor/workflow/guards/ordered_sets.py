@@ -45,7 +45,7 @@ _SEQUENCES: Final = (list, deque, bytearray, array.array)
 _MAPPINGS: Final = frozenset({dict, defaultdict, OrderedDict})
 _SHOWN: Final = frozenset({list, tuple, deque, *_SETS, *_MAPPINGS})
 _YIELDING_TUPLES: Final = frozenset({enumerate, zip, type({}.items())})
-"""Their items are never sets, so they can be unpacked as they are."""
+"""Iterables whose items are never sets, so they can be unpacked as they are."""
 
 
 def _level() -> int:

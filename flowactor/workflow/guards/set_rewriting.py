@@ -56,7 +56,7 @@ HELPERS: Final = {
 }
 """Globals of users' modules that the compiled functions refer to."""
 LATER: Final = {_name_of(each): _name_of(each, "_6") for each in _WITH_LEVEL}
-"""Their replacements in functions whose sets are ordered only from ``SETS_IN_WHOLE_PROGRAM`` on."""
+"""The helpers' names in functions whose sets are ordered only from ``SETS_IN_WHOLE_PROGRAM`` on."""
 
 _ITERATED: Final = {"reduce": slice(1, 2), "fromkeys": slice(1), "sum": slice(1)}
 """The arguments that these functions iterate over. They may return the others."""

@@ -64,7 +64,7 @@ _TERMS: Final = (
     (r"L-\d+", "counting back from the end of the month is not supported: write L or a fixed day"),
     (r"/\d+", "write the step with a star in front, as in */5"),
 )
-"""The same for the comma-separated terms of a field."""
+"""Patterns of a field's comma-separated terms that cannot be translated, each with its advice."""
 
 
 def standard_spelling(expression: str) -> str:

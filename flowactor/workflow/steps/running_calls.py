@@ -129,7 +129,7 @@ class FinishingCalls:
         self._covers: Final = covers
         self._graph_task: Final = graph_task()
         self._earlier_error: Final = sys.exception()  # the block may be in an ``except`` clause
-        # The calls that have not ended, including those of the blocks inside this one.
+        # The calls that have not ended, including the calls in nested blocks.
         self._running: Final[set[_Call]] = set()
         self._left: Final[list[_Call]] = []
         # The enclosing block, if this block was cancelled. Only that block learns the reason.

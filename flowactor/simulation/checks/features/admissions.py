@@ -5,6 +5,9 @@ in a signal named ``hear``. The actor *admits* it with an ``Admit`` message, whi
 concurrency slot, and later hears that it ``began`` and ``left``. The checker watches these
 signals and messages, and keeps its own lists of waiting and admitted runs in a ``_Shard``.
 
+A delayed run announces its due time in advance, and is ``expected`` until it joins. Meanwhile the
+actor may defer runs that were due later (``library.due_order``).
+
 - I96: within any time window, no more runs begin than the rate limit of the queue or key
   allows. No key has more slots than its limit, or is admitted while a ``RetryAfter`` holds it
   back. Every attempt of a queued step has its own admission.
@@ -68,10 +71,10 @@ class _Entry:
     has_left: bool = False
     is_aside: bool = False
     may_overtake_from: float = inf
-    """It was started before the run with this ``order``, so it may begin before that run."""
+    """The ``order`` of a run that joined earlier but was started later, and may be overtaken."""
     due_ns: int = 0
     may_be_deferred: bool = False
-    """It joined while the queue expected a run that was due no later."""
+    """True if this run joined while the queue expected a run that was due no later."""
     predecessors: frozenset[tuple[str, int]] = frozenset()
     """The ids and due times of the runs with its key that were due earlier and still expected."""
 
@@ -84,12 +87,12 @@ class _Shard:
         heard: the last number that was given to an arrival, or to a run that stepped aside.
         own_limits: key -> the limits that override the queue's settings for it, by name.
         known: the highest number of which the actor has surely taken note. It may admit a run
-            before it has read the rest of its news.
+            before it has read the rest of its reports.
         queue: the queue's settings after the latest activation; None until it has any.
         now_ns: the actor's time in that activation.
-        is_reviewed: a key may be waiting for a reason that ``_admit`` does not model: a limit of
-            its own, its rate, a ``RetryAfter``, or a change of ``per_key``.
-            Once it is set, the order between different keys is no longer checked.
+        is_reviewed: turns off the check of the order between different keys. It is set once a key
+            may be waiting for a reason that ``_admit`` does not model: a limit of its own, its
+            rate, a ``RetryAfter``, or a change of ``per_key``.
         starting: the key of each run or attempt that was admitted under the present settings, and
             has not begun. The ticket of a run is 0 here.
         begun_ns: for the latest runs, the last time that the actor saw before they began. It is
@@ -222,8 +225,11 @@ class AdmissionsChecker:
     def _hear(self, shard: _Shard, event: SignalReceived, now_ns: int) -> None:
         """Apply the reports in one ``hear`` signal to the checker's lists.
 
-        In a ``throttled`` report, the ``ticket`` field holds the delay in nanoseconds, and
-        ``details`` begins with the key. For ``joined``, it has the key and the priority.
+        The meaning of ``ticket`` and ``details`` depends on the report:
+
+        - ``joined``: the count in a ``_Ticket``, followed by the key and the priority.
+        - ``expected``: the due time, followed by the key.
+        - ``throttled``: the delay in nanoseconds, followed by the key.
         """
         news, *times = payload_to_json(event.arguments)
         for what, workflow_id, run_id, ticket, *details in news:

@@ -2,7 +2,7 @@
 
 - I90: a held run has no activation, and begins no attempt of a step.
 
-- I91: the results that a fork copies equal those of its origin, and their steps do not run
+- I91: the results that a fork copies equal its origin's results, and their steps do not run
   again.
 
 - I92: a workflow id is reused only if the previous run has ended and records its successor.

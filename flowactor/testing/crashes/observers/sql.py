@@ -15,9 +15,10 @@ commits. Such a transaction is *inherited*. In Django's ``TestCase``, for exampl
 If a step leaves uncommitted writes in an inherited transaction without a savepoint, the observer
 sets one of its own to roll back to.
 
-An open transaction may also be a real one, which the test has merely begun by reading a row. That
-shows only when the step commits after releasing a savepoint. The call is then added to
-``Recorder.real_savepoints``, and the test is observed again without counting them as commits.
+A transaction can look inherited although the step will really commit it, for example if the test
+has begun it merely by reading a row. The observer finds that out only when a ``COMMIT`` follows the
+release of a savepoint. It then adds the step's call to ``Recorder.real_savepoints``, and the test
+runs again. This time, releasing a savepoint in that call does not count as a commit.
 
 A change must preserve these rules (the cases are in ``tests/ext/crashes/apps/databases.py``):
 

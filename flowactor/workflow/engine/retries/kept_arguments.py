@@ -33,7 +33,7 @@ class KeptArguments:
         self._conflict: tuple[ScheduleStep, KeptKey, Signature | None] | None = None
 
     def adopted(self, call: ScheduleStep, signature: Signature | None) -> bytes | None:
-        """The recorded arguments, if they replace those of a new call. Notes any conflict."""
+        """The recorded arguments, if they replace a new call's arguments. Notes any conflict."""
         if call.earlier and call.earlier.outcome:  # its body does not run
             return None
         sources = key_sources(call, is_listed=call.step in self._resumed)
