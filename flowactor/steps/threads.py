@@ -79,8 +79,10 @@ class WorkerThreads:
         except BaseException as error:  # noqa: BLE001  # nothing else would settle the job
             self._back.put(job.fail, error)
         finally:
-            self._back.flush()
-            PACER.end(paced)
+            try:
+                PACER.end(paced)
+            finally:
+                PACER.deliver_soon(self._back.flush)
 
 
 def _perform(job: Job, paced: PacedBody) -> Outcome:

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from flowactor.concurrency.gil import GIL_WATCH, SWITCH_INTERVAL
+from flowactor.concurrency.gil import GIL_WATCH, PACER, SWITCH_INTERVAL
 from flowactor.concurrency.wakeups import waker
 
 T = TypeVar("T")
@@ -84,8 +84,9 @@ class ThreadWorker:
 
     def _run(self) -> None:
         try:
-            while (job := self._jobs.get()) is not None:
-                self._perform(job)
+            with PACER.assisting():
+                while (job := self._jobs.get()) is not None:
+                    self._perform(job)
         except BaseException as error:  # noqa: BLE001  # a job may be lost, so all others fail
             self._error = error
             with suppress(trio.RunFinishedError):

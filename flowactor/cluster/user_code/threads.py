@@ -54,7 +54,7 @@ from flowactor.cluster.user_code.watchdog import (
 )
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import Crossing, has_mock_clock
-from flowactor.concurrency.gil import GIL_WATCH, Enrolled
+from flowactor.concurrency.gil import GIL_WATCH, PACER, Enrolled
 from flowactor.concurrency.system_clock import thread_cpu_clock
 from flowactor.concurrency.wakeups import waker
 from flowactor.errors import FlowactorError, QueryFailed, Unavailable
@@ -235,7 +235,7 @@ class CodeThreads(trio.abc.Instrument):
         worker.cpu_clock = thread_cpu_clock()
         keeps_serving = True
         # Tell ``GIL_WATCH`` that this thread runs users' code whenever it has work.
-        with Enrolled(lambda: worker.work):
+        with Enrolled(lambda: worker.work), PACER.assisting():
             while keeps_serving:
                 try:
                     keeps_serving = worker.inbox.get()

@@ -54,7 +54,7 @@ class PacedBody:
     """The id of the thread's CPU clock, and its latest reading."""
     _quiet_looks = 0
     """The number of consecutive looks at which the body had used hardly any CPU time."""
-    _ran_at = 0.0
+    ran_at = 0.0
     """When the body was last known to run."""
     _gates = 0
     """The index of its next delay in ``_GATE_DELAYS``."""
@@ -84,11 +84,11 @@ class PacedBody:
         """The body continues after a wait."""
         self.is_blocked = self.is_interrupted = False
         self.slice_seconds = self._quiet_looks = 0
-        self._accounted_until = self._ran_at = monotonic()
+        self._accounted_until = self.ran_at = monotonic()
 
     def needs_gate(self, now: float) -> bool:
         """True if the body has been blocked for long enough to count as asleep."""
-        return now - self._ran_at >= _GATE_DELAYS[self._gates]
+        return now - self.ran_at >= _GATE_DELAYS[self._gates]
 
     def fall_asleep(self) -> None:
         """The body gets a gate while it is blocked."""
@@ -161,7 +161,7 @@ class PacedBody:
             self.is_interrupted = False
             self.slice_seconds = 0
             return 0
-        self._ran_at = monotonic()
+        self.ran_at = monotonic()
         if seconds > SWITCH_SECONDS_MAX / 2:
             self._quiet_looks = 0
         return seconds

@@ -24,7 +24,8 @@ get, so the pacer recognizes it by the rate of context switches, and lets it dra
 
 A short switch interval protects the engine from threads that the pacer cannot hold back, but it
 slows down computing and causes convoys. So a backlog of short bodies runs with Python's own
-interval: if the engine falls behind, no more of them start.
+interval: if the engine falls behind, no more of them start. Such a backlog is *flowing*. Its
+outcomes reach the engine in batches, since the CPU is busy anyway.
 
 There is no lock here, because the engine would have to queue for it behind every thread. All shared
 state changes through atomic operations, and a race at worst grants one permit too many.
@@ -37,7 +38,8 @@ priorities have no effect on who gets the GIL, and a longer lease would only del
 
 import math
 from collections import deque
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import trio
@@ -69,8 +71,12 @@ answered within a second.
 """
 _CONVOY_SWITCHES_PER_SECOND: Final = 8000
 """Threads that merely share the GIL switch less often than this, and a convoy far more often."""
-_CONVOY_CPU_SHARE: Final = 0.75
-"""A convoy also keeps a core busy, unlike a crowd of bodies that poll."""
+_SATURATED_SHARE: Final = 0.75
+"""A process that uses this share of a core has little to gain from more threads."""
+_CROWD: Final = 12
+"""If more bodies than this compute at once, too many have started together."""
+_COLLECTING_SECONDS: Final = 0.04
+"""For how long the outcome of a body may wait for others, with which it can share a log entry."""
 _OWN_SHARE: Final = 0.6
 """Engines and bodies may claim this share of the CPU time from other busy threads. Up to it, the
 longer of the two waits above is acceptable.
@@ -151,15 +157,31 @@ class _Pacer:
         self._limit = self._window = PERMITS_MAX
         # An engine is in a long pass, so no body may start.
         self._is_engine_behind = False
-        # Only a few short bodies compete with the engines, so the switch interval is long.
         self._is_flowing = False
+        # For each outcome that is being collected: when its body ended, and what delivers it.
+        self._outcomes = deque[tuple[float, Callable[[], None]]]()
+        # A single look can miss a convoy, so it is assumed to last until this time.
+        self._convoy_until = 0.0
         # Bodies wait to start, but none has ended for ``_WINDOW_SECONDS``.
         self._has_stalled = False
         # The last times at which no body waited, a body ended, and a permit's holder ended.
         self._caught_up_at = self._ended_at = self._passed_on_at = 0.0
+        # The CPU clocks of the threads that assist the engines, and the sum of their last readings.
+        self._assistants: set[int] = set()
+        self._assistants_ns = 0
         # The recent CPU time of engines and bodies, and of the whole process.
         self._own_seconds = self._all_seconds = 0.0
         self._measured_at = monotonic()
+
+    @contextmanager
+    def assisting(self) -> Iterator[None]:
+        """Count the CPU time of the calling thread as an engine's, and not as the program's."""
+        clock = thread_cpu_clock()
+        self._assistants.add(clock)
+        try:
+            yield
+        finally:
+            self._assistants.discard(clock)
 
     def backlog(self) -> tuple[int, float]:
         """Return how many bodies wait for CPU time, and for how long some have been waiting."""
@@ -212,6 +234,21 @@ class _Pacer:
             self._own_seconds += body.measure()
         self._hand_out()
 
+    def deliver_soon(self, deliver: Callable[[], None]) -> None:
+        """Call ``deliver``, which wakes an engine for the outcome of a body that has ended."""
+        self._outcomes.append((monotonic(), deliver))
+        self._deliver_if_due()
+
+    def _deliver_if_due(self) -> None:
+        """Deliver all outcomes, unless more are about to follow. Any thread may call this."""
+        with suppress(IndexError):  # there are none, or another thread was faster
+            ended_at, _ = self._outcomes[0]
+            if self._is_flowing and self._holders and monotonic() - ended_at < _COLLECTING_SECONDS:
+                return
+            while self._outcomes:
+                _, deliver = self._outcomes.popleft()
+                deliver()
+
     def _forget_start(self, body: PacedBody) -> None:
         """Take a body out of the window, and widen a well-used window if the permits suffice."""
         is_well_used = len(self._recent) >= self._window // 2
@@ -225,6 +262,7 @@ class _Pacer:
         polling for something that only a queued body will do.
         """
         is_stalled = len(self._recent) < PERMITS_MIN and self._has_stalled
+        is_stalled = is_stalled and monotonic() > self._convoy_until
         is_full = len(self._holders) >= self._limit or len(self._recent) >= self._window
         return (is_stalled or not is_full) and not self._is_engine_behind
 
@@ -293,14 +331,16 @@ class _Pacer:
         switches_before = context_switches()
         waiting_bodies, _ = self.backlog()
         if not waiting_bodies:
-            with suppress(Empty):
-                self._alarm.get(timeout=_REST_SECONDS)
+            if not self._is_flowing:
+                with suppress(Empty):
+                    self._alarm.get(timeout=_REST_SECONDS)
             self._caught_up_at = monotonic()
         # Bodies hurry, taking very short turns, while a paused one may hold a lock that another
         # thread needs. Turns change only at a look.
         pause = _LOOK_SECONDS / 3 if self._pauses.is_hurrying else _LOOK_SECONDS
         has_just_passed_on = began - self._passed_on_at < _FLOWING_SECONDS
-        if self._is_flowing or (has_just_passed_on and not self._pauses.paused):
+        is_steady = has_just_passed_on or began < self._convoy_until
+        if self._is_flowing or (is_steady and not self._pauses.paused):
             pause = _FLOWING_SECONDS
         due = monotonic() + pause
         sleep(pause)
@@ -309,6 +349,7 @@ class _Pacer:
         self._own_seconds += sum(cpu_seconds for cpu_seconds, _ in engines)
         process_seconds = process_time() - cpu_time
         self._all_seconds += process_seconds
+        self._own_seconds += min(self._measure_assistants(), process_seconds)
         gil_wait = now - due
         self._measure_bodies(gil_wait)
         is_mostly_own = self._own_seconds > _OWN_SHARE * self._all_seconds
@@ -316,7 +357,10 @@ class _Pacer:
         self._all_seconds *= 0.9
         bearable = _GIL_WAIT_SECONDS if is_mostly_own else _GIL_WAIT_SECONDS_MAX
         switches = context_switches() - switches_before
-        is_convoy = is_mostly_own and _is_convoy(switches, process_seconds, now - began)
+        is_saturated = is_mostly_own and process_seconds > _SATURATED_SHARE * (now - began)
+        if is_saturated and switches > _CONVOY_SWITCHES_PER_SECOND * (now - began):
+            self._convoy_until = now + _REST_SECONDS
+        is_convoy = now < self._convoy_until
         self._update_holders(now, is_convoy=is_convoy)
         is_bearable = gil_wait < bearable and not is_convoy
         self._update_limits(now, is_bearable=is_bearable)
@@ -326,8 +370,8 @@ class _Pacer:
         self._is_engine_behind = is_long and self._has_work()
         self._pauses.balance(now - began, gil_wait, is_engine_stuck=is_stuck)
         # To start more bodies quickly, the pacer needs frequent looks, and so the short interval.
-        is_saturated = is_mostly_own and not (is_bearable and self._queue)
-        self._set_flowing(is_flowing=is_saturated and self._has_only_short_bodies(now))
+        has_enough = is_saturated and not (is_bearable and self._queue)
+        self._set_flowing(is_flowing=has_enough and self._has_only_short_bodies(now))
         self._hand_out()
 
     def _has_only_short_bodies(self, now: float) -> bool:
@@ -336,17 +380,24 @@ class _Pacer:
         return (
             now - self._passed_on_at < _WINDOW_SECONDS
             and not self._pauses.paused
-            and len(running) <= _WINDOW_MIN
+            and len(running) <= _CROWD
             and all(body.needs_permit for body in running)
         )
 
     def _set_flowing(self, *, is_flowing: bool) -> None:
-        """Choose the switch interval. The pacer's thread does not end while it is long."""
+        """Choose the switch interval. The pacer's thread does not end while bodies are flowing."""
         self._is_flowing = is_flowing
         if is_flowing:
             SWITCH_INTERVAL.request(self, PYTHON_SWITCH_SECONDS)
         else:
             SWITCH_INTERVAL.release(self)
+        self._deliver_if_due()
+
+    def _measure_assistants(self) -> float:
+        """Return their CPU time since the last call."""
+        before = self._assistants_ns
+        self._assistants_ns = sum(map(cpu_ns_of, list(self._assistants)))
+        return max(0, self._assistants_ns - before) / NANOSECONDS
 
     def _measure_bodies(self, wait: float) -> None:
         """Measure the CPU time of the awake bodies. If they had to compete for the GIL, extend
@@ -371,8 +422,8 @@ class _Pacer:
     def _update_holders(self, now: float, *, is_convoy: bool) -> None:
         """Find out which bodies have permits now."""
         for body in list(self._pauses.awake):
-            # In a convoy, each body gets so little CPU time that it seems to be polling.
-            is_active = not body.is_blocked if is_convoy else body.is_computing
+            # In a convoy, each body gets so little CPU time that it seems to be waiting.
+            is_active = body.is_computing or (is_convoy and now - body.ran_at < _FLOWING_SECONDS)
             if is_active and body.needs_permit:
                 self._holders[body] = None
             else:
@@ -397,16 +448,8 @@ class _Pacer:
             self._limit = min(self._limit + 1 + self._limit // 4, PERMITS_MAX)
         elif not is_bearable:
             self._limit = max(PERMITS_MIN, min(self._limit, len(self._holders)) * 3 // 4)
-            # If this many bodies compute at once, too many must have started together.
-            if len(self._holders) > _WINDOW_MIN * 3 // 2:
+            if len(self._holders) > _CROWD:
                 self._window = max(_WINDOW_MIN, self._window // 2)
-
-
-def _is_convoy(switches: int, cpu_seconds: float, seconds: float) -> bool:
-    return (
-        switches > _CONVOY_SWITCHES_PER_SECOND * seconds
-        and cpu_seconds > _CONVOY_CPU_SHARE * seconds
-    )
 
 
 PACER: Final = _Pacer()

@@ -74,6 +74,29 @@ def is_interval(seconds):
     return sys.getswitchinterval() == pytest.approx(seconds)
 
 
+@pytest.fixture
+def whole_core(monkeypatch):
+    """On a busy test machine, the process would never count as saturated."""
+    monkeypatch.setattr("flowactor.concurrency.gil.pacing._SATURATED_SHARE", 0.01)
+
+
+@pytest.mark.usefixtures("whole_core")
+def test_outcomes_are_delivered_even_if_no_further_body_ends():
+    """The last bodies of a backlog block, while the outcomes of the others are being collected."""
+    delivered, release = [], threading.Event()
+
+    def body():
+        compute(0.005)
+        PACER.deliver_soon(lambda: delivered.append(True))
+
+    with Bodies() as bodies:
+        bodies.start(body, 100)
+        bodies.start(lambda: release.wait(60), 2)
+        until(lambda: len(delivered) == 100)
+        release.set()
+
+
+@pytest.mark.usefixtures("whole_core")
 def test_a_backlog_of_short_bodies_gets_pythons_switch_interval():
     """The interval is short again once they have ended."""
     seen = []
@@ -83,6 +106,7 @@ def test_a_backlog_of_short_bodies_gets_pythons_switch_interval():
     assert any(seen)
 
 
+@pytest.mark.usefixtures("whole_core")
 @pytest.mark.parametrize("busy", ["thread", "body"])
 def test_the_interval_stays_short_beside_code_that_keeps_computing(busy):
     """Holding back other bodies would not protect the node from such code."""
