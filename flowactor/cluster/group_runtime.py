@@ -104,9 +104,7 @@ class GroupRuntime:
         shared = (runner, calls, clock, self._news, code, receivers)
         make = _actor_factory(group, app, node, incarnation, *shared)
         young = YoungRuns(node, app, clock, warm_seconds)
-        self.run_actors: Final = self._run_actors(
-            replica, node, make, app, calls, idle, young, code
-        )
+        self.run_actors: Final = self._actors(replica, node, make, app, calls, idle, young, code)
         self.leases: Final = OwnerLeases(
             group,
             node=node,
@@ -145,7 +143,7 @@ class GroupRuntime:
             remote_attempt_of=runner.remote_attempt_of,
         )
 
-    def _run_actors(
+    def _actors(
         self,
         replica: Replica,
         node: NodeId,

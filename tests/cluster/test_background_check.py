@@ -12,8 +12,8 @@ from flowactor.limits import LEVEL
 from flowactor.machine.operations import Suspect
 from flowactor.placement.operations import CreateGroup
 from flowactor.protocol.group_health import describe_unchecked
+from tests.cluster.dormancy import DAY, hot, until_dormant
 from tests.cluster.harness import cluster
-from tests.cluster.test_dormant_runs import DAY, hot, until_dormant
 
 pytestmark = pytest.mark.long
 

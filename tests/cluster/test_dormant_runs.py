@@ -31,11 +31,11 @@ from flowactor.placement.operations import CreateGroup
 from flowactor.protocol.problems import problems_of
 from flowactor.stores import MemoryStore
 from flowactor.testing import check_deployment, skipping_time
+from tests.cluster.dormancy import DAY, hot, machines, until_dormant
 from tests.cluster.harness import InlineDisk, Member, SeededEntropy, cluster
 
 pytestmark = pytest.mark.long
 
-DAY = 86_400
 COUNT = 2500
 SERIAL = fa.Queue("serial", concurrency=1)
 
@@ -89,11 +89,6 @@ async def changed(how: str) -> int:
     return await flaky()
 
 
-@fa.workflow(standby="hot")
-async def hot() -> None:
-    await fa.sleep(DAY)
-
-
 @fa.workflow
 async def nested(depth: int) -> None:
     await fa.sleep(3)
@@ -111,15 +106,6 @@ async def counting() -> int:
 
 
 APP = fa.App([Waiter, hot, nested, counting], queues=[SERIAL])
-
-
-def machines(c):
-    return [group.machine for n in c.running for group in c.node(n).groups.values()]
-
-
-async def until_dormant(c):
-    await trio.sleep(0.5)
-    await c.until(lambda: not any(run.version for x in machines(c) for run in x.runs.values()))
 
 
 async def start_each_kind(client, prefix=""):
