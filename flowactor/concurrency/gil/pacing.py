@@ -75,6 +75,12 @@ _SATURATED_SHARE: Final = 0.75
 """A process that uses this share of a core has little to gain from more threads."""
 _CROWD: Final = 12
 """If more bodies than this compute at once, too many have started together."""
+_FLOWING_BODIES_MAX: Final = 3
+"""Only this many flowing bodies may have computed for longer than Python's switch interval."""
+_FLOWING_WAIT_SECONDS_MAX: Final = 0.04
+"""After a longer wait for the GIL, the switch interval stays short for ten times that wait. A node
+that waited so long all the time would lose its lease.
+"""
 _COLLECTING_SECONDS: Final = 0.04
 """For how long the outcome of a body may wait for others, with which it can share a log entry."""
 _OWN_SHARE: Final = 0.6
@@ -158,6 +164,7 @@ class _Pacer:
         # An engine is in a long pass, so no body may start.
         self._is_engine_behind = False
         self._is_flowing = False
+        self._may_flow_at = 0.0
         # For each outcome that is being collected: when its body ended, and what delivers it.
         self._outcomes = deque[tuple[float, Callable[[], None]]]()
         # A single look can miss a convoy, so it is assumed to last until this time.
@@ -369,16 +376,21 @@ class _Pacer:
         is_long = is_stuck or (is_mostly_own and pass_seconds > _LONG_PASS_SECONDS)
         self._is_engine_behind = is_long and self._has_work()
         self._pauses.balance(now - began, gil_wait, is_engine_stuck=is_stuck)
+        if gil_wait > _FLOWING_WAIT_SECONDS_MAX and self._is_flowing:
+            self._may_flow_at = now + 10 * min(gil_wait, _WINDOW_SECONDS)
         # To start more bodies quickly, the pacer needs frequent looks, and so the short interval.
         has_enough = is_saturated and not (is_bearable and self._queue)
-        self._set_flowing(is_flowing=has_enough and self._has_only_short_bodies(now))
+        self._set_flowing(is_flowing=has_enough and self._may_flow(now))
         self._hand_out()
 
-    def _has_only_short_bodies(self, now: float) -> bool:
+    def _may_flow(self, now: float) -> bool:
         """True if bodies keep ending within their permits, and only a few new ones are running."""
         running = [body for body in list(self._pauses.awake) if not body.is_blocked]
+        long_turns = sum(body.cpu_seconds > PYTHON_SWITCH_SECONDS for body in running)
         return (
-            now - self._passed_on_at < _WINDOW_SECONDS
+            now >= self._may_flow_at
+            and long_turns <= _FLOWING_BODIES_MAX
+            and now - self._passed_on_at < _WINDOW_SECONDS
             and not self._pauses.paused
             and len(running) <= _CROWD
             and all(body.needs_permit for body in running)
