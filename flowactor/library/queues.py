@@ -395,7 +395,7 @@ class QueueActor:
         await self.admit()
 
     @signal
-    def restore_order(self, run_ids: list[str]) -> None:
+    def restore_order(self, run_ids: list[str], began_ns: int) -> None:
         """One node has received the starts of these runs in this order. Move each run that has
         fallen behind a later one to just before it (see ``cluster.api.queued_bursts``).
 
@@ -408,6 +408,8 @@ class QueueActor:
         for run_id in reversed(run_ids):
             place = self.places.get(run_id)
             if place is None or place[2] < 0:  # a negative number belongs to a run that returns
+                continue
+            if self.arrivals[place[2]] < began_ns:  # its start was only repeated in this burst
                 continue
             if place[0]:
                 first_turn = self._move_turn(place, first_turn)

@@ -522,11 +522,18 @@ class Assembly:
         callbacks.leader = controller.leader_changed
         return controller
 
-    async def _report_order(self, queue: str, run_ids: list[str]) -> None:
+    def _report_order(
+        self, nursery: trio.Nursery, queue: str, run_ids: list[str], began_ns: int
+    ) -> None:
         """See ``queued_bursts``. Of a queue with several shards, only the first gets the report."""
-        with suppress(FlowactorError):
-            actor = without_waiting(self.client).get_handle(f"{QUEUE_TYPE}/{queue}")
-            await actor.signal("restore_order", run_ids)
+
+        async def report() -> None:
+            with suppress(FlowactorError):
+                actor = without_waiting(self.client).get_handle(f"{QUEUE_TYPE}/{queue}")
+                await actor.signal("restore_order", run_ids, began_ns)
+
+        with suppress(RuntimeError):  # the node has stopped, and its nursery is closed
+            nursery.start_soon(report, name="order of a burst")
 
     def _create_router(self, closing: ExitStack, nursery: trio.Nursery) -> Router:
         membership = self.membership
@@ -580,7 +587,7 @@ class Assembly:
             peers=links,
             reachability=self._reachability,
             reach=links.check_reachable,
-            report_order=partial(nursery.start_soon, self._report_order),
+            report_order=partial(self._report_order, nursery),
             has_keys=self.sealer.keys is not None,
             observer=self._observe,
         )

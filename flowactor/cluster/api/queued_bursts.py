@@ -9,6 +9,9 @@ The report is only a hint. No start waits for it, and losing it costs nothing bu
 **Rejected alternatives.** Passing the starts on a few at a time would make their callers wait for
 many round trips between groups. A queue that preferred idle groups would break the order of runs
 that were started one after another.
+
+**Limits.** A start that is resent after a lost answer has an old position, which the burst must not
+overtake. The queue recognizes it by its time, so this is only as exact as the clocks of the groups.
 """
 
 from collections.abc import Awaitable, Callable
@@ -20,14 +23,17 @@ from flowactor.limits import BURST_STARTS_MAX, BURST_STARTS_MIN
 from flowactor.machine.replies import Rejected, Started
 from flowactor.protocol.requests import Answer
 
-ReportOrder = Callable[[str, list[str]], None]
-"""Sends a queue the ids of runs, in the order of their starts. It must not wait."""
+ReportOrder = Callable[[str, list[str], int], None]
+"""Sends a queue the ids of runs, in the order of their starts, and the time of the first start.
+It must not wait.
+"""
 
 
 @define
 class _Burst:
     """Starts in one queue, each of which arrived while another was still in progress."""
 
+    began_ns: int
     run_ids: list[str] = Factory(list)
     in_progress: int = 0
     most_in_progress: int = 0
@@ -36,7 +42,8 @@ class _Burst:
 class QueuedBursts:
     """The queued starts of this node's clients that are in progress."""
 
-    def __init__(self, report: ReportOrder) -> None:
+    def __init__(self, report: ReportOrder, now_ns: Callable[[], int]) -> None:
+        self._now_ns: Final = now_ns
         self._report: Final = report
         self._latest: Final[dict[str, _Burst]] = {}
 
@@ -44,7 +51,7 @@ class QueuedBursts:
         """Wait for the answer to a start, which comes once the queue has heard of the run."""
         burst = self._latest.get(queue)
         if burst is None or len(burst.run_ids) == BURST_STARTS_MAX:
-            burst = self._latest[queue] = _Burst()
+            burst = self._latest[queue] = _Burst(self._now_ns())
         burst.run_ids.append(run_id)
         burst.in_progress += 1
         burst.most_in_progress = max(burst.most_in_progress, burst.in_progress)
@@ -58,5 +65,5 @@ class QueuedBursts:
             if not burst.in_progress and self._latest.get(queue) is burst:
                 del self._latest[queue]
         if not burst.in_progress and burst.most_in_progress >= BURST_STARTS_MIN and burst.run_ids:
-            self._report(queue, burst.run_ids)
+            self._report(queue, burst.run_ids, burst.began_ns)
         return answer

@@ -147,7 +147,7 @@ class Router:
     ) -> None:
         self._has_keys: Final = has_keys
         self.admission: Final = Admission(observer, self._why_stuck)
-        self._bursts: Final = QueuedBursts(report_order)
+        self._bursts: Final = QueuedBursts(report_order, management.clock.now_ns)
         self._reach: Final = reach
         self._node: Final = node
         self._topology: Final = topology

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.identity import slot_of
+from flowactor.identity import QUEUE_TYPE, slot_of
 from tests.cluster.harness import OUTSIDE, cluster
 from tests.features.messages.conftest import add_group
 
@@ -80,3 +80,17 @@ async def test_no_run_overtakes_one_whose_start_had_returned(autojump_clock, tmp
         is_same_line = (key, priority) == (other_key, other_priority)
         if priority > other_priority or (is_same_line and first in earlier):
             assert began.index(first) < began.index(second)
+
+
+async def test_a_burst_does_not_overtake_a_run_that_joined_before_it(autojump_clock, tmp_path):
+    """A report names such a run if its start was resent after a lost answer."""
+    async with cluster(tmp_path, APP, 1) as c:
+        client, runs = c.client(1), {}
+        await client.queues.pause("q")
+        for name in ("resent", "early", "second", "first"):
+            runs[name] = await client.start(note.run, name, id=name, queue="q")
+            await trio.sleep(1)
+        began_ns = (await runs["second"].describe()).started_ns
+        order = [runs[name].run_id for name in ("first", "second", "resent")]
+        await client.get_handle(f"{QUEUE_TYPE}/q").signal("restore_order", order, began_ns)
+        assert await drain(client, runs) == ["resent", "early", "first", "second"]
