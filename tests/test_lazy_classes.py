@@ -3,7 +3,9 @@
 import copy
 import inspect
 import sys
+import threading
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from typing import ClassVar
 
 import attrs
@@ -99,3 +101,18 @@ def test_attrs_accepts_every_class_of_flowactor():
         for method in filter(inspect.isfunction, vars(cls).values()):
             cells = dict(zip(method.__code__.co_freevars, method.__closure__ or (), strict=True))
             assert "__class__" not in cells or cells["__class__"].cell_contents is cls, method
+
+
+def test_two_threads_may_be_the_first_to_use_a_class():
+    """Both are inside attrs at once, so they must not share the class that it changes."""
+    both, given = threading.Barrier(2, timeout=30), set()
+
+    def define(cls):
+        if cls.__name__ == "Order":
+            given.add(cls)
+            both.wait()
+        return attrs.frozen(cls)
+
+    with ThreadPoolExecutor(2) as pool:
+        orders = set(pool.map(define_with(LazyDecorator(define)), [1, 1]))
+    assert (len(orders), len(given)) == (1, 2)

@@ -5,7 +5,8 @@ programs use few of them. ``frozen`` therefore creates only the class with its s
 its generated attributes is first needed, attrs processes the original class body, and the results
 are copied over. That works because attrs' methods do not refer to the class they were made for.
 
-Use it in place of ``attrs.frozen`` in packages with many such classes.
+Use it in place of ``attrs.frozen`` in packages with many such classes. Classes that users create
+themselves stay with attrs, since tools such as ``mock`` would find the placeholders.
 """
 
 from collections.abc import Callable
@@ -36,13 +37,16 @@ class LazyDecorator:
             for name, hint in get_annotations(cls).items()
             if ClassVar not in (hint, get_origin(hint))
         ]
-        left_out = {*fields, "__dict__", "__weakref__"}
-        body = {name: member for name, member in vars(cls).items() if name not in left_out}
-        body.update(__slots__=(*fields, "__weakref__"), __qualname__=cls.__qualname__)
+        original = dict(vars(cls), __qualname__=cls.__qualname__)
+        del original["__dict__"], original["__weakref__"]
+        body = {name: member for name, member in original.items() if name not in fields}
+        body["__slots__"] = (*fields, "__weakref__")
 
         def complete() -> type:
-            """There is no lock, because two threads would install equivalent methods."""
-            generated = vars(self._define(cls))
+            """There is no lock, because two threads would install equivalent methods. But attrs
+            changes the class that it is given, so each call needs its own.
+            """
+            generated = vars(self._define(type(slotted.__name__, (), original)))
             for name in self._generated:
                 if isinstance(vars(slotted)[name], _Placeholder):
                     setattr(slotted, name, generated[name])

@@ -28,9 +28,8 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
-from attrs import field
+from attrs import field, frozen
 
-from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.errors import ConfigurationError, StorageCorrupt
 from flowactor.identity import ClusterId, GroupId

@@ -12,9 +12,8 @@ from typing import Any, Final
 
 import attrs
 import trio
-from attrs import Factory, define
+from attrs import Factory, define, frozen
 
-from flowactor._support.lazy_classes import frozen
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.client.forks.bulk import BulkForks

@@ -4,9 +4,8 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Literal, TypeVar, TypeVarTuple, overload
 
-from attrs import evolve, field
+from attrs import evolve, field, frozen
 
-from flowactor._support.lazy_classes import frozen
 from flowactor.client.calls import typed as typed_calls
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.codec import records

@@ -4,7 +4,8 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import cast
 
-from flowactor._support.lazy_classes import frozen
+from attrs import frozen
+
 from flowactor.errors import InvalidInput
 from flowactor.machine.retention.attributes import Attribute, Attributes, encode_attributes
 from flowactor.protocol.selection import OPERATORS, Bound

@@ -3,7 +3,8 @@
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
-from flowactor._support.lazy_classes import frozen
+from attrs import frozen
+
 from flowactor.protocol.selection import VersionCount
 
 

@@ -2,7 +2,8 @@
 
 import datetime as dt
 
-from flowactor._support.lazy_classes import frozen
+from attrs import frozen
+
 from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
 from flowactor.limits import ATTRIBUTES_MAX, RETENTION_SECONDS_MIN

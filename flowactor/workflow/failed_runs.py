@@ -1,8 +1,7 @@
 """``FailedRun``: the argument of an app's failure handler."""
 
-from attrs import field
+from attrs import field, frozen
 
-from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.context_envelope import context_of
 from flowactor.machine.events import Alert
 from flowactor.machine.replies import RunStatus

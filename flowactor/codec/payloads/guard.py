@@ -286,6 +286,7 @@ def constructor_code(cls: type) -> str | None:
 def _own_method(cls: type, names: tuple[str, ...]) -> str | None:
     """The first of these methods that the author of the class, or of a base, has written."""
     for name in names:
+        getattr(cls, name, None)  # a class of ``lazy_classes`` generates its methods now
         owner = next((base for base in cls.__mro__ if name in vars(base)), None)
         if owner is not None and _is_own(vars(owner)[name], owner):
             return name

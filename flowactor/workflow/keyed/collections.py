@@ -26,7 +26,8 @@ from heapq import merge
 from itertools import groupby, islice
 from typing import Any, Final, Generic, TypeVar, overload
 
-from flowactor._support.lazy_classes import frozen
+from attrs import frozen
+
 from flowactor.codec.changes.classes import with_alias_advice
 from flowactor.codec.changes.keys import changed_classes, classes_of_keys
 from flowactor.codec.payloads import api as payloads

@@ -7,9 +7,8 @@ description. A described value consists of ``HEAD``, the value and the descripti
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, Protocol, TypedDict
 
-from attrs import evolve, field
+from attrs import evolve, field, frozen
 
-from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.changes.envelope import HEAD, split_description, without_descriptions
 from flowactor.codec.old_wording import worded

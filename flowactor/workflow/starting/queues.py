@@ -2,9 +2,8 @@
 
 import datetime as dt
 
-from attrs import field
+from attrs import field, frozen
 
-from flowactor._support.lazy_classes import frozen
 from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
 from flowactor.limits import QUEUE_KEY_BYTES_MAX, QUEUE_PRIORITY_MAX, QUEUE_SHARDS_MAX

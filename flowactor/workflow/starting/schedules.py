@@ -6,9 +6,8 @@ from heapq import merge
 from itertools import count, groupby
 from typing import Any, Final, Literal, cast, get_args
 
-from attrs import field
+from attrs import field, frozen
 
-from flowactor._support.lazy_classes import frozen
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput

@@ -13,10 +13,9 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Protocol
 
-from attrs import evolve, field
+from attrs import evolve, field, frozen
 
 from flowactor._support.fast_frozen import fast_frozen
-from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import STEP_INFO
 from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context

@@ -9,8 +9,9 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, Literal, TypeVar
 
+from attrs import frozen
+
 from flowactor._support.lazy_annotations import read_signature
-from flowactor._support.lazy_classes import frozen
 from flowactor.errors import ConfigurationError, WorkflowMisuse
 
 T = TypeVar("T")
