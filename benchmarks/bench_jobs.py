@@ -6,7 +6,8 @@ the workers are stopped with SIGSTOP, and then drained. The CPU time is that of 
 so run nothing else. Every contender gets new servers on loopback in each round.
 
 The contender "task" is a Django task with the default settings, which needs Django 6. "direct"
-starts a step for each job instead, and "queued" does so in a queue.
+starts a step for each job instead, and "queued" does so in a queue. With "--job report", each job
+also computes, by formatting 400 numbers in a template. With "--job mail", it waits for 0.5 s.
 
     sudo apt-get install postgresql redis-server
     pip install -e '.[django]' 'psycopg[binary,pool]' 'celery[redis]' procrastinate
@@ -14,6 +15,7 @@ starts a step for each job instead, and "queued" does so in a queue.
     python benchmarks/bench_jobs.py --rounds 5 --steady 50
     python benchmarks/bench_jobs.py --contenders task queued --backlogs 3000 30000
     python benchmarks/bench_jobs.py --contenders direct cores
+    python benchmarks/bench_jobs.py --job report --backlogs 400 --contenders task task-cores
 """
 
 import argparse
@@ -36,6 +38,10 @@ from support.programs import POSTGRES, Postgres, family, free_ports, send
 HERE = Path(__file__).resolve().parent
 CONTENDERS = {
     "task": "flowactor, a Django task",
+    "task-40": "a task, `concurrency` 40",
+    "task-cores": "a task, `--cores 2`",
+    "task-process": "a task with `process`",
+    "task-workers": "a task on two workers",
     "queued": "flowactor, a step in a queue",
     "direct": "flowactor, a step",
     "cores": "flowactor, a step, `--cores 2`",
@@ -59,7 +65,7 @@ def worker_command(contender: str, folder: str, port: str) -> list[str]:
         "flowactor",
         "node",
         *options,
-        *["--cores=2"] * (contender == "cores"),
+        *["--cores=2"] * contender.endswith("cores"),
     ]
 
 
@@ -137,6 +143,7 @@ class Race:
 
 
 def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str, float]:
+    os.environ["JOB"] = chosen.job
     from apps import jobs_site as site
     from django.core.management import call_command
     from django.db import connection
@@ -146,12 +153,22 @@ def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str
         editor.create_model(site.Order)
         editor.create_model(site.Receipt)
     command = [sys.executable, *worker_command(contender, folder, site.BROKER)]
-    with running(command, Path(folder, "worker.log"), cwd=HERE) as worker:
+    with running(command, Path(folder, "worker.log"), cwd=HERE) as worker, ExitStack() as others:
+        for number in range(2 if contender == "task-workers" else 0):
+            command = [
+                sys.executable,
+                "-m",
+                "apps.jobs_site",
+                "flowactor",
+                "worker",
+                "--label=jobs",
+            ]
+            others.enter_context(running(command, Path(folder, f"{number}.log"), cwd=HERE))
         race = Race(site, worker)
         race.delay_ms(1, 0)
         # Runs move to the second process when it joins, and that would interrupt their steps.
-        time.sleep(6 if contender == "cores" else 0)
-        race.place(WARM_UP_JOBS)
+        time.sleep(6 if contender.endswith("cores") else 0)
+        race.place(WARM_UP_JOBS if chosen.job == "empty" else WARM_UP_JOBS // 4)
         race.wait()
         time.sleep(1)
         figures = {"ms from the view to a finished job": race.delay_ms(SINGLE_JOBS, 0.137)}
@@ -204,6 +221,7 @@ def main() -> None:
     )
     add = parser.add_argument
     add("--contenders", nargs="+", choices=CONTENDERS, default=["task", "direct", *PEERS])
+    add("--job", choices=["empty", "report", "mail"], default="empty")
     add("--rounds", type=int, default=3, help="the order is reversed from round to round")
     add("--backlogs", nargs="*", type=int, default=[3000], metavar="JOBS")
     add("--steady", type=int, metavar="RATE", help="also measure the delay at this many jobs/s")

@@ -1,5 +1,6 @@
 """The Django site of bench_jobs.py, and its ``manage.py``. A view enqueues one job in its
-transaction, and the job inserts one row.
+transaction, and the job inserts one row. The job "report" first renders templates, and the job
+"mail" waits.
 """
 
 import os
@@ -10,6 +11,7 @@ import django
 from django.conf import settings
 from django.core.management import execute_from_command_line
 from django.db import models, transaction
+from django.template import Context, Engine
 
 if __name__ == "__main__":
     from apps import jobs_site  # noqa: F401, PLW0406  # the workers find the job under this name
@@ -20,7 +22,13 @@ if __name__ == "__main__":
 CONTENDER = os.environ["CONTENDER"]
 POSTGRES, BROKER = os.environ["PORTS"].split()
 APPS = {"celery": [], "procrastinate": ["procrastinate.contrib.django"]}
-TASKS = {"default": {"BACKEND": "flowactor.ext.django.Backend"}}
+JOB = os.environ["JOB"]
+OPTIONS = {
+    "task-40": {"concurrency": 40},
+    "task-process": {"tasks": {"apps.jobs_site.receipt": {"process": True}}},
+    "task-workers": {"tasks": {"apps.jobs_site.receipt": {"on": "jobs"}}},
+}.get(CONTENDER, {})
+TASKS = {"default": {"BACKEND": "flowactor.ext.django.Backend", "OPTIONS": OPTIONS}}
 settings.configure(
     DATABASES={
         "default": {
@@ -36,7 +44,7 @@ settings.configure(
     INSTALLED_APPS=APPS.get(CONTENDER, ["flowactor.ext.django"]),
     FLOWACTOR={"connect": f"127.0.0.1:{BROKER}", "app": "apps.jobs_site:app"},
     USE_TZ=True,
-    **({"TASKS": TASKS} if CONTENDER == "task" else {}),
+    **({"TASKS": TASKS} if CONTENDER.startswith("task") else {}),
 )
 django.setup()
 
@@ -63,7 +71,14 @@ class Receipt(models.Model):
         return f"receipt for {self.order}"
 
 
+REPORT = Engine().from_string("{% for price in prices %}{{ price|floatformat:2 }}{% endfor %}")
+
+
 def receipt(order: int) -> None:
+    if JOB == "report":
+        REPORT.render(Context({"prices": range(400)}))
+    elif JOB == "mail":
+        time.sleep(0.5)
     Receipt.objects.create(order_id=order, sent=time.time())
 
 
@@ -87,7 +102,7 @@ elif CONTENDER == "procrastinate":
     def enqueue(order):
         task.defer(order=order)
 
-elif CONTENDER == "task":
+elif CONTENDER.startswith("task"):
     from django.tasks import task
 
     from flowactor.ext.django import make_app
