@@ -10,7 +10,7 @@ from flowactor.simulation.core.step_tasks import LATE_SECONDS_MAX, ProcessDied, 
 class Process:
     """A node process as step bodies see it."""
 
-    place = None
+    step_host = None
 
     def __init__(self):
         self.alive, self.paused = True, False
