@@ -185,7 +185,7 @@ class GroupRuntime:
         callbacks.rest_ns = self.run_actors.rest_ns
         callbacks.leader = self._leader_changed
         callbacks.restored = self.run_actors.resync
-        callbacks.removed = self.service.close
+        callbacks.closed = self.service.close
         self._suspects.report(self.group.machine)
         self.run_actors.open_all()
 

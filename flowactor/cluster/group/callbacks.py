@@ -18,7 +18,7 @@ class GroupCallbacks:
             produce no notices.
         is_busy: whether the actors on top have pending work that needs ticks.
         rest_ns: how long it will be until ``is_busy`` becomes true by itself, or None for never.
-        removed: called when the replica is removed from this node, before its data is deleted.
+        closed: called when the replica is removed or the node stops, before its files are closed.
     """
 
     notices: Callable[..., None] = lambda _: None
@@ -28,4 +28,4 @@ class GroupCallbacks:
     restored: Callable[..., None] = lambda _: None
     is_busy: Callable[[], bool] = lambda: False
     rest_ns: Callable[[], int | None] = lambda: None
-    removed: Callable[[], None] = lambda: None
+    closed: Callable[[], None] = lambda: None

@@ -396,7 +396,7 @@ class Replicas:
         if replica is not None:
             self._groups = {key: each for key, each in self._groups.items() if key != group}
             self._opening.add(group)  # held until its data is deleted
-            replica.callbacks.removed()
+            replica.callbacks.closed()
             self._nursery.start_soon(self._drop, replica, name=f"end of {replica.group.name}")
 
     async def _drop(self, replica: Replica) -> None:
@@ -428,6 +428,9 @@ class Replicas:
     def close_files(self) -> None:
         """Write pending data and close all files. Blocks."""
         self._is_closing = True
+        # The requests of embedded clients run in their callers' tasks, which outlive the node.
+        for replica in self._replicas.values():
+            replica.callbacks.closed()
         # The callbacks run in reverse order, and all of them run even if one fails.
         with ExitStack() as closing:
             closing.callback(self.writer.close)

@@ -64,8 +64,8 @@ class GroupService:
         self._is_closed = False
 
     def close(self) -> None:
-        """End all requests in progress, because the replica is being removed from this node. Their
-        clients ask again, and reach another replica.
+        """End all requests in progress, because the replica is being removed or the node stops.
+        Their clients ask again, and reach another replica.
         """
         self._is_closed = True
         for scope in self._in_progress:
@@ -76,7 +76,7 @@ class GroupService:
 
         Raises:
             FlowactorError: the request is refused.
-            Unavailable: the replica was removed from this node meanwhile.
+            Unavailable: the replica was removed from this node meanwhile, or the node has stopped.
             WrongGroup: another group serves the id of the request.
             trio.TooSlowError: there was no answer in time.
         """
@@ -102,7 +102,9 @@ class GroupService:
                 del self._in_progress[scope]
         # The scope was cancelled, either by ``close`` or by the timeout.
         if self._is_closed:
-            error = Unavailable(f"node {context.node} has left {self.group.name}: try again")
+            error = Unavailable(
+                f"node {context.node} has stopped, or has left {self.group.name}: try again"
+            )
             error.outcome_unknown = not isinstance(body, Read)
             raise error
         raise trio.TooSlowError

@@ -94,3 +94,26 @@ async def test_a_burst_does_not_overtake_a_run_that_joined_before_it(autojump_cl
         order = [runs[name].run_id for name in ("first", "second", "resent")]
         await client.get_handle(f"{QUEUE_TYPE}/q").signal("restore_order", order, began_ns)
         assert await drain(client, runs) == ["resent", "early", "first", "second"]
+
+
+async def test_a_node_stops_during_a_burst(autojump_clock, tmp_path):
+    """Starts that still wait for their queue's group report an unknown outcome."""
+    errors = []
+    async with cluster(tmp_path, APP, 1) as c:
+        await add_group(c)
+        client = c.client(1)
+
+        async def start(name):
+            try:
+                await client.start(note.run, name, id=name, queue="q")
+            except fa.errors.Unavailable as error:
+                errors.append(error)
+
+        await start("first")
+        async with trio.open_nursery() as nursery:
+            for number in range(40):
+                nursery.start_soon(start, str(number))
+            await trio.testing.wait_all_tasks_blocked()
+            await c.stop()
+    assert errors
+    assert all(error.outcome_unknown for error in errors)
