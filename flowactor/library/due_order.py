@@ -9,11 +9,16 @@ left. A run without a delay is due when it joins.
 Only runs with the same key wait for each other, unless the queue runs one at a time. The *scope* of
 an order is therefore a key, or the empty string for the whole queue.
 
+**Lost runs.** A restore can lose an expected run, or its messages. So while runs are deferred, the
+queue keeps asking about the oldest runs that are ``overdue``. A run's group answers ``missing`` if
+the queue would wait in vain. Silence changes nothing, so the order survives any outage.
+
 **Why in the queue.** A group could wake the earlier runs before it fires a timer. But it knows
 nothing about other groups, and one timer could force it to load any number of runs.
 """
 
 from collections.abc import Iterator
+from itertools import islice
 
 from attrs import frozen
 
@@ -22,10 +27,13 @@ from flowactor.workflow import Map
 News = tuple[str, str, str, int, str, int]
 """``(event, workflow id, run id, ticket, key, priority)``. The last three describe a run that has
 joined. For ``"waits"``, the child's run id is in place of the key. For ``"throttled"``, the delay
-is in place of the ticket, and for ``"expected"``, the due time.
+is in place of the ticket, and for ``"expected"``, the due time. For ``"missing"``, it is the number
+of the expectation.
 """
-Expected = tuple[str, int, int, News | None]
-"""``(key, due time, number, deferred event)``. The number orders runs with the same due time."""
+Expected = tuple[str, int, int, News]
+"""``(key, due time, number, latest event)``. The number orders runs with the same due time. The
+event is ``"expected"``, or a deferred ``"joined"``.
+"""
 Position = tuple[str, int, int]
 """``(scope, due time, number)``."""
 
@@ -64,11 +72,19 @@ class DueOrder:
         """Remove and yield the deferred events that no expected run of the scope precedes."""
         while first := self._first(scope):
             run_id = self.positions[first]
-            _, _, _, joined = self.runs[run_id]
-            if joined is None:
+            _, _, _, event = self.runs[run_id]
+            if event[0] != "joined":
                 return
             self.discard(run_id)
-            yield joined
+            yield event
+
+    def oldest(self, until_ns: int, limit: int) -> Iterator[Expected]:
+        """Yield the first ``limit`` entries that are due by ``until_ns``, whatever their keys."""
+        for position in islice(self.positions, limit):
+            scope, due_ns, _ = position
+            if scope or due_ns > until_ns:
+                return
+            yield self.runs[self.positions[position]]
 
     def _first(self, scope: str) -> Position | None:
         first = next(self.positions.keys_from((scope,)), None)

@@ -72,6 +72,7 @@ from flowactor.workflow import (
     Rate,
     actor,
     admit,
+    ask_about_overdue,
     built_in,
     has_level,
     logger,
@@ -86,6 +87,10 @@ AT_ONCE_MAX: Final = 200
 """The most runs or keys that one message handles. A reminder continues with the rest."""
 DEADLOCK_SECONDS: Final = 2
 """How long after a change the queue looks for a deadlock, and so how often at most."""
+OVERDUE_SECONDS_MIN: Final = 10
+"""How long after deferring a run the queue asks whether the earlier runs are still coming."""
+OVERDUE_SECONDS_MAX: Final = 600
+"""The interval doubles up to this limit, because questions to a stopped group pile up."""
 CHILDREN_MAX: Final = 32
 """Only this many of a run's latest children are checked for a deadlock."""
 _SPACING: Final = 256
@@ -132,6 +137,8 @@ class QueueActor:
         held: until when a ``RetryAfter`` holds back a key.
         aside: for each run that has stepped aside, its key and its next number of arrival.
         expected, due_times: the runs that are delayed, or wait for one (``due_order``).
+        deferred_until_ns: the latest due time of a run that was deferred, or 0 if the reminder
+            ``look_for_missing`` is not set.
     """
 
     shard: str
@@ -166,6 +173,7 @@ class QueueActor:
     aside: Map[str, tuple[str, int]] = field(default_factory=Map)
     expected: Map[str, Expected] = field(default_factory=Map)
     due_times: Map[Position, str] = field(default_factory=Map)
+    deferred_until_ns: int = 0
 
     # -- settings ---------------------------------------------------------------------------------
 
@@ -343,7 +351,7 @@ class QueueActor:
         """Runs are expected, have joined, begun, stepped aside or left, or wait for a child.
         ``heard_ns`` is when these events reached the inbox, or 0 below level 11.
         """
-        if self.expected or any(event[0] == "expected" for event in news):
+        if self.expected or any(event[0] in ("expected", "missing") for event in news):
             news = self._in_due_order(news, heard_ns)
         await self._handle(news)
 
@@ -637,12 +645,14 @@ class QueueActor:
             if what == "joined" and self._defer(order, event, heard_ns):
                 continue
             is_settled = what in ("expected", "joined", "left", "withdrew", "aside")
+            if what == "missing":
+                is_settled = self._note_missing(event)
             scopes = order.discard(run_id) if is_settled else ()
-            if what != "expected":
+            if what not in ("expected", "missing"):
                 ready.append(event)
-            elif self._scope_of(key) is not None:
+            elif what == "expected" and self._scope_of(key) is not None:
                 self.number += 1
-                order.add(run_id, (key, ticket, self.number, None))
+                order.add(run_id, (key, ticket, self.number, event))
             for scope in scopes:
                 if scope in ("", self._scope_of(scope)):
                     ready += self._take_deferred(scope, len(news) + AT_ONCE_MAX - len(ready))
@@ -665,6 +675,42 @@ class QueueActor:
         if not order.has_earlier((scope, due_ns, number)):
             return False
         order.add(run_id, (key, due_ns, number, joined))
+        if not self.deferred_until_ns:
+            remind(self.look_for_missing, OVERDUE_SECONDS_MIN, after=OVERDUE_SECONDS_MIN)
+        self.deferred_until_ns = max(self.deferred_until_ns, due_ns)
+        return True
+
+    @signal
+    async def look_for_missing(self, waited_seconds: int) -> None:
+        """Ask about the oldest runs that deferred runs may be waiting for, until none is left."""
+        order = DueOrder(self.expected, self.due_times)
+        oldest = list(order.oldest(self.deferred_until_ns, AT_ONCE_MAX))
+        if not oldest:
+            self.deferred_until_ns = 0
+            return
+        for _, due_ns, number, (what, workflow_id, run_id, *_) in oldest:
+            if what == "expected":
+                await ask_about_overdue(workflow_id, run_id, due_ns, number)
+        seconds = min(2 * waited_seconds, OVERDUE_SECONDS_MAX)
+        remind(self.look_for_missing, seconds, after=seconds)
+
+    def _note_missing(self, missing: News) -> bool:
+        """Warn about a lost run, and look for more soon. Returns False if the answer is outdated,
+        because the queue has heard from the run since it asked.
+        """
+        _, workflow_id, run_id, asked_number, _, _ = missing
+        if (expected := self.expected.get(run_id)) is None:
+            return False
+        _, _, number, (what, *_) = expected
+        if what != "expected" or number != asked_number:
+            return False
+        logger.warning(
+            "queue %s no longer waits for the delayed run %r, because a restore has lost the run"
+            " or its messages. Check the run, and start it again if it is still needed",
+            self.shard,
+            workflow_id,
+        )
+        remind(self.look_for_missing, OVERDUE_SECONDS_MIN, after=1)
         return True
 
     def _take_deferred(self, scope: str, limit: int) -> list[News]:

@@ -130,7 +130,7 @@ if TYPE_CHECKING:
     )
     from flowactor.workflow.starting.calls import Call, RunOptions
     from flowactor.workflow.starting.cron import Cron, checked_cron
-    from flowactor.workflow.starting.held_runs import admit, postpone
+    from flowactor.workflow.starting.held_runs import admit, ask_about_overdue, postpone
     from flowactor.workflow.starting.queues import Queue, QueueKeyView, QueueView, Rate
     from flowactor.workflow.starting.schedules import Schedule, ScheduleEvent, ScheduleView
     from flowactor.workflow.steps.at_most_once import noting_at_most_once
@@ -213,6 +213,7 @@ __all__ = [
     "actor",
     "actor_id",
     "admit",
+    "ask_about_overdue",
     "attach_context",
     "attach_context_to_json",
     "built_in",

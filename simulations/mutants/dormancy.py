@@ -15,9 +15,11 @@ from flowactor.machine.dormancy.pace import WakePace
 from flowactor.machine.dormancy.rules import Dormancy
 from flowactor.machine.execution import holds
 from flowactor.machine.live_state import LiveState
+from flowactor.machine.messages import receive
 from flowactor.machine.migration import rows
 from flowactor.machine.owners.load import Load
 from flowactor.machine.queues.queued_runs import QueuedRuns
+from flowactor.machine.replies import Done
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.rows import tables
 from flowactor.simulation.scenario import Depth
@@ -125,6 +127,16 @@ def loaded_run_overtakes_a_dormant_one(original: Original, order: DueOrder, posi
 @mutant(holds.report_delay, rule="delays_keep_order", test=_TIMING)
 def older_delays_are_not_expected(original: Original, live: LiveState, run: Any) -> None:
     """The runs that were delayed before an upgrade can still be overtaken."""
+
+
+@mutant(
+    receive._report_if_missing,
+    rule="delays_keep_order",
+    test="tests/cluster/test_lost_delays.py::test_a_restore_does_not_block_the_queue",
+)
+def lost_run_is_expected_forever(original: Original, *question: Any) -> Done:
+    """A delayed run that a restore has lost blocks its key."""
+    return Done()
 
 
 @mutant(LiveState.extend_timeouts, rule="pacing_spares_timeouts", test=_TIMING)

@@ -2,7 +2,7 @@
 
 import json
 import shutil
-from contextlib import ExitStack, closing
+from contextlib import closing
 from functools import partial
 from itertools import count
 
@@ -13,7 +13,6 @@ from click.testing import CliRunner
 
 import flowactor as fa
 from flowactor.cli.commands.restore import restore as restore_command
-from flowactor.cluster.restoring import inspect, make_plan, restore
 from flowactor.cluster.restoring_copies import (
     add_group,
     begin_directory,
@@ -35,6 +34,7 @@ from flowactor.placement.operations import (
 from flowactor.placement.terms import MovePhase
 from flowactor.storage import read_identity, state_file
 from tests.cluster.harness import InlineDisk, Member, cluster
+from tests.cluster.restoring import run_restore
 
 
 @fa.step
@@ -59,19 +59,6 @@ class Waits:
 
 
 APP = fa.App([Waits])
-
-
-def run_restore(*folders, disk=InlineDisk, fresh="new"):
-    """Restore these directories as the command does. Returns the plan."""
-    with ExitStack() as stack:
-        disks = []
-        for folder in folders:
-            disks.append(disk(folder))
-            stack.callback(disks[-1].close)
-        directories = [inspect(each) for each in disks]
-        plan = make_plan(directories, fresh)
-        restore(dict(zip([d.identity.node for d in directories], disks, strict=True)), plan, print)
-        return plan
 
 
 def folders(c, *numbers):

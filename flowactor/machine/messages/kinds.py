@@ -204,13 +204,17 @@ class SendReply:
 @record(764)
 @frozen
 class TellQueue:
-    """Tell a queue that a run ``joined``, ``began`` or ``left``. Only the machine sends this.
+    """Tell a queue that a run ``joined``, ``began`` or ``left``.
 
     ``waits`` means that the run with the ids ``parent`` holds a queue slot while it waits for the
     run ``child`` in the same queue. The sender is that parent or one of its descendants. With
     ``announced``, a parent reserves the ``turn`` of a child, so that its children join in order.
     ``skipped`` gives up the turn of a start that created no run. With ``aside``, a run gives its
     slot back until it joins again. A delayed run is ``expected`` to join at the time ``ticket``.
+
+    The machine sends all events but ``overdue``, with which a queue asks about a run that it
+    expected at the time ``ticket``. If the run is lost, the answer is ``missing``, with the run's
+    ids in ``parent``. Its ``ticket`` repeats the number that the question had in ``priority``.
 
     With ``step``, the event is about an attempt of that step (``queues.queued_steps``). An attempt
     ``withdrew`` if it left without beginning. If it was ``throttled``, its key must wait for

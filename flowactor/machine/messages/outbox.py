@@ -148,6 +148,10 @@ class GroupOutbox:
         # Answered rows come first, so it is enough to check the last row.
         return rows is not None and next(reversed(rows.values())).send is not None
 
+    def has_pending(self, lane: Lane) -> bool:
+        """Like ``is_waiting``, but also counts the messages of the current operation."""
+        return self.is_waiting(lane) or any(lane == other for other, _, _ in self.new)
+
     def undelivered(self) -> Iterator[tuple[Lane, int, Send, int]]:
         """All messages without an answer, in no order: (lane, number, message, since when)."""
         for lanes in self.lanes.values():

@@ -10,7 +10,7 @@ from typing import assert_never
 
 from flowactor.codec import records
 from flowactor.identity import RunId
-from flowactor.levels import REPAIRED_ANCESTORS, REPEATABLE_SIGNALS
+from flowactor.levels import DUE_ORDER, REPAIRED_ANCESTORS, REPEATABLE_SIGNALS
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
 from flowactor.machine.execution import holds, steps
@@ -29,8 +29,10 @@ from flowactor.machine.messages.kinds import (
     StartChild,
     TellOrigin,
     TellQueue,
+    Wanted,
     id_of_message,
 )
+from flowactor.machine.messages.operations import Lane
 from flowactor.machine.messages.starts import cause_of_message, start_child, watch
 from flowactor.machine.replies import Done, Ending, Rejected, Reply, RunStatus
 from flowactor.machine.requests import CancelRun, SignalRun, TerminateRun, UpdateRun
@@ -88,6 +90,8 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
             return CancelRun(send.target, send.run_id, reason).apply(state)
         case SendTerminate(reason):
             return TerminateRun(send.target, send.run_id, reason).apply(state)
+        case TellQueue("overdue") if state.live.level >= DUE_ORDER:
+            return _report_if_missing(state, sender, send, message)
         case TellQueue():
             return state.declarations.note(send.target, sender, message)
         case TellOrigin():
@@ -126,6 +130,24 @@ def _reply(state: MachineState, sender: Address, send: Send, reply: SendReply) -
     )
     state.live.awaited.remove(run.run_id, send.key)
     state.live.enqueue(run, event)
+    return Done()
+
+
+def _report_if_missing(state: MachineState, queue: Address, send: Send, asked: TellQueue) -> Done:
+    """Tell a queue if it expects a run in vain (``library.due_order``). The run does not wake."""
+    live = state.live
+    run_id = RunId(send.run_id)
+    with live.inspect(run_id):
+        hold = live.hold_of(run_id)
+    is_coming = hold is not None and hold.joins_ns == asked.ticket
+    # The answer must not overtake the run's own events. If there are any, the queue will ask again.
+    if not is_coming and not live.outbox.has_pending(Lane(send.target, run_id, queue.workflow_id)):
+        missing = TellQueue("missing", asked.priority, parent=(send.target, run_id))
+        key = ((), f"queue missing {run_id}", live.clock_ns)
+        # There may be no run to send it, so it is message 1 of a new lane.
+        sender = id_of_message(id_of_message(queue.run_id, send.key), key)
+        lane = Lane(send.target, sender, queue.workflow_id)
+        live.outbox.new.append((lane, 1, Send(key, lane.target, "", missing, Wanted.NONE)))
     return Done()
 
 

@@ -339,9 +339,10 @@ class Declarations:
             message.priority,
         )
         # A "waits" event is about the run that holds a slot, and has its child in place of a key.
+        # A "missing" event is about a run that cannot send it.
         if message.parent:
-            # ``parent`` is (workflow id, run id).
-            item = (message.what, message.parent[0], RunId(message.parent[1]), 0, message.child, 0)
+            workflow_id, run_id = message.parent
+            item = (message.what, workflow_id, run_id, message.ticket, message.child, 0)
         self.events.setdefault(actor, []).append(item)
 
     def flush(self) -> None:

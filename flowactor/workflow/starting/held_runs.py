@@ -1,7 +1,7 @@
 """Lets the actors of the library admit and postpone runs that have not begun."""
 
 from flowactor.errors import AlreadyClosed, NotFound
-from flowactor.machine.messages.kinds import Admit, Postpone, Wanted
+from flowactor.machine.messages.kinds import Admit, Postpone, TellQueue, Wanted
 from flowactor.machine.values.input_digests import digest_in_advance
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.messaging.messages import answer_to, send, sender
@@ -21,6 +21,16 @@ async def admit(workflow_id: str, entry: str, ticket: int, *, reports: bool) -> 
     outbox = scheduler.outbox
     message = Admit(ticket, reports, step)
     outbox.emit(task, outbox.key(task, "admit"), (workflow_id, run_id), message, Wanted.NONE)
+
+
+async def ask_about_overdue(workflow_id: str, run_id: str, due_ns: int, number: int) -> None:
+    """Ask whether a run is still going to join the calling queue with this due time. If it is not,
+    the queue later gets the event ``missing`` with this ``number``.
+    """
+    scheduler, task = await sender("overdue")
+    outbox = scheduler.outbox
+    message = TellQueue("overdue", due_ns, priority=number)
+    outbox.emit(task, outbox.key(task, "overdue"), (workflow_id, run_id), message, Wanted.NONE)
 
 
 async def postpone(workflow_id: str, run_id: str, call: Call, delay: Span) -> bool:
