@@ -172,16 +172,16 @@ def failure_of(story):
 
 
 @pytest.mark.long
-def test_a_missing_mark_fails_a_scenario():
-    """A scenario fails if it never reaches its marks, even if every run passed."""
-    played = play(ScenarioTest(scenario=QUIET, marks=("figure 8",)))
+def test_missing_coverage_fails_a_scenario():
+    """A scenario fails if it never reaches its coverage, even if every run passed."""
+    played = play(ScenarioTest(scenario=QUIET, coverage=("figure 8",)))
     assert (played.failures, played.missing, played.passed) == ((), ("figure 8",), False)
 
 
 @pytest.mark.long
-def test_marks_are_not_required_at_the_other_depth():
-    """At node depth, marks are not required."""
-    story = ScenarioTest(scenario=evolve(QUIET, sockets=False), marks=("figure 8",))
+def test_coverage_is_not_required_at_the_other_depth():
+    """At node depth, coverage is not required."""
+    story = ScenarioTest(scenario=evolve(QUIET, sockets=False), coverage=("figure 8",))
     assert play(story, depth=Depth.NODE).passed
 
 
