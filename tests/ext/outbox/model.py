@@ -10,6 +10,7 @@ import zlib
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 
+import anyio
 import sqlalchemy as sql
 import trio
 from attrs import asdict
@@ -373,9 +374,11 @@ class World:
         await trio.sleep(self.random.choice([0, 1]))
 
     async def relay(self):
+        is_scheduled = self.happens(0.03)
+        wait = self.wait if is_scheduled else anyio.sleep_forever  # only such a round listens
         try:
             await Round("outbox", self.cluster, self.use, KEEP).run(
-                is_forced=False, is_scheduled=self.happens(0.03), wait=self.wait
+                is_forced=False, is_scheduled=is_scheduled, wait=wait
             )
         except* (ConnectionError, fa.FlowactorError):
             pass
