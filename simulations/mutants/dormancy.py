@@ -134,7 +134,9 @@ def older_delays_are_not_expected(original: Original, live: LiveState, run: Any)
     rule="delays_keep_order",
     test="tests/cluster/test_lost_delays.py::test_a_restore_does_not_block_the_queue",
 )
-def lost_run_is_expected_forever(original: Original, *question: Any) -> Done:
+def lost_run_is_expected_forever(
+    original: Original, state: Any, queue: Any, send: Any, asked: Any
+) -> Done:
     """A delayed run that a restore has lost blocks its key."""
     return Done()
 
