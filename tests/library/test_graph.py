@@ -534,7 +534,15 @@ def test_the_library_uses_public_names_only():
     assert private == {
         "__init__": {"import_on_first_use"},
         "debounce": {"DEBOUNCE_TYPE", "built_in", "postpone"},
-        "queues": {"QUEUE_TYPE", "built_in", "admit", "APP_ROLLBACKS", "KEY_LIMITS", "has_level"},
+        "queues": {
+            "QUEUE_TYPE",
+            "built_in",
+            "admit",
+            "ask_about_overdue",
+            "APP_ROLLBACKS",
+            "KEY_LIMITS",
+            "has_level",
+        },
         "schedules": {
             "SCHEDULE_TYPE",
             "built_in",
