@@ -57,11 +57,11 @@ def worker_command(contender: str, folder: str, port: str) -> list[str]:
     if contender == "celery":
         return ["-m", "celery", "-A", "apps.jobs_site", "worker", "-c", "4", "--without-mingle"]
     if contender == "procrastinate":
-        return ["-m", "apps.jobs_site", "procrastinate", "worker", "-c", "4"]
+        return ["-m", "apps.jobs_manage", "procrastinate", "worker", "-c", "4"]
     options = ["--bootstrap", "--data", f"{folder}/node", "--listen", f"127.0.0.1:{port}"]
     return [
         "-m",
-        "apps.jobs_site",
+        "apps.jobs_manage",
         "flowactor",
         "node",
         *options,
@@ -158,7 +158,7 @@ def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str
             command = [
                 sys.executable,
                 "-m",
-                "apps.jobs_site",
+                "apps.jobs_manage",
                 "flowactor",
                 "worker",
                 "--label=jobs",

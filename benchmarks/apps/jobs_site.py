@@ -1,23 +1,15 @@
-"""The Django site of bench_jobs.py, and its ``manage.py``. A view enqueues one job in its
+"""The Django site of bench_jobs.py. A view enqueues one job in its
 transaction, and the job inserts one row. The job "report" first renders templates, and the job
 "mail" waits.
 """
 
 import os
-import sys
 import time
 
 import django
 from django.conf import settings
-from django.core.management import execute_from_command_line
 from django.db import models, transaction
 from django.template import Context, Engine
-
-if __name__ == "__main__":
-    from apps import jobs_site  # noqa: F401, PLW0406  # the workers find the job under this name
-
-    execute_from_command_line()
-    sys.exit()
 
 CONTENDER = os.environ["CONTENDER"]
 POSTGRES, BROKER = os.environ["PORTS"].split()
