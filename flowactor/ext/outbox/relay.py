@@ -248,12 +248,9 @@ class Round:
             is_pruning = False
         self._unreported = state
         self._counter = state.counter
-        has_more = False
         overtime = 0 if is_scheduled else _OVERTIME_SECONDS
         pause = POLL_SECONDS if wait is anyio.sleep_forever else _LISTENING_POLL_SECONDS
-        while anyio.current_time() < until + (overtime if has_more else 0):
-            if is_scheduled and should_finish():
-                break
+        while not (is_scheduled and should_finish()):
             next_poll = min(anyio.current_time() + pause, until)
             has_more = await self.deliver_batch(wait)
             is_pruning = is_pruning and await self._prune(state)
@@ -262,6 +259,9 @@ class Round:
                     break
                 with anyio.CancelScope(deadline=next_poll):
                     await wait()
+            # Checked last, because a slow database can use up the round before its first batch.
+            if anyio.current_time() >= until + (overtime if has_more else 0):
+                break
         return await self._report(state)
 
     # -- the state in the cluster -----------------------------------------------------------------

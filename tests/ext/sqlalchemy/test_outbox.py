@@ -67,6 +67,13 @@ def test_each_start_without_an_id_gets_its_own_run(small_shop):
     assert [client.get_handle(each).result() for each in ids] == ["1 for None"] * 2
 
 
+def test_a_round_that_is_slow_to_begin_still_delivers(small_shop, monkeypatch):
+    """Taking the lease can use up all of its time if the database is slow."""
+    monkeypatch.setattr("flowactor.ext.outbox.relay.ROUND_SECONDS", 0)
+    start(small_shop, fa.call(ship, 1), "late")
+    assert relay(small_shop.client(ship), small_shop) == []
+
+
 def test_refused_starts_stay_and_block_nothing(small_shop, monkeypatch):
     """Each keeps its error, also beyond a full batch, and starts once its cause is gone."""
     shop, starts = small_shop, small_shop.db.starts
