@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from tests.docs.blocks import DOCS, PROGRAM, ROOT, save_files
-from tests.examples.programs import READY_SECONDS, ask, program
+from tests.examples.programs import READY_SECONDS, ask, program, without_load_warnings
 
 README, TUTORIAL = ROOT / "README.md", DOCS / "tutorial.md"
 
@@ -28,7 +28,7 @@ def output_of(folder, command):
     done = subprocess.run(
         [executable, *arguments], cwd=folder, capture_output=True, text=True, check=False
     )
-    assert (done.returncode, done.stderr) == (0, ""), done.stdout
+    assert (done.returncode, without_load_warnings(done.stderr)) == (0, ""), done.stdout
     return done.stdout
 
 

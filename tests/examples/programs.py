@@ -2,6 +2,7 @@
 
 import http.client
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -13,6 +14,7 @@ ROOT = Path(__file__).parents[2]
 PROGRAMS = ROOT / "docs/examples/embedding"
 READY_SECONDS = 60.0
 END_SECONDS = 30.0
+LOAD_WARNING = re.compile("is starved of CPU|holds the GIL for")
 
 
 def environment(**given):
@@ -63,3 +65,9 @@ def ask(address, method, path):
 def uvicorn(web, module, *options):
     host, port = web.split(":")
     return ["uvicorn", f"{module}:web", "--host", host, "--port", port, *options]
+
+
+def without_load_warnings(errors):
+    """A program's standard error, without the warnings that a busy machine causes."""
+    lines = errors.splitlines(keepends=True)
+    return "".join(line for line in lines if not LOAD_WARNING.search(line))

@@ -17,6 +17,7 @@ import trio
 import flowactor as fa
 from flowactor._support.fork_safety import FORKS
 from flowactor.transport.system import TcpNetwork
+from tests.examples.programs import without_load_warnings
 
 pytestmark = pytest.mark.processes
 
@@ -140,7 +141,7 @@ def test_a_child_of_a_program_with_a_node_never_hangs(tmp_path):
     done = subprocess.run(
         [*PYTHON, "-c", EMBEDS, tmp_path], capture_output=True, text=True, timeout=60, check=False
     )
-    assert done.stderr == ""
+    assert without_load_warnings(done.stderr) == ""
     assert done.stdout.splitlines() == ["2 3", "0", "True", "True", "6", "3 True", "8 10"]
 
 

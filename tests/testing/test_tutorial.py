@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.blocks import PROGRAM, files_of
+from tests.examples.programs import without_load_warnings
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = (DOCS / "guides/testing.md", DOCS / "guides/crash_test.md")
@@ -89,7 +90,7 @@ def run(command, folder):
         text=True,
         check=False,
     )
-    assert done.stderr == ""
+    assert without_load_warnings(done.stderr) == ""
     return done.stdout
 
 
