@@ -97,6 +97,22 @@ def test_outcomes_are_delivered_even_if_no_further_body_ends():
 
 
 @pytest.mark.usefixtures("whole_core")
+def test_the_outcomes_of_a_backlog_wait_for_each_other():
+    """They can then share a log entry."""
+    immediate = []
+
+    def body():
+        compute(0.005)
+        delivered = threading.Event()
+        PACER.deliver_soon(delivered.set)
+        immediate.append(delivered.is_set())
+
+    with Bodies() as bodies:
+        bodies.start(body, 300)
+    assert not all(immediate)
+
+
+@pytest.mark.usefixtures("whole_core")
 def test_a_backlog_of_short_bodies_gets_pythons_switch_interval():
     """The interval is short again once they have ended."""
     seen = []
