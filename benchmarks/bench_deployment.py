@@ -1,14 +1,15 @@
 """Soak a typical deployment: a Django site under gunicorn, PostgreSQL, and three machines with two
-processes each.
+processes each. The cluster starts on one machine, grows under load, and later replaces its founder.
 
 The views of ``soaks/django_site.py`` start workflows, send signals and enqueue tasks through the
 outbox, under a steady load with bursts. A seeded schedule kills single processes, whole machines,
 workers of gunicorn, database connections and the database. Some runs fail until their bug is fixed,
-and are then retried in bulk.
+and are then retried in bulk. An agent answers tickets with parallel tools, one of which fails once.
 
 Every few minutes, a rolling deploy brings a new release of the site. It is not an outage, so it
-must not repeat any step. Tasks have their own options, and a periodic task hangs in a process.
-Many trials sleep throughout the soak. One of them is woken every few seconds.
+must not repeat any step. Every other deploy signals all processes of a server, as systemd does.
+Tasks have their own options, and a periodic task hangs in a process. Many trials sleep throughout
+the soak. One of them is woken every few seconds.
 
 With ``--upgrade-from``, everything starts on that release. The machines are upgraded one by one,
 and then the site. Each of these restarts meets a burst, and the mixed clusters get faults too.
@@ -18,9 +19,9 @@ minute, a line shows the memory and the disk space in use. A wrong result is pri
 the soak continues. The exit code is then 1, and the logs and the data are kept.
 
     sudo apt-get install postgresql
-    pip install -e . 'django>=6' 'psycopg[binary]' 'gunicorn>=26'
+    pip install -e '.[pydantic-ai]' 'django>=6' 'psycopg[binary]' 'gunicorn>=26'
 
-    python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from 0.6.0]
+    python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from 0.7.0]
 """
 
 import argparse
@@ -40,6 +41,7 @@ from pathlib import Path
 
 import psycopg
 from soaks.harness import (
+    PATIENCE_SECONDS,
     CommandError,
     NotYetError,
     Server,
@@ -50,7 +52,7 @@ from soaks.harness import (
     python,
 )
 from soaks.ledger import FOLDER
-from soaks.orders import REPORTS, Effect, Fate, Sale, fix_below, peaks
+from soaks.orders import REPORTS, Effect, Fate, Sale, fix_below, peaks, wrong_tools
 from support.programs import POSTGRES, Postgres, free_ports, send
 
 from flowactor.extending import RunView
@@ -67,18 +69,16 @@ class Deployment(Soak):
 
     def __init__(self, options: argparse.Namespace) -> None:
         super().__init__(options)
-        *ports, self.port, postgres = free_ports(8)
-        addresses, is_old = [f"127.0.0.1:{port}" for port in ports[::2]], bool(options.upgrade_from)
-        self.peers = ",".join(addresses)
-        os.environ.update(SOAK_NODES=self.peers, SOAK_POSTGRES=str(postgres))
-        for number, address in enumerate(addresses, start=1):
-            name = f"machine-{number}"
-            where = (f"--listen={address}", f"--data={FOLDER / name}", f"--peers={self.peers}")
-            node = (*self.program, "node", *where)
-            self.machines.append(Server(name, node, address, is_old, cores=2))
+        *ports, self.port, postgres = free_ports(10)
+        self.addresses = [f"127.0.0.1:{port}" for port in ports[::2]]
+        """Clients know all four, although only three machines run for most of the time."""
+        os.environ.update(SOAK_NODES=",".join(self.addresses), SOAK_POSTGRES=str(postgres))
+        is_old = bool(options.upgrade_from)
         gunicorn = ("-m", "gunicorn", f"--bind=127.0.0.1:{self.port}", "--no-control-socket")
         self.site = Server("site", (*gunicorn, "--workers=2", "soaks.django_site"), is_old=is_old)
-        self.servers = [*self.machines, self.site]
+        self.servers = [self.site]
+        self.add_machine()
+        self.tickets: list[str] = []
         self.database = Postgres(options.postgres, FOLDER / "postgres", postgres)
         self.customers, self.repairing = asyncio.Semaphore(CUSTOMERS), asyncio.Lock()
         self.sleeping = self.random.sample(range(options.trials), options.trials)
@@ -161,6 +161,19 @@ class Deployment(Soak):
                     self.wrong(f"{run.id} has the result {result!r}")
                 self.counts["woken trials"] += 1
 
+    async def keep_opening_tickets(self) -> None:
+        while await self.pause(3):
+            self.tickets.append(ticket := f"ticket-{len(self.tickets)}")
+            self.tasks.create_task(self.ask_agent(ticket))
+
+    async def ask_agent(self, ticket: str) -> None:
+        with self.checking(ticket):
+            run = await insist(partial(self.client.start, "Support", "Refund me", id=ticket))
+            answer = await insist(partial(run.result, timeout=60))
+            if answer != "refunded, found, notified":
+                self.wrong(f"{ticket} has the answer {answer!r}")
+            self.counts["tickets"] += 1
+
     async def repair(self, below: int) -> None:
         """Fix the bug for some orders, and retry all failed runs. The others fail again."""
         async with self.repairing:
@@ -191,6 +204,43 @@ class Deployment(Soak):
         while await self.pause(3 * self.options.calm):
             with self.checking("the retry in bulk"):
                 await self.repair(len(self.sales))
+
+    # -- machines ---------------------------------------------------------------------------------
+
+    def add_machine(self) -> None:
+        """It gets the site's version and release. The next ``check_whole`` starts it."""
+        name = f"machine-{len(self.machines) + 1}"
+        address = self.addresses[len(self.machines)]
+        others = ",".join(machine.address for machine in self.machines)
+        origin = f"--join={others}" if others else "--bootstrap"
+        node = (*self.program, "node", f"--listen={address}", f"--data={FOLDER / name}", origin)
+        self.machines.append(Server(name, node, address, self.site.is_old, self.site.release, 2))
+        self.servers = [*self.machines, self.site]
+
+    async def grow(self) -> None:
+        async def add_two() -> None:
+            self.add_machine()
+            self.add_machine()
+
+        await asyncio.sleep(self.options.calm)
+        await self.outage("grow to three machines", add_two)
+
+    async def replace_founder(self) -> None:
+        """As docs/operating/cluster.md says: add the new machine first."""
+
+        async def replace() -> None:
+            self.add_machine()
+            await insist(self.check_whole, NotYetError)
+            founder = self.machines[0]
+            nodes = (await insist(self.client.status)).nodes
+            (node,) = (each.node for each in nodes if each.address == founder.address)
+            await self.command("members", "remove", node, "--wait")
+            if code := await asyncio.to_thread(founder.process.wait, PATIENCE_SECONDS):
+                self.wrong(f"{founder.name} has left the cluster with exit code {code}")
+            self.machines.remove(founder)
+            self.servers.remove(founder)
+
+        await self.outage("replace the founder", replace)
 
     # -- faults -----------------------------------------------------------------------------------
 
@@ -246,14 +296,14 @@ class Deployment(Soak):
         """Restart every server with the next release of the site, in a random order."""
         release = self.site.release + 1
         for server in self.random.sample(self.servers, len(self.servers)):
-            await self.restart(server, release=release)
+            await self.restart(server, signals_all=release % 2 == 0, release=release)
             self.outages.pop()  # so that it excuses neither a repeated step nor a failed task
         with self.checking("the periodic task"):
             await insist(self.check_reports, NotYetError)
         self.counts["deploys"] += 1
 
-    async def kill_and_deploy(self) -> None:
-        end = time.monotonic() + 60 * self.options.minutes
+    async def kill_and_deploy(self, minutes: float) -> None:
+        end = time.monotonic() + 60 * minutes
         while (left := end - time.monotonic()) > 0:
             await self.kill_for(min(left, self.options.deploy_every))
             await self.deploy()
@@ -341,6 +391,8 @@ class Deployment(Soak):
         for sale in self.sales:
             for text in sale.wrong_steps(ledger, self.outages):
                 self.wrong(text)
+        for text in wrong_tools(ledger, self.tickets, self.outages):
+            self.wrong(text)
         for name, peak, bound in peaks(ledger):
             (self.wrong if peak > bound else self.say)(f"{name}: {peak}, at most {bound}")
 
@@ -354,18 +406,22 @@ class Deployment(Soak):
         await python("-c", create_tables, is_old=self.site.is_old)
         for server in self.servers:
             server.start()
-        async with connected(self.peers) as self.client:
+        async with connected(",".join(self.addresses)) as self.client:
             await insist(self.check_whole, NotYetError)
             await self.start_trials()
             async with asyncio.TaskGroup() as self.tasks:
                 self.tasks.create_task(self.keep_waking_trials())
+                self.tasks.create_task(self.keep_opening_tickets())
                 for task in (self.sell(), self.watch(), self.report("postgres")):
                     self.tasks.create_task(task)
+                await self.grow()
                 if self.options.upgrade_from:
                     await self.upgrade()
                 for task in (self.keep_bursting(), self.keep_repairing()):
                     self.tasks.create_task(task)
-                await self.kill_and_deploy()
+                await self.kill_and_deploy(self.options.minutes / 2)
+                await self.replace_founder()
+                await self.kill_and_deploy(self.options.minutes / 2)
                 self.is_over.set()
             with self.checking("the cluster at the end"):
                 await insist(self.check_drained, NotYetError)

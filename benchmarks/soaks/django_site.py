@@ -9,6 +9,7 @@ and gives the tasks their options, which need all nodes to be upgraded.
 
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import django
@@ -43,13 +44,17 @@ TASK_OPTIONS = {
     },
     "*.mail": {"start_to_close": 120, "expires": 3600},
     "soaks.django_site.report": {
-        "schedule": {"every": 15, "args": [RELEASE]},
+        "schedule": {"every": 45, "args": [RELEASE]},
         "retry": fa.RetryPolicy(maximum_interval=5),
         "process": True,
         "start_to_close": 5,
     },
 }
 HAS_TASK_OPTIONS = RELEASE > FIRST_RELEASE
+IS_BEFORE_0_8 = LEVEL < 11
+"""These versions lack ``fa.resources`` on a node that has joined, and repeat a tool if a parallel
+one fails. The site avoids both faults until it is upgraded.
+"""
 settings.configure(
     ALLOWED_HOSTS=["127.0.0.1"],
     DATABASES={
@@ -63,7 +68,7 @@ settings.configure(
             "CONN_MAX_AGE": 60,
         }
     },
-    FLOWACTOR={"connect": os.environ["SOAK_NODES"], "app": "soaks.django_site:app"},
+    FLOWACTOR={"connect": os.environ["SOAK_NODES"], "app": "soaks.site_app:app"},
     INSTALLED_APPS=["flowactor.ext.django"],
     LOGGING={
         "version": 1,
@@ -88,7 +93,7 @@ settings.configure(
 )
 django.setup()
 
-from flowactor.ext.django import make_app, once, send, start  # noqa: E402
+from flowactor.ext.django import once, send, start  # noqa: E402
 
 
 class Order(models.Model):
@@ -147,9 +152,17 @@ def write(number: int, what: str) -> None:
     time.sleep(0.02)  # so that some faults hit an open transaction
 
 
+def call_provider(seconds: float) -> None:
+    """Wait as for another service, in the pool of the app's lifespan."""
+    if IS_BEFORE_0_8:
+        time.sleep(seconds)
+    else:
+        fa.resources(ThreadPoolExecutor).submit(time.sleep, seconds).result()
+
+
 def work(number: int, stage: Stage) -> None:
     with in_ledger(stage, f"order-{number}"):
-        time.sleep(0.05)
+        call_provider(seconds=0.05)
         Order.objects.get(number=number)
         time.sleep(0.05)
 
@@ -258,9 +271,6 @@ class Trial:
     @fa.signal
     def subscribe(self, plan: str) -> None:
         self.plan = plan
-
-
-app = make_app([Checkout, Trial], queues=[CHECKOUTS, CARRIER], retention=RETENTION)
 
 
 # -- views, which a client may repeat if it got no answer -----------------------------------------

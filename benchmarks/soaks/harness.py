@@ -84,9 +84,10 @@ class Server:
             self.process.wait()
         self.process = None
 
-    async def stop(self) -> None:
+    async def stop(self, *, signals_all: bool = False) -> None:
+        """With ``signals_all``, its child processes get SIGTERM too, as they do under systemd."""
+        send(self.pids() if signals_all else self.pids()[:1], signal.SIGTERM)
         process, self.process = self.process, None
-        process.terminate()
         try:
             if code := await asyncio.to_thread(process.wait, PATIENCE_SECONDS):
                 raise RuntimeError(f"{self.name} ended with code {code} after SIGTERM")
@@ -241,10 +242,13 @@ class Soak:
 
     async def report(self, *folders: str) -> None:
         """Print a line each minute. It shows the size of these folders after the machines' own."""
-        names, reported = [*(each.name for each in self.machines), *folders], set()
-        servers = ", ".join(each.name for each in self.servers)
-        self.say(f"each minute: MiB in memory ({servers}) and on disk ({', '.join(names)})")
+        reported = set()
+        legend = ""
         while await self.pause(60):
+            names = [*(each.name for each in self.machines), *folders]
+            if (servers := ", ".join(each.name for each in self.servers)) != legend:
+                legend = servers
+                self.say(f"each minute: MiB in memory ({servers}) and on disk ({', '.join(names)})")
             with self.checking("the report"):
                 done = [x for x in self.sales if x.finished < math.inf and x.id not in reported]
                 reported.update(x.id for x in done)
@@ -269,7 +273,7 @@ class Soak:
     # -- faults -----------------------------------------------------------------------------------
 
     async def check_whole(self) -> None:
-        """All processes are up, and each group has three voters and its share of the slots."""
+        """All processes are up, and each group has all its voters and its share of the slots."""
         for server in self.servers:
             if not server.pids():
                 if server.process:
@@ -279,6 +283,7 @@ class Soak:
         is_upgraded = not any(machine.is_old for machine in self.machines)
         has_cores = is_upgraded or all(machine.cores > 1 for machine in self.machines)
         processes = sum(machine.cores for machine in self.machines) if has_cores else 3
+        voters = min(3, len(self.machines))
         up = [x for x in view.nodes if (x.state, x.liveness) == ("member", "alive") and x.reachable]
         slots = [group.slots for group in view.placements]
         workers = [worker.name for worker in view.workers.workers] if view.workers else []
@@ -291,7 +296,7 @@ class Soak:
             f"the groups are {view.placements}": (
                 len(slots) >= max(1, processes // 3)
                 and max(slots) <= 2 * min(slots)
-                and all(len(x.voters) == 3 and x.voters == x.members for x in view.placements)
+                and all(len(x.voters) == voters and x.voters == x.members for x in view.placements)
             ),
             f"slots are moving: {view.moves}": not view.moves,
             f"there are problems: {view.problems}": not view.problems,
@@ -347,7 +352,9 @@ class Soak:
         what = f"a process of {server.name}" if kind == "process" else server.name
         await self.outage(f"kill {what}", fault)
 
-    async def restart(self, server: Server, **changes: object) -> None:
+    async def restart(
+        self, server: Server, *, signals_all: bool = False, **changes: object
+    ) -> None:
         """One step of a rolling restart, as docs/operating/cluster.md describes it."""
         health = ("health", f"--connect={server.address}", f"--wait={PATIENCE_SECONDS}")
 
@@ -355,7 +362,7 @@ class Soak:
             if server.address:
                 await self.command(*health, "--safe-to-stop")
             try:
-                await server.stop()
+                await server.stop(signals_all=signals_all)
             except RuntimeError as error:
                 if not server.is_old:
                     raise
@@ -368,5 +375,6 @@ class Soak:
             if server.address:
                 await self.command(*health, "--ready")
 
-        await self.outage(f"restart {server.name} with {changes}", fault)
+        how = ", signalling all its processes" if signals_all else ""
+        await self.outage(f"restart {server.name} with {changes}{how}", fault)
         await asyncio.sleep(self.options.calm / 3)

@@ -2,6 +2,7 @@
 
 import math
 import time
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
@@ -33,6 +34,12 @@ class Stage(IntEnum):
     """The plain steps and tasks, as they appear in the ledger."""
 
     VALIDATE, SHIP, WELCOME, FAREWELL = range(4)
+
+
+class Tool(IntEnum):
+    """The agent's tools that have an effect, as they appear in the ledger."""
+
+    REFUND, NOTIFY = range(len(Stage), len(Stage) + 2)
 
 
 def fix_below(number: int) -> None:
@@ -103,6 +110,16 @@ class Sale:
         for stage in Stage:
             if stage not in stages and (self.id, stage) in ledger:
                 yield f"{self.id} is {self.fate.name}, but has run {stage.name}"
+
+
+def wrong_tools(ledger: Ledger, tickets: list[str], outages: Spans) -> Iterator[str]:
+    """Each tool ran for each ticket under a key of its own, and was repeated only in an outage."""
+    for ticket in tickets:
+        yield from wrong_stages(ledger, ticket, dict.fromkeys(Tool), outages)
+    keys = Counter(first.key for (_, stage), (first, *_) in ledger.items() if stage in set(Tool))
+    yield from (
+        f"{count} tool calls share the key {key}" for key, count in keys.items() if count > 1
+    )
 
 
 def peaks(ledger: Ledger) -> Iterator[tuple[str, int, int]]:
