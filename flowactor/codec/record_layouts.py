@@ -159,6 +159,18 @@ def without_later_fields(value: T, level: int) -> T:
     return copy
 
 
+def level_of_fields(value: object) -> int:
+    """The highest level of a field without its default, in a record and in those that it holds."""
+    if isinstance(value, tuple):
+        return max(map(level_of_fields, value), default=1)
+    level = 1
+    if layout := BY_CLASS.get(type(value)):
+        for field, held in zip(attrs.fields(layout.cls), layout.get(value), strict=True):
+            if held != field.default:
+                level = max(level, field.metadata.get(_SINCE, 1), level_of_fields(held))
+    return level
+
+
 def _added_defaults(cls: type) -> tuple[Any, ...]:
     fields = attrs.fields(cls)
     levels = [field.metadata.get(_SINCE, 1) for field in fields]

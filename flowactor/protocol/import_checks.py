@@ -6,9 +6,10 @@ shown. The client must check that the pieces form a valid history together. If t
 queries and forks of that run fail.
 """
 
+from flowactor.codec.record_layouts import level_of_fields
 from flowactor.errors import InvalidInput, Refused
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES
-from flowactor.limits import IMPORT_PIECE_ROWS, NAME_BYTES_MAX, REQUEST_NUMBER_MAX
+from flowactor.limits import IMPORT_PIECE_ROWS, LEVEL, NAME_BYTES_MAX, REQUEST_NUMBER_MAX
 from flowactor.machine.commands import BeginMessage, ContinueAsNew, EndMessage
 from flowactor.machine.events import Reminder, RunStarted
 from flowactor.machine.history import Arrived, Closed, HistoryRecord, Opened
@@ -23,7 +24,7 @@ def check_piece(piece: ImportRun, level: int) -> None:
 
     Raises:
         InvalidInput: no workflow has such rows.
-        Refused: the run began at a later level.
+        Refused: the run began at a later level, or has used one.
     """
     if piece.version == ACTOR_VERSION or piece.workflow_type in BUILT_IN_TYPES:
         raise InvalidInput(f"{piece.workflow_type} is a built-in type, which cannot be imported")
@@ -47,6 +48,12 @@ def check_piece(piece: ImportRun, level: int) -> None:
                 f"the run began at level {event.level}, and only level {level} is known here:"
                 " upgrade the client and all nodes first"
             )
+    # A run that began before an upgrade can have rows that older nodes could not read from the log.
+    if level < LEVEL and (needed := level_of_fields(piece.rows)) > level:
+        raise Refused(
+            f"the history of {piece.workflow_id!r} needs level {needed}, and only level {level} is"
+            " known here: upgrade all nodes first"
+        )
 
 
 def _fits(piece: ImportRun, number: int, fact: HistoryRecord) -> bool:
