@@ -591,6 +591,8 @@ QUEUE_KEYS_MAX: Final = 2000
 """Keys in one answer of ``client.queues.keys``. Even the longest keys fit into a payload."""
 QUEUE_DECLARATION_SECONDS: Final = 2
 """How long a step waits for an unknown queue. A new node needs a moment to declare it."""
+DUE_ORDER_SKEW_NS_MAX: Final = 60_000_000_000
+"""A queue stops waiting for an overdue run that is this far from due by its own group's clock."""
 QUEUE_PRIORITY_MAX: Final = 2**62
 QUEUE_SHARDS_MAX: Final = 64
 MESSAGES_AT_ONCE_MAX: Final = 1000

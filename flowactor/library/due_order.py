@@ -11,7 +11,8 @@ an order is therefore a key, or the empty string for the whole queue.
 
 **Lost runs.** A restore can lose an expected run, or its messages. So while runs are deferred, the
 queue keeps asking about the oldest runs that are ``overdue``. A run's group answers ``missing`` if
-the queue would wait in vain. Silence changes nothing, so the order survives any outage.
+the queue would wait in vain. Silence changes nothing, so the order survives any outage. A run that
+is far from due in its own group is ``missing`` too, because log times can differ permanently.
 
 **Why in the queue.** A group could wake the earlier runs before it fires a timer. But it knows
 nothing about other groups, and one timer could force it to load any number of runs.

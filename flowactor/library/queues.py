@@ -63,6 +63,7 @@ from flowactor.errors import InvalidInput, NotFound, Refused
 from flowactor.identity import QUEUE_TYPE
 from flowactor.levels import APP_ROLLBACKS, KEY_LIMITS
 from flowactor.library.due_order import DueOrder, Expected, News, Position
+from flowactor.limits import QUEUE_PRIORITY_MAX
 from flowactor.workflow import (
     Log,
     Map,
@@ -666,9 +667,11 @@ class QueueActor:
 
     def _defer(self, order: DueOrder, joined: News, heard_ns: int) -> bool:
         """Store the event of a run that would overtake an earlier one, or return False."""
-        _, _, run_id, _, key, _ = joined
+        _, _, run_id, _, key, priority = joined
         scope = self._scope_of(key)
-        if scope is None or (self.aside and run_id in self.aside):
+        # An interrupted step must get its slot back, because a worker may still be executing it.
+        is_interrupted_step = priority == QUEUE_PRIORITY_MAX and " " in run_id
+        if scope is None or is_interrupted_step or (self.aside and run_id in self.aside):
             return False
         self.number += 1
         _, due_ns, number, _ = self.expected.get(run_id) or (key, heard_ns, self.number, None)
@@ -706,7 +709,8 @@ class QueueActor:
             return False
         logger.warning(
             "queue %s no longer waits for the delayed run %r, because a restore has lost the run"
-            " or its messages. Check the run, and start it again if it is still needed",
+            " or its messages, or because the clocks of their groups differ by over a minute. Check"
+            " the run, and start it again if it is lost",
             self.shard,
             workflow_id,
         )

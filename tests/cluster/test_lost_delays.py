@@ -109,3 +109,22 @@ async def test_late_runs_keep_their_order(tmp_path, autojump_clock, caplog):
         await trio.sleep(10)
         assert names == BEGUN
         assert "no longer waits" not in caplog.text
+
+
+async def test_no_run_waits_for_one_that_is_far_from_due(tmp_path, autojump_clock, caplog):
+    """A wrong clock has moved the log time of the queue's group ahead, which is permanent."""
+    async with cluster(tmp_path, APP, 1) as c:
+        home, other = await split(c, tmp_path)
+        ids = ids_in(c, home)
+        c.members[home].clock.ahead_seconds = 3600
+        first = await enqueue(c.client(home), next(ids))
+        await trio.sleep(1)
+        c.members[home].clock.ahead_seconds = 0
+        delayed = await enqueue(c.client(other), next(ids_in(c, other)), delay=75)
+        await trio.sleep(1)
+        second = await enqueue(c.client(home), next(ids))
+        await trio.sleep(5)
+        assert [first, second] == BEGUN
+        assert "clocks" in caplog.text
+        await trio.sleep(75)
+        assert [first, second, delayed] == BEGUN

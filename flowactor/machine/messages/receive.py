@@ -11,6 +11,7 @@ from typing import assert_never
 from flowactor.codec import records
 from flowactor.identity import RunId
 from flowactor.levels import DUE_ORDER, REPAIRED_ANCESTORS, REPEATABLE_SIGNALS
+from flowactor.limits import DUE_ORDER_SKEW_NS_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
 from flowactor.machine.execution import holds, steps
@@ -139,7 +140,8 @@ def _report_if_missing(state: MachineState, queue: Address, send: Send, asked: T
     run_id = RunId(send.run_id)
     with live.inspect(run_id):
         hold = live.hold_of(run_id)
-    is_coming = hold is not None and hold.joins_ns == asked.ticket
+    is_due = asked.ticket <= live.clock_ns + DUE_ORDER_SKEW_NS_MAX
+    is_coming = is_due and hold is not None and hold.joins_ns == asked.ticket
     # The answer must not overtake the run's own events. If there are any, the queue will ask again.
     if not is_coming and not live.outbox.has_pending(Lane(send.target, run_id, queue.workflow_id)):
         missing = TellQueue("missing", asked.priority, parent=(send.target, run_id))

@@ -30,7 +30,7 @@ from attrs import Factory, define, evolve
 from flowactor.codec.payloads.api import payload_to_json
 from flowactor.identity import QUEUE_TYPE, RunId, StepKey, describe_key
 from flowactor.levels import CHILDREN_IN_TURN
-from flowactor.limits import NANOSECONDS
+from flowactor.limits import NANOSECONDS, QUEUE_PRIORITY_MAX
 from flowactor.machine import Machine
 from flowactor.machine.commands import Send
 from flowactor.machine.events import SignalReceived, UpdateReceived
@@ -238,6 +238,8 @@ class AdmissionsChecker:
                 _note_due_time(shard, (run_id, ticket), heard_ns=max(times, default=0))
             elif what == "expected":
                 shard.expected[run_id] = (details[0], ticket)
+            elif what == "missing":
+                shard.expected.pop(run_id, None)
             elif what == "began":
                 self._began((run_id, 0))  # a run that is admitted again has no activation
             elif what == "aside":
@@ -278,7 +280,8 @@ def _note_due_time(shard: _Shard, ticket: _Ticket, heard_ns: int) -> None:
     """Record when a run that has joined was due, and which delayed runs it must not overtake."""
     run = shard.waiting[ticket]
     _, run.due_ns = shard.expected.pop(ticket[0], (run.key, heard_ns))
-    if run.order > 0:  # it has not stepped aside
+    # A run that has stepped aside, or an interrupted step, has had its turn already.
+    if run.order > 0 and run.priority != QUEUE_PRIORITY_MAX:
         run.may_be_deferred = any(due_ns <= run.due_ns for _, due_ns in shard.expected.values())
         run.predecessors = frozenset(
             (run_id, due_ns)
