@@ -251,7 +251,8 @@ class OwnerLeases:
             elif differs and not is_pending and not declares_the_same(in_force, ours):
                 reason = (
                     f"the cluster has the declaration of release {in_force.release}; to change it,"
-                    f" write fa.App(..., release={in_force.release + 1})"
+                    f" write fa.App(..., release={in_force.release + 1}), or set that release in"
+                    " the Django settings"
                 )
                 if in_force.release > ours.release and machine.level >= APP_ROLLBACKS:
                     reason += (
