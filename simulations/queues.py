@@ -230,6 +230,15 @@ def check_verdicts(world: World) -> None:
             raise CheckFailed("results", f"{name} ended with {verdict!r}")
 
 
+def delayed_drafts(rng: Random, begin: float) -> list[Start]:
+    """Runs of one key that fall due within milliseconds, in any of the groups."""
+    start = Start(begin, "Draft", "", (0,), queue="booth", key="later")
+    return [
+        evolve(start, id=f"later:{number}", delay=rng.randint(2000, 2020) / 1000, client=number)
+        for number in range(1, 5)
+    ]
+
+
 def with_queues(scenario: Scenario, depth: Depth, keyless_share: float = 0.25) -> Scenario:
     """Add the workload. Nodes of the first release have no queues. In some scenarios, the guests
     have no keys.
@@ -264,6 +273,8 @@ def with_queues(scenario: Scenario, depth: Depth, keyless_share: float = 0.25) -
         Start(begin, "Litter", "litter"),
         Start(begin, "Ballot", "ballot", (pauses,)),
     ]
+    if (delays := Random(f"delays {scenario.seed}")).random() < 0.4:
+        acts += delayed_drafts(delays, begin)
     scenario = evolve(
         scenario,
         app=app,

@@ -1,5 +1,6 @@
 """Bugs that lose or strand dormant runs."""
 
+from random import Random
 from typing import Any, Final
 
 from attrs import evolve
@@ -22,10 +23,12 @@ from flowactor.machine.queues.queued_runs import QueuedRuns
 from flowactor.machine.replies import Done
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.rows import tables
-from flowactor.simulation.scenario import Depth
+from flowactor.simulation.orders import Split
+from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
+from simulations.queues import club, delayed_drafts
 
 _RULE: Final = "dormancy_is_invisible"
 _TWIN: Final = "tests/machine/dormancy/test_twin.py::test_the_twin_gives_the_same_answers"
@@ -121,6 +124,28 @@ def backlog_is_unloaded_at_once(original: Original, unloader: Unloader) -> int:
 @mutant(DueOrder.has_earlier, rule="delays_keep_order", test=_TIMING)
 def loaded_run_overtakes_a_dormant_one(original: Original, order: DueOrder, position: Any) -> bool:
     """Delayed runs join their queue in the order in which their timers happen to fire."""
+    return False
+
+
+def _delays_in_two_groups(seed: int) -> Scenario:
+    acts = tuple(delayed_drafts(Random(seed), begin=3.0))
+    return Scenario(
+        app=club(0, 1, "skip"),
+        seed=seed,
+        acts=acts,
+        changes=(Split(0, 0.5),),
+        seconds=6.0,
+        sockets=False,
+    )
+
+
+@mutant(
+    DueOrder.has_earlier,
+    rule="delays_keep_order",
+    workload=Workload(_delays_in_two_groups, Depth.NODE),
+)
+def run_overtakes_one_of_another_group(original: Original, order: DueOrder, position: Any) -> bool:
+    """The queue admits a delayed run while the news of an earlier one is on its way."""
     return False
 
 
