@@ -63,7 +63,6 @@ from flowactor.errors import InvalidInput, NotFound, Refused
 from flowactor.identity import QUEUE_TYPE
 from flowactor.levels import APP_ROLLBACKS, KEY_LIMITS
 from flowactor.library.due_order import DueOrder, Expected, News, Position
-from flowactor.limits import QUEUE_PRIORITY_MAX
 from flowactor.workflow import (
     Log,
     Map,
@@ -76,6 +75,7 @@ from flowactor.workflow import (
     ask_about_overdue,
     built_in,
     has_level,
+    is_interrupted_step,
     logger,
     query,
     remind,
@@ -669,9 +669,9 @@ class QueueActor:
         """Store the event of a run that would overtake an earlier one, or return False."""
         _, _, run_id, _, key, priority = joined
         scope = self._scope_of(key)
-        # An interrupted step must get its slot back, because a worker may still be executing it.
-        is_interrupted_step = priority == QUEUE_PRIORITY_MAX and " " in run_id
-        if scope is None or is_interrupted_step or (self.aside and run_id in self.aside):
+        if scope is None or (self.aside and run_id in self.aside):
+            return False
+        if is_interrupted_step(run_id, priority):  # a worker may still be executing it
             return False
         self.number += 1
         _, due_ns, number, _ = self.expected.get(run_id) or (key, heard_ns, self.number, None)

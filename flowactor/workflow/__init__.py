@@ -130,7 +130,12 @@ if TYPE_CHECKING:
     )
     from flowactor.workflow.starting.calls import Call, RunOptions
     from flowactor.workflow.starting.cron import Cron, checked_cron
-    from flowactor.workflow.starting.held_runs import admit, ask_about_overdue, postpone
+    from flowactor.workflow.starting.held_runs import (
+        admit,
+        ask_about_overdue,
+        is_interrupted_step,
+        postpone,
+    )
     from flowactor.workflow.starting.queues import Queue, QueueKeyView, QueueView, Rate
     from flowactor.workflow.starting.schedules import Schedule, ScheduleEvent, ScheduleView
     from flowactor.workflow.steps.at_most_once import noting_at_most_once
@@ -241,6 +246,7 @@ __all__ = [
     "has_level",
     "heartbeat",
     "in_step",
+    "is_interrupted_step",
     "is_replaying",
     "last_heartbeat",
     "logger",

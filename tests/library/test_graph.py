@@ -539,7 +539,7 @@ def test_the_library_uses_public_names_only():
             "built_in",
             "admit",
             "ask_about_overdue",
-            "QUEUE_PRIORITY_MAX",
+            "is_interrupted_step",
             "APP_ROLLBACKS",
             "KEY_LIMITS",
             "has_level",
