@@ -43,7 +43,7 @@ def test_long_conversations_of_format_8_continue(tmp_path):
     assert continued(8, tmp_path, "script_v8.py") == ["then " * 10 + "now"] * 2
 
 
-@pytest.mark.parametrize("data_format", [9, 10])
+@pytest.mark.parametrize("data_format", [9, 10, 11])
 def test_a_script_takes_a_decision(data_format, tmp_path, monkeypatch):
     """It has repaired the call for Bob, and has stopped to ask about the call for Dan."""
     monkeypatch.setenv("FLOWACTOR_RETRY", "reuse")
@@ -51,9 +51,15 @@ def test_a_script_takes_a_decision(data_format, tmp_path, monkeypatch):
     assert billed == ["ann first", "bob then", "cid first", "dan first"]
 
 
-def test_django_tasks_of_format_10_finish(tmp_path):
+def test_an_interrupted_tool_of_format_11_keeps_its_key(tmp_path):
+    """The tool before it does not run again."""
+    assert continued(11, tmp_path, "script_v11.py") == ["found then, paid now", 1]
+
+
+@pytest.mark.parametrize("data_format", [10, 11])
+def test_django_tasks_finish(data_format, tmp_path):
     """They were waiting in a queue, for a retry, or in the outbox. One had already finished."""
-    assert continued(10, tmp_path, "script_v10.py") == [
+    assert continued(data_format, tmp_path, "script_v10.py") == [
         "queued Size.LARGE now",
         "attempt 2 now",
         "finished '' then",
@@ -62,7 +68,7 @@ def test_django_tasks_of_format_10_finish(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("data_format", "call"), [(7, "call then"), (8, "call now"), (9, "call now"), (10, "call now")]
+    ("data_format", "call"), [(7, "call then"), *((each, "call now") for each in range(8, 12))]
 )
 def test_a_script_continues(data_format, call, tmp_path):
     """Its journal, the rows of its outbox, and the checkpoints of its graph and its agent. Since
