@@ -108,6 +108,10 @@ def test_a_paused_holder_continues_when_a_thread_needs_its_lock(kind, tmp_path, 
     def is_holder_paused():
         return any(body.thread.hook.thread == holder[0] for body in list(PACER._pauses.paused))
 
+    def is_computing(body):
+        """A paused body can also be listed as awake, and must not take up a turn."""
+        return body not in list(PACER._pauses.paused)
+
     with ExitStack() as stack, Bodies() as bodies:
         handle, holder = LOCKS[kind](tmp_path, stack), []
         request = threading.Thread(target=bare, args=(*handle(), list), daemon=True)
@@ -122,7 +126,7 @@ def test_a_paused_holder_continues_when_a_thread_needs_its_lock(kind, tmp_path, 
             with monkeypatch.context() as short_slices:
                 short_slices.setattr(pauses, "PERMIT_SECONDS", 0.005)
                 until(lambda: len(begun) > count and is_holder_paused())
-            monkeypatch.setattr(PacedBody, "is_computing", True)
+            monkeypatch.setattr(PacedBody, "is_computing", property(is_computing))
             is_needed.append(True)
             request.start()
             request.join(30)
