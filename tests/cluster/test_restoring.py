@@ -21,7 +21,7 @@ from flowactor.cluster.restoring_copies import (
 )
 from flowactor.cluster.stored_group import open_group, open_log
 from flowactor.errors import ConfigurationError, StorageRefused
-from flowactor.identity import slot_of
+from flowactor.identity import QUEUE_TYPE, slot_of
 from flowactor.limits import DIRECTORY_VERSION_SECONDS, SLOTS
 from flowactor.machine import ALL_SLOTS
 from flowactor.machine.migration.slots import SlotState
@@ -317,18 +317,23 @@ async def test_one_disk_with_several_groups_grows_again(tmp_path, autojump_clock
         await finish_runs(c.client(4))
 
 
+async def split_off_node_1(c, has_group=True):
+    """Leave the upper half of the slots on node 2 alone. Node 1 gets the lower half, or nothing."""
+    await add_second_group(c, (1,) if has_group else (2,))
+    await c.client(1).manage(RemoveMember(1, 1))
+    await c.until(lambda: 1 not in c.node(1).groups)
+    await c.client(1).manage(RemoveMember(1, 3))
+    await c.until(lambda: 1 not in c.node(3).groups)
+    await trio.sleep(1)
+    await move_half(c)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("has_group", [True, False])
 async def test_ids_of_a_lost_group_can_be_used_again(tmp_path, autojump_clock, has_group):
     """The restore needs --partial and reports the loss, also if no execution group is left."""
     async with cluster(tmp_path, APP, 3) as c:
-        await add_second_group(c, (1,) if has_group else (2,))
-        await c.client(1).manage(RemoveMember(1, 1))
-        await c.until(lambda: 1 not in c.node(1).groups)
-        await c.client(1).manage(RemoveMember(1, 3))
-        await c.until(lambda: 1 not in c.node(3).groups)
-        await trio.sleep(1)
-        await move_half(c)
+        await split_off_node_1(c, has_group)
         await kill_all(c)
         assert (await restore_with_command(*folders(c, 1)))[0] == 4
         code, told, warnings = await restore_with_command(*folders(c, 1), "--partial")
@@ -344,6 +349,44 @@ async def test_ids_of_a_lost_group_can_be_used_again(tmp_path, autojump_clock, h
         for name in sorted(set(NAMES).difference(kept)):
             await client.start(Waits.run, id=name)
         await finish_runs(client)
+
+
+def name_in_half(is_lower, prefix=""):
+    names = (f"queued-{number}" for number in count())
+    return next(name for name in names if (slot_of(prefix + name) < SLOTS // 2) == is_lower)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("keeps_queue", [True, False])
+async def test_a_queue_works_again_after_a_partial_restore(tmp_path, autojump_clock, keeps_queue):
+    """The manual's remedies work for a slot that a lost run holds, and for a lost queue."""
+    queue = fa.Queue(name_in_half(keeps_queue, prefix=f"{QUEUE_TYPE}/"), concurrency=1)
+    lost, kept = name_in_half(is_lower=False), name_in_half(is_lower=True)
+    async with cluster(tmp_path, fa.App([Waits], queues=[queue]), 3) as c:
+        await split_off_node_1(c)
+        for name in (lost, kept):
+            await c.client(1).start(Waits.run, id=name, queue=queue)
+            await trio.sleep(1)
+        await kill_all(c)
+        code, _, warnings = await restore_with_command(*folders(c, 1), "--partial")
+        assert code == 0
+        assert "flowactor queues list" in warnings
+        await c.start(1)
+        client = c.client(1)
+        survivor = client.get_handle(kept)
+        await survivor.signal(Waits.go_on, 1)
+        with trio.move_on_after(60):
+            await survivor.result()
+            pytest.fail("the queue has recovered by itself, so the manual needs no remedy")
+
+        if keeps_queue:
+            await client.queues.change(queue.name, concurrency=2)
+        else:
+            await survivor.terminate()
+            survivor = await client.start(Waits.run, id=f"{kept}-again", queue=queue)
+            await survivor.signal(Waits.go_on, 1)
+        with trio.fail_after(60):
+            assert await survivor.result() == 2
 
 
 @pytest.mark.long
