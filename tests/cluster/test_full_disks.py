@@ -117,6 +117,7 @@ async def test_a_majority_with_space_keeps_working(tmp_path, autojump_clock, fre
 async def test_a_backup_leaves_the_reserve_free(tmp_path, autojump_clock, free, monkeypatch):
     """That applies to the node's temporary copy, and to the backup's own directory."""
     almost_full = GIB // 4 + 1000
+    monkeypatch.setattr(DirectoryStore, "blocks", False)  # simulated time would overtake a thread
     async with cluster(tmp_path, fa.App([write_lines]), 1, seconds=1000) as c:
         free[1] = almost_full
         with pytest.raises(StorageFull, match="256 MiB must stay free"):
