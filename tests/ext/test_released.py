@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -32,6 +33,7 @@ def continued(data_format, folder, script, *arguments):
     with tarfile.open(DATA / f"{data_format}/script.tar.xz") as archive:
         archive.extractall(folder, filter="data")
     (path,) = folder.rglob(script)
+    shutil.copy(DATA.parent / script, path)  # so that fixing a script needs no new fixture
     command, environment = [sys.executable, script, *arguments], os.environ | {"WHEN": "now"}
     return json.loads(
         subprocess.check_output(command, cwd=path.parent, env=environment, timeout=100)
