@@ -3,15 +3,28 @@
 import json
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
 import tarfile
+import tempfile
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from tests.released.opening import DATA
 from tests.released.surface import stored
 from tests.released.surface.integrations import RELEASES, breaks, pinned
+
+HOUR_NS = 3600 * 10**9
+SET_CLOCK = """
+import time
+
+offset_ns = {now_ns} - time.monotonic_ns()
+time.time_ns = lambda: offset_ns + time.monotonic_ns()
+time.time = lambda: time.time_ns() / 10**9
+"""
 
 
 @pytest.mark.parametrize("name", ["langgraph", "pydantic_ai", "sqlalchemy"])
@@ -28,13 +41,28 @@ def test_the_tables_of_sqlalchemy(release):
     assert not list(stored.table_breaks(old, stored.sqlalchemy_tables()))
 
 
+def written_ns(folder):
+    """The latest log time in a fixture. This reads a copy, because opening changes a database."""
+    times = []
+    with tempfile.TemporaryDirectory() as scratch:
+        for path in shutil.copytree(folder, Path(scratch, "copy")).rglob("state-*.db"):
+            with closing(sqlite3.connect(path)) as state:
+                times += [time_ns for (time_ns,) in state.execute("SELECT clock_ns FROM meta")]
+    return max(times)
+
+
 def continued(data_format, folder, script, *arguments):
-    """Run a script that was killed again, and return what it prints."""
+    """Run a script an hour after it was killed, and return what it prints.
+
+    With today's date, its retries and timeouts would become due as the fixture gets older.
+    """
     with tarfile.open(DATA / f"{data_format}/script.tar.xz") as archive:
         archive.extractall(folder, filter="data")
     (path,) = folder.rglob(script)
-    shutil.copy(DATA.parent / script, path)  # so that fixing a script needs no new fixture
-    command, environment = [sys.executable, script, *arguments], os.environ | {"WHEN": "now"}
+    (folder / "sitecustomize.py").write_text(SET_CLOCK.format(now_ns=written_ns(folder) + HOUR_NS))
+    search_path = os.pathsep.join(filter(None, [str(folder), os.environ.get("PYTHONPATH")]))
+    environment = os.environ | {"WHEN": "now", "PYTHONPATH": search_path}
+    command = [sys.executable, script, *arguments]
     return json.loads(
         subprocess.check_output(command, cwd=path.parent, env=environment, timeout=100)
     )

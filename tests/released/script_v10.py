@@ -7,7 +7,6 @@ retry, one waits in a paused queue, and others are still in the outbox.
 import json
 import os
 import sys
-from contextlib import suppress
 from pathlib import Path
 
 import django
@@ -101,8 +100,7 @@ async def begin() -> list[str]:
 async def finish(ids: list[str]) -> list[str]:
     async with open_node() as node:
         await node.client.queues.resume("paused")
-        with suppress(fa.AlreadyClosed):  # the retry is already due if the fixture is a day old
-            await node.client.get_handle(ids[1]).retry_now()
+        await node.client.get_handle(ids[1]).retry_now()
         await node.client.execute("django_outbox")
         return [await node.client.get_handle(task_id).result() for task_id in ids]
 
