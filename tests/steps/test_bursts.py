@@ -52,10 +52,21 @@ def meet_and_compute(number: int, seconds: float) -> int:
     return fa.step_info().attempt
 
 
+def wake_and_compute(number: int, seconds: float) -> int:
+    """Threads leave a barrier through its lock, and waiting for a lock counts toward timeouts. So
+    the steps sleep before they compute, which lets the others leave.
+    """
+    CROWD.calls[number] += 1
+    CROWD.barrier.wait(60)
+    time.sleep(0.3)
+    CROWD.compute(seconds)
+    return fa.step_info().attempt
+
+
 meet = fa.step(name="meet")(meet_and_compute)
 LIMITS = {"start_to_close": 4, "heartbeat": 4, "retry": fa.RetryPolicy(maximum_attempts=1)}
-remote = fa.step(name="remote", on="cpu", **LIMITS)(meet_and_compute)
-limited = fa.step(name="limited", **LIMITS)(meet_and_compute)
+remote = fa.step(name="remote", on="cpu", **LIMITS)(wake_and_compute)
+limited = fa.step(name="limited", **LIMITS)(wake_and_compute)
 
 
 @fa.step
