@@ -189,3 +189,15 @@ async def assert_recorded_once(cluster: Cluster, run: fa.WorkflowHandle[Any]) ->
         assert len({each.attempt for each in ran}) == len(ran), f"one attempt ran twice: {ran}"
         assert len({each.key for each in ran}) == 1, f"idempotency keys of one step differ: {ran}"
     return recorded
+
+
+async def assert_not_taken_over(run: fa.WorkflowHandle[Any]) -> None:
+    """The run never lost its owner. It may have moved to a less busy node when a signal or a
+    cancellation woke it up, which the history records at the same index.
+    """
+    history = await run.history()
+    wakings = {
+        event.index for event in history if event.kind in ("signal_received", "cancel_requested")
+    }
+    changes = [event for event in history if event.kind == "owner_changed"]
+    assert [change for change in changes if change.index not in wakings] == []

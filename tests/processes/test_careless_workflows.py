@@ -8,7 +8,7 @@ from flowactor.cli.exit_codes import Exit
 from flowactor.limits import EXIT_SECONDS
 from flowactor.machine.replies import RunStatus
 from tests.cluster.user_code.careless import BLOCKED_SECONDS, Careless, Quick
-from tests.processes.cluster import Cluster
+from tests.processes.cluster import Cluster, assert_not_taken_over
 from tests.processes.outside import moment
 
 pytestmark = pytest.mark.processes
@@ -22,7 +22,7 @@ SOON_SECONDS = 3.0
 @pytest.mark.long
 async def test_no_node_is_held_up(new_cluster):
     """Blocking and looping code, on its owner and on all that follow, delays only its own run. No
-    run changes its owner, and endless code can be terminated.
+    run loses its owner, and endless code can be terminated.
     """
     new_cluster.start(app=CARELESS)
     async with new_cluster.clients() as clients:
@@ -37,8 +37,7 @@ async def test_no_node_is_held_up(new_cluster):
             await run.signal(Careless.go_on, "at once")
             assert await run.result() == "done"
         for run in (*blocking, looping):
-            kinds = [event.kind for event in await run.history()]
-            assert kinds.count("owner_changed") == 0
+            await assert_not_taken_over(run)
         assert (await looping.describe()).status is RunStatus.TERMINATED
 
 

@@ -14,7 +14,7 @@ import trio
 
 import flowactor as fa
 from flowactor.limits import CODE_REQUEST_SECONDS, OWNER_LEASE_SECONDS
-from tests.processes.cluster import Cluster
+from tests.processes.cluster import Cluster, assert_not_taken_over
 from tests.processes.mischief import Bystander, Culprit, Quick
 from tests.processes.nodes import Start
 from tests.processes.outside import moment
@@ -70,7 +70,7 @@ async def give_lead(cluster, client, number):
 @asynccontextmanager
 async def culprits(cluster, *names, lead=1):
     """Starts runs that misbehave at the leader, beside a step under way. Afterwards no node has
-    ended, no run has changed its owner, and each step was executed once.
+    ended, no run has lost its owner, and each step was executed once.
     """
     outside = cluster.outside
     async with cluster.client(lead) as client:
@@ -88,7 +88,7 @@ async def culprits(cluster, *names, lead=1):
         with cluster.awaiting("the bystander"):
             await bystander.result()
         for run in (bystander, *runs):
-            assert "owner_changed" not in [event.kind for event in await run.history()]
+            await assert_not_taken_over(run)
             assert len(outside.executions(run.id)) == 1
     assert all(node.is_alive for node in cluster.nodes.values())
 
