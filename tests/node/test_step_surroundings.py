@@ -131,7 +131,9 @@ def test_the_steps_of_a_node_that_has_just_joined(tmp_path):
         def use(node):
             with fa.sync.connect(node.address) as client:
                 for _ in range(600):
-                    if "everywhere" in str(client.status().nodes):
+                    # It registers its workflows as a learner, but they count only once it votes.
+                    is_registered = "everywhere" in str(client.status().nodes)
+                    if is_registered and not client.cluster.check_ready().reasons:
                         break
                     trio.run(trio.sleep, 0.1)
             return execute(node.address)
