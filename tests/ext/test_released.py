@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.released.opening import DATA
+from tests.released.releases import archive_of
 from tests.released.surface import stored
 from tests.released.surface.integrations import RELEASES, breaks, pinned
 
@@ -108,3 +109,51 @@ def test_a_script_continues(data_format, call, tmp_path):
         *(call, "poll now", "poll now", "left then", "right then", "tool then"),
         *("delivered signal", "delivered start", "waiting signal", "waiting start"),
     ]
+
+
+OPEN_GRAPH = """
+import os, sys
+from typing import TypedDict
+from langgraph.graph import START, StateGraph
+import flowactor as fa
+from flowactor.ext.langgraph import GraphThread, Saver, invoke
+
+class State(TypedDict):
+    text: str
+
+async def write(state: State) -> State:
+    return {"text": f"written {sys.argv[1]}"}
+
+async def review(state: State) -> State:
+    if sys.argv[1] == "then":
+        os._exit(9)
+    return {"text": f"{state['text']}, reviewed now"}
+
+builder = StateGraph(State).add_sequence([write, review]).add_edge(START, "write")
+graph = builder.compile(checkpointer=Saver())
+
+@fa.step(loop="asyncio")
+async def advance() -> str:
+    return (await invoke(graph, {"text": ""}, "thread"))["text"]
+
+@fa.workflow
+async def publish() -> str:
+    return await advance()
+
+config = fa.NodeConfig(data="data", listen="127.0.0.1:0", bootstrap=True)
+with fa.sync.Node(fa.App([publish, GraphThread]), config) as node:
+    print(node.client.start(publish, id="one").result(timeout=90))
+"""
+
+
+@pytest.mark.parametrize("release", ["0.7.0", "0.8.0"])
+def test_a_graph_that_a_release_has_left_open_continues(release, tmp_path):
+    """These two releases store the progress of the thread with different field names."""
+    with tarfile.open(archive_of(release)) as archive:
+        archive.extractall(tmp_path / "released", filter="data")
+    (tmp_path / "graph.py").write_text(OPEN_GRAPH)
+    command = [sys.executable, "graph.py"]
+    released = os.environ | {"PYTHONPATH": str(tmp_path / "released")}
+    assert subprocess.call([*command, "then"], cwd=tmp_path, env=released, timeout=100) == 9
+    printed = subprocess.check_output([*command, "now"], cwd=tmp_path, text=True, timeout=100)
+    assert printed == "written then, reviewed now\n"

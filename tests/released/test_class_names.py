@@ -11,7 +11,8 @@ from flowactor.codec.payloads.types import find_imported, type_name
 from flowactor.workflow.engine.errors.library_errors import NotStored
 from flowactor.workflow.engine.errors.shown_parts import ShownValue
 from tests.released.moved_classes_app import app
-from tests.released.surface import stored
+from tests.released.releases import versions_from
+from tests.released.surface import stored, value_classes
 from tests.released.surface.integrations import RELEASES, pinned
 
 DATA = Path(__file__).parent / "data"
@@ -32,6 +33,13 @@ def test_the_classes_of_later_releases_keep_their_stored_names(release):
     names = pinned(release, "class_names")
     changed = stored.renamed(name for name in names if not name.startswith("flowactor.ext."))
     assert not changed, "add these to flowactor/codec/moved_classes.py"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", versions_from("0.1.0"))
+def test_classes_that_are_stored_as_values_keep_their_fields(release):
+    """No field is lost or renamed without a declaration. ``tests/ext`` checks the integrations."""
+    assert not list(value_classes.breaks(release, "flowactor"))
 
 
 def test_a_history_with_moved_classes_replays():

@@ -20,6 +20,7 @@ import pytest
 
 import flowactor as fa
 from flowactor.cli import main
+from flowactor.testing import Ledger, World
 from flowactor.web import bind_dashboard
 from tests.released.releases import RELEASES, versions_from
 from tests.released.surface import (
@@ -264,3 +265,11 @@ def test_tests_run(name, folder):
     door = ("-p", "no:flowactor", "-p", "flowactor.testing.pytest_entry", "-p", "no:cacheprovider")
     shown = execute("-m", "pytest", *door, "-q", "--simulated-seed", "1", f"{name}.py")
     assert re.search(r"^\d+ passed", shown, re.MULTILINE)
+
+
+@pytest.mark.parametrize("parameter", ["told", "on_effect"])
+def test_ledgers_take_their_callback_under_both_released_names(parameter):
+    """Version 0.8.0 renamed the parameter."""
+    callback = {parameter: print}
+    assert Ledger("bank", **callback)._on_effect is print
+    assert World(**callback).ledger("bank")._on_effect is print

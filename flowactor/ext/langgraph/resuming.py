@@ -34,6 +34,7 @@ _INTERRUPT_ID: Final = re.compile(r"[0-9a-f]{32}")
 _Graph = Pregel[Any, Any, Any, Any]
 
 
+@fa.changed(renamed={"mark": "invoke_id"})  # the stored name up to version 0.7.0
 @dataclass
 class _Progress:
     """The progress of a thread. A ``Command`` takes effect without writing a checkpoint.

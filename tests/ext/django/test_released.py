@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.released.surface import stored
+from tests.released.surface import stored, value_classes
 from tests.released.surface.integrations import RELEASES, breaks, pinned
 
 
@@ -19,3 +19,9 @@ def test_names_signatures_and_tables(release):
 def test_settings(release):
     """Each option of the setting ``FLOWACTOR`` still takes the values that it took."""
     assert not pinned(release, "django_settings").items() - stored.django_settings().items()
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_classes_that_are_stored_as_values_keep_their_fields(release):
+    """This covers all integrations. It is in this folder because it needs Django's settings."""
+    assert not list(value_classes.breaks(release, "flowactor.ext"))
