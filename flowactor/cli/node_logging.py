@@ -3,15 +3,21 @@
 The engine attaches each of its events to a log record, as ``record.event``. A child process that
 executes steps finds the function that sets up its logging in the environment variable
 ``WORKER_SETUP``.
+
+A project may configure logging before this module does, as under ``manage.py``, or afterwards. Its
+handlers and filters stay in both cases. The node's own handler prints the engine's events, and the
+records for which the project has neither a console nor a handler on the root logger.
 """
 
+import copy
 import json
 import logging
 import os
 import sys
 import threading
+from functools import partial
 from types import TracebackType
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 import attrs
 
@@ -20,6 +26,7 @@ from flowactor.client.views.json_shapes import time
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.codec.escaping import CONTINUATION, escaped, escaped_block, escaped_json
 from flowactor.steps import WORKER_SETUP
+from flowactor.steps.process_logs import all_loggers
 from flowactor.workflow import is_replaying, run_context
 from flowactor.workflow import logger as fa_logger
 
@@ -37,8 +44,8 @@ class NodeFormatter(logging.Formatter):
 
     def __init__(self, *, as_json: bool, core: int = 0) -> None:
         super().__init__()
-        self._core: Final = core
-        self._as_json: Final = as_json
+        self.core: Final = core
+        self.as_json: Final = as_json
 
     def format(self, record: logging.LogRecord) -> str:
         when = time(int(record.created * 1e9))
@@ -46,9 +53,9 @@ class NodeFormatter(logging.Formatter):
         event: Any = getattr(record, "event", None)
         is_event = attrs.has(type(event))
         context = {name: getattr(record, name) for name in _CONTEXT if hasattr(record, name)}
-        if not self._as_json:
+        if not self.as_json:
             text = super().format(record).rstrip()
-            head = f"{when} {level:7} [{self._core}]" if self._core else f"{when} {level:7}"
+            head = f"{when} {level:7} [{self.core}]" if self.core else f"{when} {level:7}"
             if is_event:
                 # The engine has already escaped the control characters in an event's text.
                 return f"{head} {text}"
@@ -56,8 +63,8 @@ class NodeFormatter(logging.Formatter):
             pairs = escaped("".join(f" {name}={value}" for name, value in context.items()))
             return f"\n{CONTINUATION}".join([f"{head} {first}{pairs}", *more])
         document: dict[str, object] = {"time": when, "level": level}
-        if self._core:
-            document["core"] = self._core
+        if self.core:
+            document["core"] = self.core
         if is_event:
             document |= {"event": type(event).__name__} | attrs.asdict(event)
         else:
@@ -78,24 +85,51 @@ def _add_context(record: logging.LogRecord) -> bool:
     return not is_replaying()
 
 
+class _ProjectJsonFormatter(NodeFormatter):
+    """Formats the records of a project's console for ``--json``. The project's own formatter still
+    writes the message, because it may redact it.
+    """
+
+    def __init__(self, project: logging.Formatter, core: int) -> None:
+        super().__init__(as_json=True, core=core)
+        self._project: Final = project
+
+    def format(self, record: logging.LogRecord) -> str:
+        text = self._project.format(record)
+        if _is_json_object(text):
+            return text
+        formatted = copy.copy(record)
+        formatted.args = formatted.exc_info = None
+        if not (record.exc_text and text.endswith(record.exc_text)):
+            formatted.exc_text = None
+        formatted.msg = text.removesuffix(formatted.exc_text or "").rstrip("\n")
+        return super().format(formatted)
+
+
 def start_logging(
     level: int, *, as_json: bool, in_worker: bool = False, core: int = 0
 ) -> logging.Handler:
     """Send all records from ``level`` on to stderr, warnings of Python included. With ``as_json``,
     every line on stdout and stderr is a JSON object, whatever users' code prints.
 
-    Call it before users' code is imported: ``logging.basicConfig`` then changes nothing. Worker
+    Call it before the app is imported: ``logging.basicConfig`` then changes nothing. Worker
     processes of steps do the same.
     """
+    consoles = {each: each.stream is sys.stdout for each in _all_consoles()}
     is_own_process = replace_streams(_as_json if as_json else None, flushes=in_worker)
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(NodeFormatter(as_json=as_json, core=core))
     handler.addFilter(_add_context)
+    handler.addFilter(partial(_has_no_other_console, handler))
     # Another program, such as a test runner, has captured the streams. Leave its logging alone.
     if not is_own_process:
         return handler
+    for console, is_stdout in consoles.items():
+        console.setStream(sys.stdout if is_stdout else sys.stderr)
     os.environ |= {WORKER_SETUP: f"{__name__}:start_in_worker", _SETTINGS: f"{level} {as_json}"}
-    logging.basicConfig(level=level, handlers=[handler], force=True)
+    # This does nothing if the project has given the root logger its own handlers.
+    logging.basicConfig(level=level, handlers=[handler], force=in_worker)
+    keep_logging(handler, level)
     logging.captureWarnings(capture=True)
     if as_json:
         sys.excepthook = _log_uncaught
@@ -114,41 +148,76 @@ def start_in_worker() -> None:
 def keep_logging(handler: logging.Handler, level: int) -> None:
     """Keep the log of the node if users' code has configured ``logging`` in its own way.
 
-    Call it after users' code was imported, with what ``start_logging`` returned. Handlers of users
-    then get the records of users. The node's records go to stderr as before, unless users have
-    configured the logger ``flowactor``.
+    Call it whenever users' code was imported, with what ``start_logging`` returned. Handlers of
+    users then get the records of users. The node's records go to stderr as before, unless users
+    have configured the logger ``flowactor``.
     """
     root = logging.getLogger()
     engine = logging.getLogger(_ENGINE)
     others = [each for each in root.handlers if each is not handler]
-    for each in others:
+    consoles = [each for each in _all_consoles() if each is not handler]
+    for each in (*others, *consoles):
         each.addFilter(_add_context)
-    # Nothing has to change if our handler is still installed and no other would print duplicates.
+    if isinstance(own := handler.formatter, NodeFormatter) and own.as_json:
+        for each in consoles:
+            if not isinstance(each.formatter, NodeFormatter):
+                project = each.formatter or logging.Formatter()
+                each.setFormatter(_ProjectJsonFormatter(project, own.core))
+    # By default, ``logging.config`` disables the loggers that already exist.
+    engine.disabled = fa_logger.logger.disabled = False
     if handler in root.handlers and not any(map(_is_console, others)):
         return
     root.removeHandler(handler)
     if engine.handlers or engine.level:
-        return  # the user has configured this logger
-    # By default, ``logging.config`` disables the loggers that already exist.
-    engine.disabled = fa_logger.logger.disabled = False
+        return  # the user has configured this logger, or an earlier call has
     engine.addHandler(handler)
     engine.setLevel(level)
     engine.propagate = False
 
 
-def _is_console(handler: logging.Handler) -> bool:
-    stream = getattr(handler, "stream", None)
-    return stream is not None and stream in (sys.stdout, sys.stderr)
+def _all_consoles() -> "list[logging.StreamHandler[Any]]":
+    """The handlers of all loggers that write to stdout or stderr."""
+    handlers = dict.fromkeys(each for logger in all_loggers() for each in logger.handlers)
+    return [each for each in handlers if _is_console(each)]
+
+
+def _is_console(handler: logging.Handler) -> "TypeGuard[logging.StreamHandler[Any]]":
+    is_stream = isinstance(handler, logging.StreamHandler)
+    return is_stream and vars(handler).get("stream", ...) in (sys.stdout, sys.stderr)
+
+
+def _has_no_other_console(own: logging.Handler, record: logging.LogRecord) -> bool:
+    """A filter: drops the records that a console of the project has printed or has rejected."""
+    logger: logging.Logger | None = logging.getLogger(record.name)
+    while logger is not None:
+        for each in logger.handlers:
+            if each is not own and _is_console(each) and not _is_switched_off(each, record):
+                return False
+        logger = logger.parent if logger.propagate else None
+    return True
+
+
+def _is_switched_off(console: logging.Handler, record: logging.LogRecord) -> bool:
+    """True for a console that is only for development. Django gives one to every project."""
+    return any(
+        type(each).__name__ == "RequireDebugTrue" and not each.filter(record)
+        for each in console.filters
+        if isinstance(each, logging.Filter)
+    )
+
+
+def _is_json_object(text: str) -> bool:
+    try:
+        return text.startswith("{") and isinstance(json.loads(text), dict)
+    except (ValueError, RecursionError):
+        return False
 
 
 def _as_json(stream: str, line: bytes) -> bytes:
     """Wrap the output of users' code in a JSON object, unless it already is one."""
     text = line.decode(errors="replace")
-    try:
-        if text.startswith("{") and isinstance(json.loads(text), dict):
-            return escaped_json(text).encode()
-    except (ValueError, RecursionError):
-        pass
+    if _is_json_object(text):
+        return escaped_json(text).encode()
     when = time(SystemClock().now_ns())
     document = {"time": when, "level": "info", "event": "output", "stream": stream, "message": text}
     return escaped_json(json.dumps(document, ensure_ascii=False)).encode()

@@ -38,7 +38,8 @@ class LogLevels:
     disabled: int
 
 
-def _loggers() -> list[logging.Logger]:
+def all_loggers() -> list[logging.Logger]:
+    """The root logger, and all others that exist."""
     named = logging.root.manager.loggerDict.copy().values()
     return [logging.root, *(each for each in named if isinstance(each, logging.Logger))]
 
@@ -48,7 +49,7 @@ def _loggers() -> list[logging.Logger]:
 
 def current_levels() -> LogLevels:
     """Return the levels that are set in this process."""
-    levels = {each.name: each.level for each in _loggers() if each.level or each is logging.root}
+    levels = {each.name: each.level for each in all_loggers() if each.level or each is logging.root}
     return LogLevels(levels, logging.root.manager.disable)
 
 
@@ -126,11 +127,13 @@ class LogForwarder(logging.Handler):
         """Remove the handlers and filters that the block installs. It imports modules that the
         node's process has imported as well, so that process has the same ones.
         """
-        before = {each: (each.handlers[:], each.filters[:], each.propagate) for each in _loggers()}
+        before = {
+            each: (each.handlers[:], each.filters[:], each.propagate) for each in all_loggers()
+        }
         try:
             yield
         finally:
-            for each in _loggers():
+            for each in all_loggers():
                 # A logger that the block has created gets the defaults.
                 each.handlers, each.filters, each.propagate = before.get(each, ([], [], True))
                 each.disabled = False

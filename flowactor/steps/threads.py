@@ -94,7 +94,7 @@ def _perform(job: Job, paced: PacedBody) -> Outcome:
             paced.enter(thread)
             if needs_import(job.info):
                 job.set_waiting(True)
-                import_task(job.info)
+                import_task(job.info, job.call.around)
                 job.set_waiting(False)
             result = invoke_like_a_request(job.call)
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome

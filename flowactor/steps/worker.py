@@ -17,6 +17,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
 from importlib import import_module
+from itertools import count
 from multiprocessing import resource_tracker, spawn
 from pathlib import Path
 from threading import Event
@@ -35,7 +36,7 @@ from flowactor.steps.process_logs import LogForwarder, LogLevels, current_levels
 from flowactor.steps.process_reports import PipeReporter, ReportKind, ReportWriter
 from flowactor.steps.process_signals import StopSignals
 from flowactor.steps.stopping import CUT_OFF_CHECK, Disturbances, Disturbed
-from flowactor.steps.task_modules import import_task, needs_import, task_module
+from flowactor.steps.task_modules import import_task, load_project, needs_import, task_module
 from flowactor.workflow import (
     Hook,
     LoopKind,
@@ -154,10 +155,10 @@ def serve(
         with logs.importing(), descendants.importing():
             _prepare(receive())
         collector = GrowthCollector()
-        while True:
+        for number in count():
             job = receive()
             with descendants.attempt():
-                outcome = _perform(job, reports, logs, descendants, signals)
+                outcome = _perform(job, reports, logs, descendants, signals, is_first=not number)
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):  # closed by the body
                     stream.flush()
@@ -256,19 +257,22 @@ def _perform(
     logs: LogForwarder,
     descendants: _Descendants,
     signals: StopSignals,
+    *,
+    is_first: bool,
 ) -> Outcome | Disturbed:
     try:
         with ExitStack() as stack:
-            if job.module not in sys.modules:
+            if is_first or job.module not in sys.modules:
                 stack.enter_context(logs.importing())
                 stack.enter_context(descendants.importing())
             function, hooks = job.load()
+            load_project(hooks)
         if needs_import(job.info):
             with (
                 logs.importing() if job.shares_task_module else nullcontext(),
                 descendants.importing(),
             ):
-                import_task(job.info)
+                import_task(job.info, hooks)
     except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
         return encode_failure(error, level=job.info.level)
     logs.adopt(job.levels)

@@ -18,6 +18,7 @@ from flowactor.concurrency.bridge.inherited_context import InheritedContext
 from flowactor.errors import CallerError
 from flowactor.limits import WORKER_DRAIN_SECONDS, WORKER_LEASE_SECONDS, WORKER_SLOTS
 from flowactor.observability import Observer, ignore
+from flowactor.steps.task_modules import load_project_for_host
 from flowactor.worker import Worker as AsyncWorker
 from flowactor.workflow import App
 
@@ -91,6 +92,7 @@ class Worker:
 
     def _start(self, context: Context) -> Self:
         notice_fork()
+        load_project_for_host(self._worker.app.around)
         with self._lock:
             if self._thread is not None and not self._thread.ended.is_set:
                 return self

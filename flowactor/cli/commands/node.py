@@ -73,6 +73,7 @@ from flowactor.node_config import NodeConfig
 from flowactor.placement.state import NodeState
 from flowactor.script import RunCalled, stopping_at_run
 from flowactor.steps import early_asyncio_loop
+from flowactor.steps.task_modules import load_project
 from flowactor.workflow import App
 
 HASH_SEED: Final = "0"
@@ -403,9 +404,8 @@ def run_node(
         # that it creates at module level to the node's own event loop.
         with ended_by_signals(Exit.UNAVAILABLE if leave else Exit.OK):
             app, config = prepare()
-            refuse_green_threads()
+            finish_loading(app, handler, level)
         reset_signals_in_forks()
-        keep_logging(handler, level)
         forced_end = ForcedEnd(as_json=output.as_json)
         try:
             code = run_trio(partial(serve, app, config, on_ready, output, forced_end, supervised))
@@ -419,6 +419,14 @@ def run_node(
 
     with early_asyncio_loop():
         call_to_exit(body if supervised is None else partial(supervised.run, body), output)
+
+
+def finish_loading(app: App, handler: logging.Handler, level: int) -> None:
+    """After the app's import, import the rest of its project. Both may have configured logging."""
+    keep_logging(handler, level)
+    load_project(app.around)
+    keep_logging(handler, level)
+    refuse_green_threads()
 
 
 async def serve(

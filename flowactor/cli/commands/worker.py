@@ -11,6 +11,7 @@ import click
 import trio
 
 from flowactor.cli.commands.node import (
+    finish_loading,
     handle_signals,
     load_app,
     log_level_option,
@@ -28,7 +29,7 @@ from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.forced_end import ForcedEnd
 from flowactor.cli.garbage import managed_garbage_collector
 from flowactor.cli.init_process import fork_if_init
-from flowactor.cli.node_logging import keep_logging, start_logging
+from flowactor.cli.node_logging import start_logging
 from flowactor.cli.options import (
     Seconds,
     call_to_exit,
@@ -39,7 +40,6 @@ from flowactor.cli.options import (
 )
 from flowactor.cli.output import Output
 from flowactor.concurrency import single_error
-from flowactor.concurrency.bridge import refuse_green_threads
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.limits import (
@@ -145,9 +145,8 @@ def worker(
     def body() -> Exit:
         with ended_by_signals():  # the app is imported before Trio starts, as for a node
             running = Worker(load_app(app_path), addresses, drain=drain, **settings)
-            refuse_green_threads()
+            finish_loading(running.app, handler, level)
         reset_signals_in_forks()
-        keep_logging(handler, level)
         forced_end = ForcedEnd(as_json=as_json)
         code = Exit.NODE_FAILED
         try:

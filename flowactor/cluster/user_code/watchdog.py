@@ -14,7 +14,8 @@ are interrupted at once, and tried again when there is room.
 
 The first use of a value class compiles its methods (``workflow.guards.set_order``), which takes
 seconds for a large library. That time does not count toward the limits, in any thread, because
-other threads may be waiting for the same classes.
+other threads may be waiting for the same classes. Nor do the limits apply while flowactor imports a
+module for a run, such as the module of a Django task. An interrupted import would only start over.
 """
 
 import ctypes
@@ -30,6 +31,7 @@ from attrs import define
 from flowactor._support.lazy_classes import frozen
 from flowactor._support.stack_frames import current_frames, user_line
 from flowactor.codec.payloads.converter_registry import is_in_converter
+from flowactor.codec.payloads.ordinary_code import is_in_ordinary_code
 from flowactor.codec.payloads.value_classes import is_announcing
 from flowactor.concurrency.system_clock import cpu_ns_of
 from flowactor.identity import RunId
@@ -280,6 +282,8 @@ class CodeWatch:
                 thread.stall = _Stall(turn, task.progress, cpu_ns)
                 continue
             stall.look(task.progress, cpu_ns, passed_ns)
+            if stall.spent_ns >= _BLOCKED_NS and thread.given_up is None and _is_importing(thread):
+                stall.spent_ns = stall.used_ns = 0
             if stall.is_running and thread.given_up is not task:
                 if loops >= CODE_LOOPS_MAX and self._postpone(thread, stall, task, item):
                     displaced = True
@@ -369,6 +373,11 @@ def _location_of(thread: Watched) -> str | None:
     """File and line of the user's code in a thread, or None if the thread has ended."""
     frame = current_frames().get(thread.thread.ident or 0)
     return None if frame is None else user_line(frame)
+
+
+def _is_importing(thread: Watched) -> bool:
+    frame = current_frames().get(thread.thread.ident or 0)
+    return frame is not None and is_in_ordinary_code(frame)
 
 
 def _advice_for(thread: Watched) -> str:

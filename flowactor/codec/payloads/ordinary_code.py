@@ -1,12 +1,15 @@
 """Lets flowactor import a user's module while workflow code is executing.
 
 A module may read the clock or open files when it is imported. The rules for workflow code forbid
-that, so they are suspended for the import. This is in the codec, because decoding can need it.
+that, so they are suspended for the import, and so are its time limits. This is in the codec,
+because decoding can need it.
 """
 
 import sys
 from collections.abc import Callable
 from contextvars import Context
+from traceback import walk_stack
+from types import FrameType
 from typing import TypeVar
 
 from flowactor.codec.payloads.context import ACTIVE
@@ -29,3 +32,8 @@ def call_as_ordinary_code(function: Callable[[], T]) -> T:
         ACTIVE.scheduler = scheduler
         if is_watched:
             sys.setprofile(profiler)
+
+
+def is_in_ordinary_code(frame: FrameType) -> bool:
+    """True if the thread with this innermost frame is inside ``call_as_ordinary_code``."""
+    return any(each.f_code is call_as_ordinary_code.__code__ for each, _ in walk_stack(frame))

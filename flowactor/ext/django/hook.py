@@ -29,7 +29,7 @@ from django.apps import apps
 from django.db.backends.signals import connection_created
 
 import flowactor as fa
-from flowactor.ext.django import under_test
+from flowactor.ext.django import loading, under_test
 from flowactor.extending import django_surroundings, leave_django_connections
 
 
@@ -48,6 +48,15 @@ class OwnConnections:
         except RuntimeError:  # Django's async ORM does not work under Trio
             return django_surroundings()
         return _in_event_loop()
+
+    def __flowactor_load__(self, task: str) -> None:
+        """Import the project, and the module of the task with this path unless it is empty. Nodes,
+        workers and their processes call this (``steps.task_modules``).
+        """
+        if task:
+            loading.import_task_module(task)
+        else:
+            loading.load_project()
 
     def __reduce__(self) -> tuple[Callable[..., "OwnConnections"], tuple[dict[str, str]]]:
         """A process that runs steps unpickles the hooks before it imports a step's module, which

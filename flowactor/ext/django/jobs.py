@@ -36,6 +36,7 @@ from flowactor.ext.django.framework import (
     TaskResult,
     TaskResultStatus,
 )
+from flowactor.ext.django.loading import import_task_module
 from flowactor.ext.django.result_ids import result_id_of
 from flowactor.ext.django.schedule_settings import schedule_of_run
 from flowactor.ext.django.task_arguments import (
@@ -155,7 +156,7 @@ def current_job(job: Job, workflow_id: str, *, checks_arguments: bool) -> Job:
     if not (schedule := schedule_of_run(conf.load(), workflow_id)):
         return job
     with suppress(LookupError):
-        task = find_task(job.task)
+        task = callable_task(job, checks_arguments=False)
         if not (checks_arguments and may_misfit(task, job.args, job.kwargs)):
             return job
     path, given = schedule
@@ -165,11 +166,12 @@ def current_job(job: Job, workflow_id: str, *, checks_arguments: bool) -> Job:
 
 
 def callable_task(job: Job, *, checks_arguments: bool) -> "Task[..., Any]":
-    """Import a job's task.
+    """Import a job's task, in a process that may execute it.
 
     Raises:
         LookupError: the code of this process cannot call it.
     """
+    import_task_module(job.task)
     task = find_task(job.task)
     if checks_arguments and (problem := misfit(task, job.args, job.kwargs)):
         raise LookupError(f"the stored arguments do not fit {job.task}: {problem}")

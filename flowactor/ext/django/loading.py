@@ -1,0 +1,128 @@
+"""Imports the project's modules in a process that executes tasks.
+
+``django.setup()`` imports only the models and what ``AppConfig.ready`` names. A web server also
+imports the middleware, the URLconf with its views, and the template tags. Any of these may connect
+a receiver, and a task that ran without it would succeed and silently do less.
+
+So ``load_project`` imports them before the first task, together with the modules that are known to
+have tasks. It is called in the main thread wherever the host allows that, because some modules can
+only be imported there.
+
+**Why not in** ``make_app``. The views often import the module that calls it, and ``migrate`` must
+work while the views cannot be imported yet.
+
+**Why a failure is only logged.** A machine for tasks may lack a library that only the views need.
+"""
+
+import asyncio
+import functools
+import logging
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from importlib import import_module
+from typing import Final
+
+from django import db
+from django.apps import apps
+from django.conf import settings
+from django.core import checks
+from django.utils.module_loading import import_string, module_has_submodule
+
+from flowactor.ext.django import conf
+from flowactor.ext.django.task_options import is_pattern
+
+_LOGGER: Final = logging.getLogger("flowactor")
+_SETUP_SECONDS: Final = 30
+"""How long a task waits for ``django.setup()`` if its node was started in ``AppConfig.ready``."""
+
+_LOADING: Final = threading.RLock()
+_LOADED: Final = threading.Event()
+
+
+def load_project() -> None:
+    """Import the project, unless this process has done so. Any thread may call this."""
+    # The URLconf must not be imported early: the admin's URLs depend on the later apps.
+    if _LOADED.is_set() or not apps.ready:
+        return
+    with _LOADING, _like_a_shell():
+        if _LOADED.is_set():
+            return
+        for name, load in _parts():
+            try:
+                load()
+            except (Exception, SystemExit):  # a module may raise anything
+                _LOGGER.warning(
+                    "%s cannot be imported. Tasks and steps still run, but without the signal"
+                    " receivers that it would connect",
+                    name,
+                    exc_info=True,
+                )
+        _LOADED.set()
+
+
+def import_task_module(path: str) -> None:
+    """Import the project, and then the module of the task at ``path``.
+
+    Raises:
+        LookupError: the module cannot be imported.
+    """
+    apps.ready_event.wait(_SETUP_SECONDS)
+    load_project()
+    name = path.rpartition(".")[0]
+    if is_new := name not in sys.modules:
+        _LOGGER.info("importing the module of the task %s", path)
+    try:
+        with _like_a_shell() if is_new else nullcontext():
+            import_module(name)  # waits if another thread is still importing it
+    except Exception as error:  # the module of a bad deploy may raise anything
+        advice = ""
+        if "main thread" in str(error):  # ``signal.signal`` raises a plain ``ValueError``
+            advice = ". To import it at the start, list the task in the option 'tasks'"
+        raise LookupError(f"the task {path} cannot be imported: {error}{advice}") from error
+
+
+def _parts() -> Iterator[tuple[str, Callable[[], object]]]:
+    """A description of each part of the project, and the function that imports it."""
+    for path in settings.MIDDLEWARE:
+        yield f"the middleware {path}", functools.partial(import_string, path)
+    # These checks are Django's public way to import the views and the template tags.
+    yield "the URLconf", functools.partial(checks.run_checks, tags=[checks.Tags.urls])
+    yield "a template engine", functools.partial(checks.run_checks, tags=[checks.Tags.templates])
+    for name in _task_modules(conf.load()):
+        yield f"the module {name}", functools.partial(import_module, name)
+
+
+def _task_modules(config: conf.Config) -> list[str]:
+    """The module ``tasks`` of each app, and the modules of the tasks that the settings name."""
+    if not config.has_tasks:
+        return []
+    installed = apps.get_app_configs()
+    names = [f"{app.name}.tasks" for app in installed if module_has_submodule(app.module, "tasks")]
+    names += [path.rpartition(".")[0] for path in config.tasks.entries if not is_pattern(path)]
+    return list(dict.fromkeys(names))
+
+
+@contextmanager
+def _like_a_shell() -> Iterator[None]:
+    """Let the imports in the block find an event loop in any thread, and query the database without
+    leaving a connection behind.
+    """
+    opened = [each for each in db.connections.all(initialized_only=True) if each.connection]
+    is_main_thread = threading.current_thread() is threading.main_thread()
+    if not is_main_thread:
+        asyncio.set_event_loop(_loop_for_imports())
+    try:
+        yield
+    finally:
+        if not is_main_thread:
+            asyncio.set_event_loop(None)
+        for connection in db.connections.all(initialized_only=True):
+            if connection not in opened and not connection.allow_thread_sharing:
+                connection.close()
+
+
+@functools.cache
+def _loop_for_imports() -> asyncio.AbstractEventLoop:
+    return asyncio.new_event_loop()
