@@ -25,6 +25,7 @@ from flowactor.protocol import outboxes
 from flowactor.protocol.run_views import RunView
 from flowactor.steps.django_connections import django_surroundings, leave_django_connections
 from flowactor.steps.inline_calls import OUTSIDE_BODY
+from flowactor.steps.shared_loop import SHARED_LOOP
 from flowactor.steps.stopping import CUT_OFF_CHECK
 from flowactor.workflow.definition import as_job, definition_of
 from flowactor.workflow.engine.context import current
@@ -39,6 +40,9 @@ from flowactor.workflow.steps.retry_advice import RetryAdvice, advice_for
 from flowactor.workflow.steps.running_calls import FinishingCalls, finishing_calls
 
 if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+    from contextlib import AbstractContextManager
+
     from flowactor import sync
     from flowactor.client import Client
 
@@ -78,6 +82,7 @@ __all__ = [
     "report_outbox",
     "require_code",
     "result_key",
+    "shared_asyncio_loop",
     "should_finish",
     "start_all",
     "using_key",
@@ -101,12 +106,21 @@ def is_retryable(error: BaseException) -> bool:
     return isinstance(error, Exception) and failure.retryable and not is_final
 
 
-def is_cut_off() -> bool:
+def is_cut_off(*, may_repeat: bool = True) -> bool:
     """In a plain step that is about to raise: True if the failure is due to the stop of its node or
     worker. The step will then run again, so do not report it as failed. This may block for a few
     seconds.
+
+    With ``may_repeat=False``, the failure stands even if a stop has caused it.
     """
-    return CUT_OFF_CHECK.get()()
+    return CUT_OFF_CHECK.get()(may_repeat)
+
+
+def shared_asyncio_loop() -> "AbstractContextManager[AbstractEventLoop | None]":
+    """In a plain step: provide the event loop that the asyncio steps of this process share. It runs
+    in another thread. The value is None in simulations and on executors.
+    """
+    return SHARED_LOOP.get()()
 
 
 def should_finish() -> bool:

@@ -15,16 +15,18 @@ after it has run all its tasks. With 32 concurrent runs, that multiplies the eng
 The path of a request, 18 of 20. Next: ``cluster.attempts.step_reports``.
 """
 
+import asyncio
 from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import Executor
+from concurrent.futures import Executor, Future
 from contextlib import ExitStack, contextmanager
 from functools import cache, partial
 from types import MappingProxyType
 from typing import Final
 
 import trio
+from attrs import evolve
 
-from flowactor.concurrency.bridge import EventLoop, PassEnd, current_loop, has_mock_clock
+from flowactor.concurrency.bridge import AsyncioLoop, EventLoop, PassEnd, current_loop, has_mock_clock
 from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.machine.failures import Failure
 from flowactor.observability.events import Observer
@@ -35,15 +37,22 @@ from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.host_loop import host_loop
 from flowactor.steps.inline import InlineSteps
 from flowactor.steps.jobs import BodyRunner, Job, ReviewedJob, attend
-from flowactor.steps.loop_threads import AsyncioThread, LoopThread, TrioThread
+from flowactor.steps.loop_threads import AsyncioThread, LoopThread, SideAsyncioThread, TrioThread
 from flowactor.steps.loops import OneLoop, OwnLoops
 from flowactor.steps.outcomes import Body, Outcome, StepExecutor
 from flowactor.steps.processes import Recycling, WorkerProcesses
+from flowactor.steps.signal_reach import Canary
 from flowactor.steps.slots import Slots
 from flowactor.steps.stopping import Disturbances, Disturbed, StopReview
 from flowactor.steps.threads import WorkerThreads
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
+
+
+_SIDE_LOOP: Final = "__flowactor_side_loop__"
+"""An attribute with which an integration gives its own asyncio step a separate event loop. Its
+value replaces the app's hooks, because these may use objects that belong to the shared loop.
+"""
 
 
 class IsolatedSteps:
@@ -58,6 +67,8 @@ class IsolatedSteps:
         threads: for plain functions.
         processes: for those that ask for one.
         executors: for the bodies with these labels.
+        side_loop: returns the runner for the async bodies that no other body may hold up.
+        canary: tells whether a stop signal has reached the programs of steps.
         stop: finds the failures that a stop has caused.
         tasks: runs its reviews.
     """
@@ -73,6 +84,8 @@ class IsolatedSteps:
         threads: BodyRunner,
         processes: WorkerProcesses,
         executors: Mapping[str, BodyRunner],
+        side_loop: Callable[[], BodyRunner],
+        canary: Canary,
         stop: StopReview,
         tasks: trio.Nursery,
     ) -> None:
@@ -84,6 +97,8 @@ class IsolatedSteps:
         self._threads: Final = threads
         self._processes: Final = processes
         self._executors: Final = executors
+        self._side_loop: Final = side_loop
+        self._canary: Final = canary
         self._stop: Final = stop
         self._tasks: Final = tasks
 
@@ -98,22 +113,23 @@ class IsolatedSteps:
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:
         """See ``StepExecutor``."""
-        disturbances = Disturbances(self._stop.is_stopping)
+        disturbances = self._disturbances()
         if call.in_process and call.on not in self._executors:
             reported = await self._processes.run(call, info, seconds, ended)
             if not isinstance(reported, Disturbed):
                 return reported  # nothing in this process can have disturbed it
-            outcome = disturbances.unwrap(reported)
+            disturbances.note_disturbance()
+            outcome: Outcome | None = reported.failure
         else:
             job = Job(call, info, seconds, ended, disturbances)
             outcome = await attend(job, self._runner_for(job))
         if isinstance(outcome, Failure) and self._stop.is_needed(call, info, outcome, disturbances):
-            return await self._stop.review(info, outcome)
+            return await self._stop.review(info, outcome, disturbances)
         return outcome
 
     def begin(self, call: StepCall, info: StepInfo, ended: Callable[[], None]) -> Body:
         """See ``StepExecutor``."""
-        job = Job(call, info, None, ended, Disturbances(self._stop.is_stopping))
+        job = Job(call, info, None, ended, self._disturbances())
         return ReviewedJob(job, self._runner_for(job), self._stop, self._tasks)
 
     def is_on_executor(self, call: StepCall) -> bool:
@@ -121,6 +137,9 @@ class IsolatedSteps:
         # ``on`` is the step's label. A replaced function is a test's fake, which other processes
         # cannot import.
         return call.on in self._executors and not call.is_replaced
+
+    def _disturbances(self) -> Disturbances:
+        return Disturbances(self._canary.has_hit_programs, self._stop.is_stopping)
 
     def _runner_for(self, job: Job) -> BodyRunner:
         """Choose the job's runner. Also wake the watchdogs, and register the job for the limit on
@@ -130,6 +149,10 @@ class IsolatedSteps:
         GIL_WATCH.stir()
         limit_connections(job)
         call = job.call
+        if (own_hooks := getattr(call.function, _SIDE_LOOP, None)) is not None:
+            job.call = evolve(call, around=own_hooks)
+            return self._side_loop()
+        self._canary.note_body(job.is_over)
         if call.on and self.is_on_executor(call):
             return self._executors[call.on]
         if call.is_plain:
@@ -204,11 +227,15 @@ def open_steps(
             closing.callback(program_loop.close)
             tasks.start_soon(program_loop.watch_end, name="event loop of the program")
             loops[host.kind] = lambda: fallback() if host.has_ended else program_loop
-        threads, external = WorkerThreads(back, own_slots, variables), {}
+        shared_loop = partial(_shared_loop, current_loop(), host, node_loops["asyncio"])
+        threads, external = WorkerThreads(back, own_slots, variables, shared_loop), {}
         closing.callback(threads.close)
         for label, create in executors.items():
             external[label] = ExternalExecutor(label, create, default_loop, back)
             closing.callback(external[label].close)
+        stop = StopReview(is_stopping or (lambda: own_slots.is_draining))
+        canary = Canary(stop.is_stopping)
+        tasks.start_soon(canary.watch, name="canary")
         yield IsolatedSteps(
             own_slots,
             watch,
@@ -218,6 +245,31 @@ def open_steps(
             threads=threads,
             processes=WorkerProcesses(tasks, processes, recycling or Recycling()),
             executors=external,
-            stop=StopReview(is_stopping or (lambda: own_slots.is_draining)),
+            side_loop=cache(partial(own_loops, OneLoop, SideAsyncioThread)),
+            canary=canary,
+            stop=stop,
             tasks=tasks,
         )
+
+
+@contextmanager
+def _shared_loop(
+    node: EventLoop, host: EventLoop | None, own_loops: Callable[[], OwnLoops]
+) -> Iterator[asyncio.AbstractEventLoop | None]:
+    """In the thread of a plain step: provide the event loop in which asyncio bodies run."""
+
+    def find() -> None:  # in the node's event loop
+        try:
+            found.set_result(own_loops().current())
+        except RuntimeError as error:  # no thread can start, or the node has ended
+            found.set_exception(error)
+
+    if isinstance(host, AsyncioLoop) and not host.has_ended:
+        yield host.loop
+        return
+    found: Future[LoopThread] = Future()
+    node.inbox.put(find)
+    node.inbox.flush()
+    thread = found.result()
+    assert isinstance(thread, AsyncioThread), "that is the kind of this pool"
+    yield thread.wait_for_loop()

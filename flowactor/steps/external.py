@@ -24,7 +24,6 @@ from flowactor.errors import ConfigurationError, WorkerLost, WorkflowMisuse
 from flowactor.limits import STEP_GRACE_SECONDS
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome
-from flowactor.steps.stopping import Disturbances, Disturbed
 from flowactor.steps.worker import WorkerJob, call_body
 from flowactor.workflow import Hook, LoopKind, encode_failure
 
@@ -56,8 +55,8 @@ class ExternalExecutor:
         self._received = 0  # the number of the latest job; they are numbered from 1
         # Only the thread uses these:
         self._executor: Executor | None = None
-        self._futures: Final[dict[Job, Future[Outcome | Disturbed]]] = {}
-        self._refused: tuple[int, Outcome | Disturbed] = (0, b"")
+        self._futures: Final[dict[Job, Future[Outcome]]] = {}
+        self._refused: tuple[int, Outcome] = (0, b"")
         """The number of the last job that waited for an executor that could not be created, and
         the failure that all jobs up to that number get. The number is 0 if that never happened.
         """
@@ -124,7 +123,7 @@ class ExternalExecutor:
             return
         # ``ready`` becomes the executor, or else the failure with which the job ends.
         if job.call.heartbeat:
-            ready: Executor | Outcome | Disturbed = encode_failure(
+            ready: Executor | Outcome = encode_failure(
                 _no_reports(job.call.name, self._label, "have a heartbeat timeout")
             )
         else:
@@ -143,7 +142,7 @@ class ExternalExecutor:
             self._discard(ready)
             self._settle(job, self._lost(f"did not accept step {job.info.name}", error))
 
-    def _ready(self, number: int) -> Executor | Outcome | Disturbed:
+    def _ready(self, number: int) -> Executor | Outcome:
         """Return the executor, or the failure of the job with this number if there is none."""
         last_refused, failure = self._refused
         if number <= last_refused:
@@ -199,15 +198,14 @@ class ExternalExecutor:
             with suppress(Exception):  # it may be broken
                 executor.shutdown(wait=False)
 
-    def _lost(self, what: str, error: BaseException | None = None) -> Disturbed:
+    def _lost(self, what: str, error: BaseException | None = None) -> Outcome:
         why = "" if error is None else f": {type(error).__name__}: {error}"
         lost = WorkerLost(f"the executor for the label {self._label!r} {what}{why}")
-        return Disturbed(encode_failure(lost))
+        return encode_failure(lost)
 
-    def _settle(self, job: Job, outcome: Outcome | Disturbed | None) -> None:
-        assert job.disturbances is not None, "executors are not simulated"
+    def _settle(self, job: Job, outcome: Outcome | None) -> None:
         self._jobs.discard(job)
-        self._back.put(job.settle, job.disturbances.unwrap(outcome))
+        self._back.put(job.settle, outcome)
         self._back.flush()
 
 
@@ -229,7 +227,7 @@ class _Task:
         # As bytes, so that engines that inspect or rewrite their tasks leave the job alone.
         return _unpickled, (pickle.dumps(self.job), self.label, self.loop)
 
-    def __call__(self) -> Outcome | Disturbed:
+    def __call__(self) -> Outcome:
         job = self.job
         try:
             function, hooks = self.code or job.load()
@@ -238,7 +236,7 @@ class _Task:
         step_name = job.info.step[1]
         reporter = _NoReports(step_name, self.label, job.last_details or b"")
         info = evolve(job.info, reporter=reporter)
-        return Context().run(call_body, function, hooks, job, info, Disturbances(), self.loop)
+        return Context().run(call_body, function, hooks, job, info, self.loop)
 
 
 def _unpickled(job: bytes, label: str, loop: LoopKind | None) -> _Task:

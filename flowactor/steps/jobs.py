@@ -72,6 +72,10 @@ class Job:
         """True once the node no longer waits for the outcome."""
         return None in self._takers
 
+    def is_over(self) -> bool:
+        """True once the node has the outcome, or no longer waits for it."""
+        return self.outcome.done or self.is_given_up
+
     def take(self, taker: object) -> bool:
         """Return True if ``taker`` must run the body. For any thread."""
         if self._takers:
@@ -210,12 +214,12 @@ class ReviewedJob(BegunJob):
             and not job.is_given_up
             and self._stop.is_needed(job.call, job.info, outcome, job.disturbances)
         ):
-            self._tasks.start_soon(self._review, outcome)
+            self._tasks.start_soon(self._review, outcome, job.disturbances)
         else:
             self.outcome.set(outcome)
 
-    async def _review(self, failure: Failure) -> None:
-        self.outcome.set(await self._stop.review(self._job.info, failure))
+    async def _review(self, failure: Failure, disturbances: Disturbances) -> None:
+        self.outcome.set(await self._stop.review(self._job.info, failure, disturbances))
 
 
 async def attend(job: Job, runner: BodyRunner) -> Outcome | None:

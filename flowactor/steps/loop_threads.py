@@ -81,6 +81,7 @@ class LoopThread(ABC):
         self._jobs: Final[set[Job]] = set()  # have begun here
         self._watched: WatchedLoop | None = None
         self._must_answer = False  # ``answer`` was called, and the owner has not been told yet
+        self._serves: Final = threading.Event()  # it takes jobs, or has ended without doing so
         self._was_open = False  # the lifespan has been entered successfully at least once
         name = f"flowactor steps {next(_NUMBERS)}"
         run = partial(owner.variables.of_program().run, self._run)
@@ -123,6 +124,7 @@ class LoopThread(ABC):
         """Start serving ``inbox``. Other threads use ``wake`` to schedule a call here."""
         self._was_open = True
         self.inbox.open(wake)
+        self._serves.set()
         self._back.put(self.opened.set, None)
 
     def _watch(self, loop: WatchedLoop) -> None:
@@ -138,6 +140,7 @@ class LoopThread(ABC):
         except BaseException as error:  # noqa: BLE001  # a body broke the loop; the node keeps running
             reason = repr(error)
             self._back.put(self.opened.fail, error)  # has no effect if the loop had opened
+        self._serves.set()
         for job in list(self._jobs):
             text = f"the event loop of step {job.info.name} ended: {reason}"
             self._end(job, encode_failure(Unavailable(text)))
@@ -297,8 +300,18 @@ class AsyncioThread(LoopThread):
     _tasks: set[asyncio.Task[None]]  # the unfinished tasks of ``_start``
     _cancelled: set[Job]  # by the node
 
+    def wait_for_loop(self) -> asyncio.AbstractEventLoop | None:
+        """In another thread: return the event loop once the lifespan is open, or None if it could
+        not be opened.
+        """
+        self._serves.wait()
+        return self._loop if self._was_open else None
+
+    def _new_selector(self) -> _Selector:
+        return _take_selector()
+
     def _serve(self) -> None:
-        selector = _take_selector()
+        selector = self._new_selector()
         selector.back, selector.watched.thread = self._back, threading.get_ident()
         loop = self._loop = selector.watched.loop
         self._watch(selector.watched)
@@ -400,6 +413,13 @@ class AsyncioThread(LoopThread):
             # The empty tuple means that no error stops this loop: even ``SystemExit`` is an
             # outcome.
             return failure_of(error, job.info, ())
+
+
+class SideAsyncioThread(AsyncioThread):
+    """A further asyncio event loop, which leaves the app's early loop to the app's steps."""
+
+    def _new_selector(self) -> _Selector:
+        return _Selector()
 
 
 def _make_task(

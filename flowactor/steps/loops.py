@@ -3,7 +3,8 @@
 **All asyncio bodies share one loop,** because their clients and locks work only in the loop that
 first used them. A body that blocks this loop delays only other asyncio bodies, and ``block_watch``
 names it. ``flowactor node`` creates the loop before it imports the app, so that module-level
-objects bind to the right loop.
+objects bind to the right loop. Async Django tasks run there too (``shared_loop``), so the relay of
+Django's outbox has a separate loop.
 
 **A blocked Trio loop gets help.** If a loop has not started its jobs for 100 ms, four other loops
 are offered one job each. After another 100 ms sixteen are, and so on, because those jobs may block
@@ -76,6 +77,12 @@ class OwnLoops:
         self.lifespan = lifespan
         self._loop = self._first = self._start(resources)
         await self._first.opened.wait()
+
+    def current(self) -> LoopThread:
+        """Return the loop that gets new jobs. Raises ``RuntimeError`` if no thread can start."""
+        if self._loop is None:
+            self._loop = self._free()
+        return self._loop
 
     def begin(self, job: Job) -> None:
         """Offer the job to a loop, or keep it until one is free."""

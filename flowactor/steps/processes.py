@@ -50,6 +50,7 @@ from flowactor.steps.interpreter_path import choose_interpreter
 from flowactor.steps.outcomes import Outcome
 from flowactor.steps.process_logs import handle_records
 from flowactor.steps.process_reports import ReportKind, ReportReader
+from flowactor.steps.signal_reach import OWN_CHILDREN
 from flowactor.steps.stopping import Disturbed
 from flowactor.steps.worker import WorkerJob, preparation
 from flowactor.workflow import Cancelled, Reporter, StepCall, StepInfo, encode_failure
@@ -60,6 +61,10 @@ _READ_BYTES: Final = 16 * 1024
 _AT_START: Final = (
     " before it had imported the step; see its error output. A worker process imports the main"
     ' module again, so a script must start its node under `if __name__ == "__main__":`'
+)
+
+_CODES_OF_STOP_SIGNALS: Final = frozenset(
+    code for number in (signal.SIGTERM, signal.SIGINT) for code in (-number, 128 + number)
 )
 
 _End = socket.socket | FileIO
@@ -243,8 +248,10 @@ class _Worker:
         if self._trouble is not None:
             return _not_started(info, self._trouble)
         text = f"the process of step {info.name} ended with code {self._exit_code}"
-        error = Unavailable(text if self._has_imported else text + _AT_START)
-        return Disturbed(encode_failure(error))
+        failure = encode_failure(Unavailable(text if self._has_imported else text + _AT_START))
+        # A stop signal ends the process only before it has its handlers, or if it has lost them.
+        may_be_signalled = not self._has_imported or self._exit_code in _CODES_OF_STOP_SIGNALS
+        return Disturbed(failure) if may_be_signalled else failure
 
     async def _send(self, call: StepCall, info: StepInfo) -> None:
         job = WorkerJob.of(call, info)
@@ -269,6 +276,7 @@ class _Worker:
         try:
             with self._theirs:
                 guard = await self._start()
+            OWN_CHILDREN.add(guard.pid)
             self._started.set()
             with self._reading, single_error():
                 async with trio.open_nursery() as nursery:
@@ -282,6 +290,7 @@ class _Worker:
             if guard is not None:
                 with trio.CancelScope(shield=True):
                     await self._end(guard)
+                OWN_CHILDREN.discard(guard.pid)
             trio.lowlevel.notify_closing(self._jobs)
             self._ours.close()
             # Wake ``perform`` wherever it waits. None means that the worker ended without an
@@ -297,6 +306,8 @@ class _Worker:
         self._unsent = pickle.dumps(data)
         tracker = await trio.to_thread.run_sync(resource_tracker.getfd)
         assert tracker is not None, "it was started"
+        if tracker_id := resource_tracker._resource_tracker._pid:  # type: ignore[attr-defined]  # noqa: SLF001
+            OWN_CHILDREN.add(tracker_id)
         descriptors = (*self._descriptors, tracker)
         flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # noqa: SLF001
         paths = [path for path in data["sys_path"] if isinstance(path, str)]

@@ -4,27 +4,22 @@ A stop can make a healthy attempt fail in two ways. A process manager may signal
 the service, including an executor's pool and the programs that a step runs. And a node that drains
 while Python exits has lost its thread pools. The resulting errors can have any type and message.
 
-So an attempt counts as *disturbed* if its process or a child process has ended, or if Python is
-exiting. If a disturbed attempt fails while its node or worker is stopping, it counts as cut off.
-The children may get their signal first, so a disturbed attempt's final failure waits a few seconds
-for a stop. Without a stop, it is an ordinary failure.
+So an attempt counts as *disturbed* if a signal can have hit a program that its process has started
+(``signal_reach``), or if Python is exiting. If a disturbed attempt fails while its node or worker
+is stopping, it counts as cut off. The programs may get their signal first, so a disturbed attempt's
+final failure waits a few seconds for a stop. Without a stop, it is an ordinary failure.
 
 **Why not every failure during a drain.** A task with an ordinary bug would run twice.
 
 **Why not drain before Python closes its pools.** Other threads may keep using a node for a long
 time after the main thread has ended.
 
-**Costs.** Threads share their child processes, so one step's program can make another step count as
-disturbed. That delays its final failure, or repeats it once during a stop.
+**Costs.** Threads share their programs, so one step's program can make another step count as
+disturbed. In a process that has programs, a final failure waits a moment for a signal.
 """
 
-import os
-import resource
-import signal
-import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from typing import Final
 
@@ -38,8 +33,11 @@ from flowactor.levels import ONLY_FAILURES_COUNT
 from flowactor.limits import LOOK_SECONDS
 from flowactor.machine.failures import Failure
 from flowactor.steps.outcomes import Outcome
+from flowactor.steps.signal_reach import SAME_MOMENT_SECONDS, ended_children, has_programs
 from flowactor.workflow import StepCall, StepInfo, encode_failure
 
+_SIGNAL_WAIT_SECONDS: Final = 3 * SAME_MOMENT_SECONDS
+"""How long a failure waits for the signal that may have caused it."""
 _STOP_WAIT_SECONDS: Final = 3.0
 """How much later than its child processes a node may learn of a stop."""
 _POOLS_WAIT_SECONDS: Final = 60.0
@@ -51,7 +49,7 @@ at_start_of_exit(_PYTHON_EXITS.set)
 
 @frozen
 class Disturbed:
-    """The failure of a disturbed attempt, on its way from another process or an executor."""
+    """The failure of a disturbed attempt, on its way from a process of the pool."""
 
     failure: Failure
 
@@ -60,64 +58,64 @@ class Disturbances:
     """Tells whether an attempt was disturbed. Create it before the attempt begins.
 
     Args:
-        is_stopping: returns whether this process knows of a stop. Any thread may call it.
+        has_hit_programs: returns whether a signal can have hit a program of this process.
+        is_stopping: returns whether this process knows of a stop. Any thread may call both.
     """
 
-    __slots__ = ("_is_cleared", "_is_noted", "_is_stopping", "_usage")
+    __slots__ = ("_ended", "_has_hit_programs", "_is_cleared", "_is_noted", "_is_stopping")
 
-    def __init__(self, is_stopping: Callable[[], bool] = lambda: False) -> None:
+    def __init__(
+        self, has_hit_programs: Callable[[], bool], is_stopping: Callable[[], bool] = lambda: False
+    ) -> None:
+        self._has_hit_programs: Final = has_hit_programs
         self._is_stopping: Final = is_stopping
         self._is_noted = False
-        self._is_cleared = False  # the body has waited for a stop, and none came
-        # These totals change whenever a child process has ended and was waited for.
-        self._usage: Final = resource.getrusage(resource.RUSAGE_CHILDREN)
+        self._is_cleared = False  # it is settled that the failure is the body's own
+        self._ended: Final = ended_children()
 
     def note_disturbance(self) -> None:
         """Note a disturbance that only the caller knows of."""
         self._is_noted = True
 
-    def unwrap(self, outcome: Outcome | Disturbed | None) -> Outcome | None:
-        """Note what another process has reported, and return the plain outcome."""
-        if isinstance(outcome, Disturbed):
-            self.note_disturbance()
-            return outcome.failure
-        return outcome
+    def is_found(self) -> bool:
+        """True if the attempt is known to be disturbed."""
+        if self._is_cleared:
+            return False
+        return self._is_noted or _PYTHON_EXITS.is_set() or self._has_hit_programs()
 
-    def may_explain(self, failure: Failure) -> bool:
-        """True if the attempt that has ended with this failure was disturbed."""
-        return not self._is_cleared and (_has_broken_pool(failure) or self._found())
+    def is_possible(self) -> bool:
+        """True if the attempt is disturbed, or if a signal that is about to arrive may show that."""
+        if self._is_cleared:
+            return False
+        return self.is_found() or has_programs() or ended_children() != self._ended
 
-    def _found(self) -> bool:
-        return (
-            self._is_noted
-            or _PYTHON_EXITS.is_set()
-            or _has_signalled_child()  # first, because another thread may be about to wait for it
-            or resource.getrusage(resource.RUSAGE_CHILDREN) != self._usage
-        )
-
-    def is_cut_off(self, set_waiting: Callable[[bool], None] | None = None) -> bool:
+    def is_cut_off(self, may_repeat: bool, set_waiting: Callable[[bool], None] | None) -> bool:
         """In a failing body: True if the failure will be attributed to a stop.
 
-        A body that can pause its time limit with ``set_waiting`` waits for a stop here, instead of
-        in the review. It then never announces a failure that the review takes back.
+        The body waits for a signal and a stop here, instead of in the review. It then never
+        announces a failure that the review takes back.
+
+        Args:
+            may_repeat: False if the failure must stand, whatever has caused it.
+            set_waiting: pauses the body's time limit. Without it, the body waits only briefly.
         """
-        if not self._found():
-            return False
-        if set_waiting is not None:
-            set_waiting(True)
-            for _ in range(round(_STOP_WAIT_SECONDS / LOOK_SECONDS)):
-                if self._is_stopping() or _is_closing_pools():
-                    break
-                threading.Event().wait(LOOK_SECONDS)
-            else:
-                self._is_cleared = True
-            set_waiting(False)
-            return not self._is_cleared
-        return self._is_stopping()
+        if may_repeat and self.is_possible():
+            if set_waiting is not None:
+                set_waiting(True)
+            is_cut_off = _block_until(self.is_found, _SIGNAL_WAIT_SECONDS) and (
+                set_waiting is None
+                or _block_until(lambda: self._is_stopping() or _is_closing_pools(), _STOP_WAIT_SECONDS)
+            )
+            if set_waiting is not None:
+                set_waiting(False)
+            if is_cut_off:
+                return True
+        self._is_cleared = True
+        return False
 
 
-CUT_OFF_CHECK: Final = ContextVar[Callable[[], bool]]("cut-off check", default=lambda: False)
-"""In a plain step, its ``Disturbances.is_cut_off``."""
+CUT_OFF_CHECK: Final = ContextVar[Callable[[bool], bool]]("cut-off check", default=lambda _: False)
+"""In a plain step, its ``Disturbances.is_cut_off``. The argument is ``may_repeat``."""
 
 
 class StopReview:
@@ -143,21 +141,28 @@ class StopReview:
             or failure.error_type in info.non_retryable
             or failure.error_type.rpartition(".")[2] in info.non_retryable
         )
-        return (is_final or self.is_stopping()) and disturbances.may_explain(failure)
+        return (is_final or self.is_stopping()) and disturbances.is_possible()
 
-    async def review(self, info: StepInfo, failure: Failure) -> Failure:
-        """Wait briefly for a stop, and return the failure to record."""
+    async def review(self, info: StepInfo, failure: Failure, disturbances: Disturbances) -> Failure:
+        """Wait briefly for a signal and for a stop, and return the failure to record."""
         if info.reporter is not None:
             info.reporter.set_waiting(True)  # the body has ended, so no time limit may expire
+        await _wait_until(disturbances.is_found, _SIGNAL_WAIT_SECONDS)
+        if not disturbances.is_found():
+            return failure
         await _wait_until(
             lambda: self.is_stopping() or not _is_closing_pools(), _POOLS_WAIT_SECONDS
         )
         await _wait_until(self.is_stopping, _STOP_WAIT_SECONDS)
         if not self.is_stopping():
             return failure
-        error = Unavailable(f"step {info.name} was cut off, because its node or worker is stopping")
-        cause = evolve(failure, retry_after_ns=None, retry_at_ns=0)
-        return evolve(encode_failure(error), cause=cause, was_cut_off=True)
+        return evolve(cut_off(info), cause=evolve(failure, retry_after_ns=None, retry_at_ns=0))
+
+
+def cut_off(info: StepInfo) -> Failure:
+    """The failure of an attempt that a stop has ended. It does not count, and is repeated."""
+    error = Unavailable(f"step {info.name} was cut off, because its node or worker is stopping")
+    return evolve(encode_failure(error), was_cut_off=True)
 
 
 def may_be_cut_off(call: StepCall, info: StepInfo) -> bool:
@@ -176,21 +181,10 @@ def _is_closing_pools() -> bool:
     return _PYTHON_EXITS.is_set() and threading.main_thread().is_alive()
 
 
-def _has_signalled_child() -> bool:
-    """True if a stop signal has killed a child process for which nobody has waited yet."""
-    child = None
-    if sys.platform == "linux":
-        with suppress(ChildProcessError):
-            child = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-    return (
-        child is not None
-        and child.si_code == os.CLD_KILLED
-        and child.si_status in (signal.SIGTERM, signal.SIGINT)
-    )
-
-
-def _has_broken_pool(failure: Failure) -> bool:
-    """A step's own pool may use a fork server, whose processes are not children of this process."""
-    if failure.error_type == "concurrent.futures.process.BrokenProcessPool":
-        return True
-    return failure.cause is not None and _has_broken_pool(failure.cause)
+def _block_until(condition: Callable[[], bool], seconds: float) -> bool:
+    """Like ``_wait_until``, in the thread of a body. Returns the last value of the condition."""
+    for _ in range(round(seconds / LOOK_SECONDS)):
+        if condition():
+            return True
+        threading.Event().wait(LOOK_SECONDS)
+    return condition()

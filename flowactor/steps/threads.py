@@ -17,6 +17,7 @@ from flowactor.steps.django_connections import invoke_like_a_request
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of
+from flowactor.steps.shared_loop import SHARED_LOOP, LoopAccess
 from flowactor.steps.slots import Slots
 from flowactor.steps.stopping import CUT_OFF_CHECK, may_be_cut_off
 from flowactor.steps.task_modules import import_task, needs_import
@@ -31,7 +32,10 @@ class WorkerThreads:
 
     cancels = False
 
-    def __init__(self, back: Crossing, slots: Slots, variables: StepVariables) -> None:
+    def __init__(
+        self, back: Crossing, slots: Slots, variables: StepVariables, shared_loop: LoopAccess
+    ) -> None:
+        self._shared_loop: Final = shared_loop
         self._variables: Final = variables
         self._back: Final = back
         self._slots: Final = slots
@@ -75,6 +79,7 @@ class WorkerThreads:
             if self._slots.is_draining and not job.call.at_most_once:
                 self._back.put(job.withdraw)
             elif job.take(self):
+                SHARED_LOOP.set(self._shared_loop)
                 self._back.put(job.settle, _perform(job, paced))
         except BaseException as error:  # noqa: BLE001  # nothing else would settle the job
             self._back.put(job.fail, error)
@@ -103,6 +108,7 @@ def _perform(job: Job, paced: PacedBody) -> Outcome:
     return result
 
 
-def _is_cut_off(job: Job) -> bool:
+def _is_cut_off(job: Job, may_repeat: bool) -> bool:
     assert job.disturbances is not None, "threads are not simulated"
-    return may_be_cut_off(job.call, job.info) and job.disturbances.is_cut_off(job.set_waiting)
+    may_repeat = may_repeat and may_be_cut_off(job.call, job.info)
+    return job.disturbances.is_cut_off(may_repeat, job.set_waiting)

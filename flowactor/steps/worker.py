@@ -29,13 +29,16 @@ from flowactor._support.garbage import GrowthCollector
 from flowactor._support.lazy_classes import frozen
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError
+from flowactor.machine.failures import Failure
 from flowactor.steps.django_connections import invoke_like_a_request
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.steps.process_logs import LogForwarder, LogLevels, current_levels
 from flowactor.steps.process_reports import PipeReporter, ReportKind, ReportWriter
 from flowactor.steps.process_signals import StopSignals
-from flowactor.steps.stopping import CUT_OFF_CHECK, Disturbances, Disturbed
+from flowactor.steps.shared_loop import SHARED_LOOP, LoopOfProcess
+from flowactor.steps.signal_reach import children_of
+from flowactor.steps.stopping import CUT_OFF_CHECK, Disturbed
 from flowactor.steps.task_modules import import_task, load_project, needs_import, task_module
 from flowactor.workflow import (
     Hook,
@@ -52,6 +55,8 @@ WORKER_SETUP: Final = "FLOWACTOR_WORKER_SETUP"
 """An environment variable: ``MODULE:FUNCTION`` that each worker process calls at its start."""
 IMPORTING_MAIN: Final = Event()
 """Set while this process is a worker that imports the main script of its node."""
+_RAISED_BY_HANDLERS: Final = ("builtins.SystemExit", "builtins.KeyboardInterrupt")
+"""The errors with which users' own signal handlers usually end a body."""
 
 
 @frozen
@@ -183,9 +188,7 @@ def _prepare(data: dict[str, Any]) -> None:
     if setup := os.environ.get(WORKER_SETUP):
         module, _, name = setup.partition(":")
         getattr(import_module(module), name)()
-    if sys.version_info >= (3, 14):
-        # ``flowactor node`` lets modules call ``get_event_loop``, which no longer creates a loop.
-        asyncio.set_event_loop(asyncio.new_event_loop())
+    SHARED_LOOP.set(LoopOfProcess().running)
     # With this flag, a main module without ``if __name__ == "__main__"`` cannot start more workers.
     flags = vars(multiprocessing.current_process())
     flags["_inheriting"] = True
@@ -242,13 +245,7 @@ class _Descendants:
         """This worker's children and the orphans that the guard has adopted. Empty if the system
         does not list them.
         """
-        process_ids: set[int] = set()
-        with suppress(OSError):
-            threads = Path("/proc/self/task").iterdir()
-            for thread in (Path(f"/proc/{self._guard}/task/{self._guard}"), *threads):
-                with suppress(OSError):  # the thread has just ended
-                    process_ids.update(map(int, (thread / "children").read_bytes().split()))
-        return process_ids - {os.getpid()}
+        return (children_of(self._guard) | children_of("self")) - {os.getpid()}
 
 
 def _perform(
@@ -281,11 +278,29 @@ def _perform(
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
     try:
         with logs.forwarding_run_logs():
-            return copy_context().run(
-                call_body, function, hooks, job, info, signals.begin_attempt()
-            )
+            return copy_context().run(_call_reviewed, function, hooks, job, info, signals)
     finally:
         reporter.is_over = True
+
+
+def _call_reviewed(
+    function: Callable[..., Any],
+    hooks: tuple[Hook, ...],
+    job: WorkerJob,
+    info: StepInfo,
+    signals: StopSignals,
+) -> Outcome | Disturbed:
+    """Run a body, and tell the node if a stop signal may have made it fail."""
+    disturbances = signals.begin_attempt()
+    CUT_OFF_CHECK.set(partial(disturbances.is_cut_off, set_waiting=None))
+    outcome = call_body(function, hooks, job, info)
+    if not isinstance(outcome, Failure):
+        return outcome
+    raised = outcome.cause and outcome.cause.error_type
+    if raised in _RAISED_BY_HANDLERS and signals.is_replaced:
+        disturbances.note_disturbance()
+    is_cut_off = disturbances.is_cut_off(may_repeat=True, set_waiting=None)
+    return Disturbed(outcome) if is_cut_off else outcome
 
 
 def _found(module: str, name: str) -> Callable[..., Any]:
@@ -309,13 +324,11 @@ def call_body(
     hooks: tuple[Hook, ...],
     job: WorkerJob,
     info: StepInfo,
-    disturbances: Disturbances,
     loop: LoopKind | None = None,
-) -> Outcome | Disturbed:
+) -> Outcome:
     """Run a body in this thread. An async body gets a new event loop of the kind ``loop``."""
     # Unlike other context variables, the context of decimal is changed in place.
     decimal.setcontext(decimal.getcontext().copy())
-    CUT_OFF_CHECK.set(disturbances.is_cut_off)
     step_name = info.step[1]
     where = f"step {step_name}"
     try:
@@ -338,9 +351,6 @@ def call_body(
                 result = run_trio(call.invoke) if loop == "trio" else asyncio.run(call.invoke())
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
         # The empty tuple means that no error ends the worker, not even ``SystemExit``.
-        failure = failure_of(error, info, ())
-        if isinstance(error, KeyboardInterrupt | SystemExit):  # as raised by signal handlers
-            disturbances.note_disturbance()
-        return Disturbed(failure) if disturbances.may_explain(failure) else failure
+        return failure_of(error, info, ())
     exit_if_forked(info)  # a process that the body has forked must not report an outcome too
     return result

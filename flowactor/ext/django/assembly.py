@@ -46,6 +46,8 @@ def make_app(
         name = "django_outbox" if alias == DEFAULT_DB_ALIAS else f"django_outbox_{alias}"
         tables = Tables(alias)
         relay, schedule = outbox.relay_of(name, tables.use, config.keep, "asyncio", tables.listen)
+        # An async task that blocks the shared event loop must not stop the relay.
+        vars(relay.function)["__flowactor_side_loop__"] = (OwnConnections(),)
         workflows.append(relay)
         schedules.append(schedule)
     if config.has_tasks:

@@ -1,0 +1,48 @@
+"""Lets a plain step run a coroutine in the event loop that the asyncio steps of its process share.
+
+An async Django task is such a step. Its thread sends the task's signals and makes its ORM calls,
+but its coroutine must run where the other coroutines do. A client with a connection pool only works
+in the loop that first used it.
+"""
+
+import asyncio
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
+from typing import Final
+
+LoopAccess = Callable[[], AbstractContextManager[asyncio.AbstractEventLoop | None]]
+"""Provides a loop that runs in another thread during the block, or None if there is none."""
+
+SHARED_LOOP: Final = ContextVar[LoopAccess]("shared asyncio loop", default=nullcontext)
+
+
+class LoopOfProcess:
+    """The loop of a process of the pool. It is also the main thread's current loop, to which
+    clients bind themselves when they are imported.
+
+    The loop runs only while a step needs it. Otherwise plain steps could neither run it themselves
+    nor fork safely.
+    """
+
+    def __init__(self) -> None:
+        self._loop = asyncio.new_event_loop()
+        asyncio.set_event_loop(self._loop)
+
+    @contextmanager
+    def running(self) -> Iterator[asyncio.AbstractEventLoop]:
+        """See ``LoopAccess``."""
+        if self._loop.is_closed():  # by a plain step
+            self._loop = asyncio.new_event_loop()
+        loop = self._loop
+        started = threading.Event()
+        loop.call_soon(started.set)
+        thread = threading.Thread(target=loop.run_forever, name="flowactor steps", daemon=True)
+        thread.start()
+        try:
+            started.wait()
+            yield loop
+        finally:
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join()

@@ -1,0 +1,164 @@
+"""Observes whether a stop signal can have hit a program that this process has started.
+
+That takes two things: the signal went to more than the node, and the process had such a program at
+that moment. How a program ended says nothing, because it may handle the signal and exit with any
+code, and users' code has usually collected that code already.
+
+A node or worker keeps an idle child process, the *canary*. A process manager that signals the whole
+service, process group or process tree also ends the canary. A program may end a moment before the
+canary does, and may have been waited for by then. So the totals of ended children are sampled while
+steps are running. A process of the pool needs no canary, as it gets such a signal itself
+(``process_signals``).
+
+**Costs.** One idle process from the first step on, and 20 wake-ups a second while steps run.
+Programs that have detached themselves from this process are not seen.
+"""
+
+import math
+import resource
+import select
+import subprocess
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from flowactor._support.fork_safety import hide_from_forks
+from flowactor.concurrency.gil.system import monotonic
+from flowactor.steps.interpreter_path import choose_interpreter
+
+SAME_MOMENT_SECONDS: Final = 0.1
+"""A program that has ended this shortly before the signal arrived may have received it first."""
+_SAMPLE_SECONDS: Final = SAME_MOMENT_SECONDS / 2
+_SIGNAL_VALID_SECONDS: Final = 120.0
+"""If no stop follows a signal within this time, the signal was not part of one. A web server first
+finishes its requests, and only then stops an embedded node.
+"""
+
+OWN_CHILDREN: Final[set[int]] = set()
+"""The ids of flowactor's own child processes, which are not programs of a step."""
+
+
+def children_of(process: int | str) -> set[int]:
+    """The ids of a process's children, including those that have ended but were not waited for.
+    Empty if the system does not list them.
+    """
+    children: set[int] = set()
+    with suppress(OSError):
+        for thread in list(Path(f"/proc/{process}/task").iterdir()):
+            with suppress(OSError):  # the thread has just ended
+                children.update(map(int, (thread / "children").read_bytes().split()))
+    return children
+
+
+def has_programs() -> bool:
+    """True if this process has a child that flowactor has not started."""
+    return not children_of("self") <= OWN_CHILDREN
+
+
+def ended_children() -> object:
+    """A value that changes whenever a child process has ended and was waited for."""
+    return resource.getrusage(resource.RUSAGE_CHILDREN)
+
+
+class Canary:
+    """Watches the signals of a node or worker. Run ``watch`` for as long as it executes steps.
+
+    Args:
+        is_stopping: returns whether the node or worker has begun to drain.
+    """
+
+    def __init__(self, is_stopping: Callable[[], bool]) -> None:
+        self._is_stopping: Final = is_stopping
+        self._lock: Final = threading.Lock()
+        self._process: subprocess.Popen[bytes] | None = None
+        # Recent values of ``ended_children``, with their times. The first is the newest one that
+        # is older than ``SAME_MOMENT_SECONDS``, if there is such a sample.
+        self._samples: Final[deque[tuple[float, object]]] = deque()
+        self._hit_at = -math.inf
+        self._bodies: list[Callable[[], bool]] = []
+        self._has_bodies = trio.Event()
+
+    def note_body(self, is_over: Callable[[], bool]) -> None:
+        """Keep sampling until ``is_over`` returns True. Call this in the node's event loop."""
+        self._bodies.append(is_over)
+        if not self._has_bodies.is_set():
+            self._has_bodies.set()
+            self._restart()
+            self.has_hit_programs()
+
+    async def watch(self) -> None:
+        """Look for a signal while bodies are running."""
+        try:
+            while True:
+                await self._has_bodies.wait()
+                await trio.sleep(_SAMPLE_SECONDS)
+                if self.has_hit_programs() and self._is_stopping():
+                    self._hit_at = math.inf  # valid for the rest of this stop
+                self._restart()
+                self._bodies = [is_over for is_over in self._bodies if not is_over()]
+                if not self._bodies:
+                    self._has_bodies = trio.Event()
+        finally:
+            with self._lock:
+                self._end_process()
+
+    def has_hit_programs(self) -> bool:
+        """True if a signal can have hit a program of this process. Any thread may call this."""
+        with self._lock:
+            now = monotonic()
+            samples = self._samples
+            samples.append((now, ended_children()))
+            while len(samples) > 1 and samples[1][0] <= now - SAME_MOMENT_SECONDS:
+                samples.popleft()
+            if self._process is not None and _has_ended(self._process):
+                # In this order, a program is seen even if it is waited for in between.
+                if has_programs() or ended_children() != samples[0][1]:
+                    self._hit_at = max(self._hit_at, now)
+                self._end_process()
+                samples.clear()  # the canary now counts as an ended child too
+            return now - self._hit_at < _SIGNAL_VALID_SECONDS
+
+    def _restart(self) -> None:
+        """Start the canary, unless it is running. It ends by itself when this process does."""
+        # If the system has no room for another process, the next sample tries again.
+        with self._lock, suppress(OSError):
+            if self._process is None:
+                self._process = subprocess.Popen(  # noqa: S603  # a fixed command
+                    _idle_command(),
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    stderr=subprocess.DEVNULL,
+                    bufsize=0,
+                )
+                OWN_CHILDREN.add(self._process.pid)
+                hide_from_forks(self._process.stdin)
+
+    def _end_process(self) -> None:
+        if self._process is not None:
+            with self._process as process:  # closes the pipes, and waits for it
+                process.kill()
+            OWN_CHILDREN.discard(process.pid)
+            self._process = None
+
+
+def _idle_command() -> list[str]:
+    """A program that waits for the end of its input. Python is preferred, because a script may stop
+    a service with ``pkill python``.
+    """
+    try:
+        return [choose_interpreter(), "-I", "-S", "-c", "open(0).read()  # flowactor's canary"]
+    except RuntimeError:
+        return ["cat"]
+
+
+def _has_ended(canary: "subprocess.Popen[bytes]") -> bool:
+    """The canary never writes, so its output becomes readable only when it ends."""
+    assert canary.stdout is not None, "it is a pipe"
+    poll = select.poll()
+    poll.register(canary.stdout, select.POLLIN)
+    return bool(poll.poll(0))
