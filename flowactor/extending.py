@@ -36,6 +36,7 @@ from flowactor.workflow.starting.calls import Call, adapt_calls
 from flowactor.workflow.steps.calls import current_step, step_info
 from flowactor.workflow.steps.checkpoint_positions import without_note
 from flowactor.workflow.steps.checkpoints import Checkpoints, derived_key, using_key
+from flowactor.workflow.steps.definition import never_after_interruption
 from flowactor.workflow.steps.retry_advice import RetryAdvice, advice_for
 from flowactor.workflow.steps.running_calls import FinishingCalls, finishing_calls
 
@@ -75,6 +76,7 @@ __all__ = [
     "make_delta",
     "may_store_deltas",
     "members_of",
+    "never_after_interruption",
     "offer_steps",
     "on_change",
     "repeatable",

@@ -687,3 +687,9 @@ ORDERED_BURSTS: Final = 11
 
 UNRESOLVED_FAILURES: Final = 11
 """From this level on, a search can select the failed runs that nobody has retried or replaced."""
+
+KEPT_TASKS: Final = 12
+"""From this level on, a node that waits for its tasks can hand over all its other runs."""
+
+AT_MOST_ONCE_ATTEMPTS: Final = 12
+"""From this level on, an at-most-once step can be retried after errors that its body has raised."""

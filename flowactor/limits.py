@@ -90,6 +90,10 @@ DRAIN_SECONDS: Final = 7.0
 """How long ``flowactor node`` waits for running steps by default, and how long a move of hash slots
 does. Docker kills a process 10 s after SIGTERM, and the handover and the exit need time too.
 """
+TASK_DRAIN_SECONDS: Final = 600.0
+"""How long the commands ``node`` and ``worker`` wait for running Django tasks by default. Unlike a
+step, a task is often not safe to repeat.
+"""
 HAND_OVER_SECONDS: Final = 5.0
 """How long a graceful shutdown tries to hand over the node's runs and the leadership of its
 groups.

@@ -9,7 +9,8 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.levels import ONLY_FAILURES_COUNT
+from flowactor.extending import never_after_interruption
+from flowactor.levels import AT_MOST_ONCE_ATTEMPTS, ONLY_FAILURES_COUNT
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, Start
 from flowactor.simulation.world import World, current_world
@@ -23,6 +24,7 @@ REFUSED: Final = 2
 TOO_SLOW: Final = 4
 """The number of the transfer that exceeds its timeout."""
 REMINDERS: Final = 3
+STATEMENT_ATTEMPTS: Final = 3
 OLDER: Final = "reminder of an older run"
 """In a run that started below level 6, attempts that were cut off count, too."""
 
@@ -45,6 +47,14 @@ async def remind_the_bank(kind: str) -> None:
     raise ConnectionError("the bank does not answer")
 
 
+@fa.step(retry=fa.RetryPolicy(initial_interval=0.05, maximum_attempts=STATEMENT_ATTEMPTS))
+async def send_statement() -> None:
+    """Only the last attempt gets through. Another attempt may follow only an error."""
+    await trio.sleep(0.4)
+    if not fa.step_info().is_last_attempt:
+        raise ConnectionError("the mail server is busy")
+
+
 @fa.workflow
 class Payout:
     """Returns the outcomes of its transfers, which it makes in pairs."""
@@ -55,6 +65,9 @@ class Payout:
             outcomes += await fa.gather(self._pay(number), self._pay(number + 1))
         with suppress(ConnectionError):
             await remind_the_bank("reminder" if has_level(ONLY_FAILURES_COUNT) else OLDER)
+        if has_level(AT_MOST_ONCE_ATTEMPTS):
+            with suppress(fa.StepOutcomeUnknown):
+                await never_after_interruption(send_statement)()
         return outcomes
 
     async def _pay(self, number: int) -> str:

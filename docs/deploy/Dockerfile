@@ -22,4 +22,4 @@ EXPOSE 7400 7481
 HEALTHCHECK --start-period=60s --timeout=15s CMD ["flowactor", "health", "--connect", "127.0.0.1:7400"]
 # Arguments of "docker run" follow: --advertise, and --peers, --join or --bootstrap.
 ENTRYPOINT ["flowactor", "node", "--app", "orders:app", "--data", "/data/node", "--json", \
-            "--listen", "0.0.0.0:7400", "--metrics", "0.0.0.0:7481", "--drain", "30"]
+            "--listen", "0.0.0.0:7400", "--metrics", "0.0.0.0:7481"]

@@ -16,7 +16,7 @@ spec:
     spec:
       serviceAccountName: flowactor
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 360 # --leave-seconds or --wait-seconds, plus --drain and 15 s
+      terminationGracePeriodSeconds: 930 # --leave-seconds or --wait-seconds, plus 600 s for tasks and 30 s
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -51,7 +51,6 @@ spec:
             - --listen=0.0.0.0:7400
             - --metrics=0.0.0.0:7481
             - --cores=1 # match the resources below. Without a CPU limit, auto takes all CPUs of the host
-            - --drain=30
             - --json
           env:
             - name: POD_NAME

@@ -14,7 +14,7 @@ spec: # no replicas: the autoscaler sets them
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 330 # --drain, plus 15 s
+      terminationGracePeriodSeconds: 630 # --drain, plus 15 s
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -30,7 +30,7 @@ spec: # no replicas: the autoscaler sets them
             - --connect=flowactor:7400
             - --name=$(POD_NAME)
             - --slots=4
-            - --drain=300 # longer than your longest step, so that scaling down interrupts none
+            - --drain=600 # longer than your longest step or task, so that scaling down interrupts none
             - --json
           env:
             - name: POD_NAME

@@ -83,6 +83,11 @@ class ForcedEnd:
         for number in handlers:
             signal.signal(number, handle)
 
+    def postpone(self) -> None:
+        """Start the current time limit again, because the stop is waiting on purpose."""
+        order = self._order
+        self.within(order.seconds, order.code, order.reason)
+
     def shorten_exit(self, seconds: float) -> None:
         """Give users' threads and exit handlers only this long, if that is less than usual."""
         self._exit_seconds = max(_EXIT_SECONDS_MIN, min(EXIT_SECONDS, seconds))

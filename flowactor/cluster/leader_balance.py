@@ -51,7 +51,7 @@ class LeaderBalance:
         # No node has the id 0, so a group without a preferred leader returns below.
         node = self.preferred().get(group.group, NodeId(0))
         process = group.machine.nodes.get(node)
-        if process is None or not process.alive or process.draining:
+        if process is None or not process.alive or process.draining or process.is_finishing:
             return False
         # This changes if another node is preferred, or the node restarts or returns after a
         # silence.

@@ -15,9 +15,13 @@ keeps trying until its deadline.
 Stage 1 is ``announce_drain``, whose ``FinishSteps`` sets the node's ``is_finishing`` in the group's
 state. ``hand_over`` does the rest, and its ``DrainNode`` sets ``draining``. A proposal can be lost,
 so both are repeated until the state shows them.
+
+Background tasks can prolong stage 1 by minutes (``node.task_drain``). The other stopping nodes then
+stay for that long too, but only if the node with the tasks would otherwise lose its majority.
 """
 
-from collections.abc import Callable, Iterable
+import logging
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 import trio
@@ -26,8 +30,8 @@ from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.codec.records import encode
 from flowactor.errors import InvalidInput, Refused, Unavailable
-from flowactor.identity import NodeId
-from flowactor.levels import PLANNED_HANDOVERS
+from flowactor.identity import NodeId, RunId
+from flowactor.levels import KEPT_TASKS, PLANNED_HANDOVERS
 from flowactor.limits import (
     ELECTION_TICKS_MAX,
     HAND_OVER_SECONDS,
@@ -37,7 +41,9 @@ from flowactor.limits import (
 )
 from flowactor.machine.operations import DrainNode, FinishSteps
 from flowactor.machine.replies import Done
+from flowactor.steps.task_wait import TaskWait
 
+_LOGGER: Final = logging.getLogger("flowactor")
 _TRY_SECONDS: Final = 2 * ELECTION_TICKS_MAX * TICK_SECONDS
 """The time for one transfer. Raft gives up after half of it; the rest is for the election."""
 _AFTER_DRAIN_SECONDS: Final = 1.5
@@ -50,6 +56,7 @@ class DrainPeriod:
 
     began: float
     deadline: float
+    tasks: TaskWait = TaskWait()  # it is immutable
 
 
 async def transfer(
@@ -188,16 +195,61 @@ async def hand_over(
             for group, incarnation in replicas:
                 nursery.start_soon(_drain, group, node, incarnation, connected)
     # Stay while other draining nodes may need this node's vote.
-    while (now := trio.current_time()) < drain.deadline:
-        if not any(_is_peer_finishing(group, node, connected) for group, _ in replicas):
+    groups = [group for group, _ in replicas]
+    has_logged = False
+    while True:
+        now = trio.current_time()
+        finishing = [group for group in groups if _is_peer_finishing(group, node, connected)]
+        if not finishing:
             break
+        if now >= drain.deadline:
+            is_needed = any(_needs_vote(group, node, connected) for group in finishing)
+            if not is_needed or now >= drain.began + drain.tasks.seconds:
+                break
+            if not has_logged:
+                has_logged = True
+                _LOGGER.info(
+                    "stopping: another node waits for its tasks, and needs this node's vote"
+                )
+            drain.tasks.on_wait()
         deadline = max(deadline, now + _AFTER_DRAIN_SECONDS)
         await trio.sleep(LOOK_SECONDS)
-    with trio.move_on_at(deadline):
+    await resign_all(node, [*groups, management], connected, max(0, deadline - now))
+
+
+def hand_over_others(
+    group: ExecutionGroup, node: NodeId, incarnation: str, kept: Collection[RunId]
+) -> bool:
+    """Propose that other nodes take the runs of this draining node, except for ``kept``. Return
+    False if they can take none.
+    """
+    known = group.machine.nodes.get(node)
+    if group.machine.level < KEPT_TASKS or known is None or not known.is_finishing:
+        return False
+    if not group.machine.movable_runs(node, kept):
+        return False
+    group.propose(encode(FinishSteps(node, incarnation, hands_over=True, kept=tuple(sorted(kept)))))
+    return True
+
+
+async def resign_all(
+    node: NodeId,
+    groups: Iterable[ExecutionGroup | ManagementGroup],
+    connected: Callable[[NodeId], bool],
+    seconds: float = _AFTER_DRAIN_SECONDS,
+) -> None:
+    """Try for this long to pass on the leadership of the groups that this node leads."""
+    with trio.move_on_after(seconds):
         async with trio.open_nursery() as nursery:
-            groups: list[ExecutionGroup | ManagementGroup] = [group for group, _ in replicas]
-            for led in [*groups, management]:
-                nursery.start_soon(_resign, led, node, connected)
+            for group in groups:
+                nursery.start_soon(_resign, group, node, connected)
+
+
+def _needs_vote(group: ExecutionGroup, node: NodeId, connected: Callable[[NodeId], bool]) -> bool:
+    """True if the voters that are not about to exit have no majority without this node."""
+    voters = group.status.configuration.voters
+    exiting = {known.node for known in group.machine.announced_voters() if known.draining} | {node}
+    return 2 * sum(connected(voter) for voter in voters if voter not in exiting) <= len(voters)
 
 
 def _is_peer_finishing(

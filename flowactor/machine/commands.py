@@ -23,6 +23,7 @@ from flowactor.levels import (
     ACCOUNTED_RETRIES,
     ACTOR_MESSAGE_LEVELS,
     AT_MOST_ONCE,
+    AT_MOST_ONCE_ATTEMPTS,
     AWAITED_CLEANUP,
     CHECKED_RETRIES,
     COMPLETED_CALLS,
@@ -60,8 +61,9 @@ class RetryRule:
 
     ``attempts_max`` includes the first attempt. 0 means no limit, also for ``maximum_ns``.
     ``non_retryable`` lists error types as ``module.Name`` or ``Name``. The body of a step that is
-    ``at_most_once`` starts only after the log has recorded that, and never starts again. With
-    ``counts_only_failures``, a change of the run's owner does not use up an attempt.
+    ``at_most_once`` starts only after the log has recorded that, and never starts again, unless it
+    ``retries_errors`` that the body itself has raised. With ``counts_only_failures``, a change
+    of the run's owner does not use up an attempt.
     """
 
     initial_ns: int
@@ -71,6 +73,7 @@ class RetryRule:
     non_retryable: tuple[str, ...] = ()
     at_most_once: bool = since(AT_MOST_ONCE, default=False)
     counts_only_failures: bool = since(ONLY_FAILURES_COUNT, default=False)
+    retries_errors: bool = since(AT_MOST_ONCE_ATTEMPTS, default=False)
 
 
 class Likeness(enum.Enum):
@@ -133,6 +136,8 @@ class ScheduleStep:
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
+        if self.retry.retries_errors:
+            return AT_MOST_ONCE_ATTEMPTS
         if self.is_job:
             return PARKED_JOBS_STEP_ASIDE
         if self.note is not None:

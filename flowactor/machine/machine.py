@@ -250,6 +250,7 @@ class Machine:
         self.candidate_process = self._ownership.candidate_process
         self.may_recover = self._ownership.may_recover
         self.is_handover_planned = self._handovers.is_planned
+        self.movable_runs = self._handovers.movable
         self.may_be_executing = self._live.steps.may_be_executing
         self.may_freeze = self._migrations.may_freeze
         self.hold_of = self._live.hold_of

@@ -16,6 +16,7 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
 from flowactor.levels import (
     ENDLESS_LOOPS_FAIL,
+    KEPT_TASKS,
     PARKED_RUNS_RECOVER,
     RECORDED_READINGS,
     SIGNALS_BEFORE_THE_END,
@@ -205,10 +206,15 @@ class DrainNode:
 class FinishSteps:
     """A node has begun to drain. It keeps its runs until it releases them or proposes
     ``DrainNode``, and gets a new one only if no other node can take it. Since level 10.
+
+    With ``hands_over``, the node has stopped waiting for all its runs but those in ``kept``. They
+    go to nodes that are not stopping, as far as there are any.
     """
 
     node: NodeId
     incarnation: str
+    hands_over: bool = since(KEPT_TASKS, default=False)
+    kept: tuple[RunId, ...] = since(KEPT_TASKS, default=())
 
 
 @record(2191)

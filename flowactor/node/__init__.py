@@ -72,10 +72,12 @@ from flowactor.node.assembly import Assembly
 from flowactor.node.leaving import leave
 from flowactor.node.redirection import REDIRECTIONS
 from flowactor.node.sharing import SharedNode, using_directory
+from flowactor.node.task_drain import drain_with_tasks
 from flowactor.node_config import NodeConfig, World, is_seconds, open_sink, open_tokens, open_world
 from flowactor.placement.state import NodeState
 from flowactor.security.key_file import read_ring
 from flowactor.steps import StepExecutor
+from flowactor.steps.task_wait import TaskWait
 from flowactor.storage import DirectoryDisk
 from flowactor.transport.websocket import WebSocketTransport
 from flowactor.workflow import App, Resources
@@ -126,6 +128,8 @@ class Node:
         self._shared: SharedNode | None = None  # set by ``serve`` if the node is shared
         self.leave_error: FlowactorError | None = None
         """The error that kept ``NodeConfig.leave`` from succeeding. Set when the block ends."""
+        self.task_wait = TaskWait()
+        """How long a stop waits for background tasks. The commands and the simulator set it."""
         # True inside the node's block, even if another process runs the shared node.
         self._is_serving = False
 
@@ -426,6 +430,8 @@ class Node:
     async def _drain(self, seconds: float) -> None:
         if self._shared is not None and not self.is_holder:
             await self._shared.withdraw()
+        elif self.task_wait.seconds:
+            await drain_with_tasks(self._assembly, seconds, self.task_wait)
         else:
             await self._assembly.drain(seconds)
 

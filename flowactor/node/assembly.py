@@ -78,6 +78,7 @@ from flowactor.security import TokenFile
 from flowactor.steps import StepExecutor, open_steps
 from flowactor.steps.processes import Recycling
 from flowactor.steps.shared_slots import SharedSlots
+from flowactor.steps.task_wait import TaskWait
 from flowactor.storage import DirectoryDisk
 from flowactor.web import bind_dashboard, bind_metrics
 from flowactor.workflow import App, Resources
@@ -238,29 +239,44 @@ class Assembly:
         receive = partial(acceptor.receive, is_own_program=True)
         await self._nursery.start(transport.serve, address, receive)
 
+    def begin_drain(self, seconds: float, tasks: TaskWait) -> None:
+        """Start no more steps. ``seconds`` is the time that the running steps will get."""
+        self.metrics.is_stopping = self.checks.is_stopping = True
+        # A process manager may kill the node before it has drained. That is not a crash, so the
+        # code that is running must not be suspected of one.
+        self._recorder.close()
+        self.steps.slots.close()
+        now = trio.current_time()
+        deadline = now + (DRAIN_SECONDS if math.isinf(seconds) else seconds)
+        self._drain_period = DrainPeriod(now, deadline, tasks)
+
+    def announce_drain(self, nursery: trio.Nursery, *, spares_housekeeping: bool = False) -> None:
+        """Ask the running bodies to finish, and the groups to give new work to other nodes."""
+        spared = self._app.housekeeping_types if spares_housekeeping else ()
+        for runtime in self.runtimes.values():
+            runtime.run_actors.ask_steps_to_finish(spared)
+            nursery.start_soon(
+                announce_drain, runtime.group, self.node_id, runtime.incarnation, self.is_connected
+            )
+
     async def drain(self, seconds: float) -> None:
         """Start no more steps, and wait until the outcomes of the running steps are recorded.
 
         Raises:
             DeadlineExceeded: that took longer than ``seconds``.
         """
-        self.metrics.is_stopping = self.checks.is_stopping = True
+        self.begin_drain(seconds, TaskWait())
+        if not await self.finish_drain(seconds):
+            raise DeadlineExceeded(f"steps are still running after a drain of {seconds:g} s")
+
+    async def finish_drain(self, seconds: float) -> bool:
+        """After ``begin_drain``: give workers no more attempts, and wait for the running steps.
+        Return False if that took longer than ``seconds``.
+        """
         self.workers.drain()
-        now = trio.current_time()
-        self._drain_period = DrainPeriod(
-            now, now + (DRAIN_SECONDS if math.isinf(seconds) else seconds)
-        )
-        with trio.move_on_after(seconds):
+        with trio.move_on_after(seconds) as limit:
             async with trio.open_nursery() as announcing:
-                for runtime in self.runtimes.values():
-                    runtime.run_actors.ask_steps_to_finish()
-                    announcing.start_soon(
-                        announce_drain,
-                        runtime.group,
-                        self.node_id,
-                        runtime.incarnation,
-                        self.is_connected,
-                    )
+                self.announce_drain(announcing)
                 await self.steps.slots.drain()
                 await trio.sleep(LOOK_SECONDS)  # lets the run actors receive the last outcomes
                 while any(map(self._is_recording, self.runtimes.values())):  # noqa: ASYNC110
@@ -268,8 +284,7 @@ class Assembly:
                 # Give the announcements a moment to commit. This node then also knows which other
                 # nodes were stopped at the same time.
                 announcing.cancel_scope.relative_deadline = RESEND_SECONDS
-            return
-        raise DeadlineExceeded(f"steps are still running after a drain of {seconds:g} s")
+        return not limit.cancelled_caught
 
     def _is_recording(self, runtime: GroupRuntime) -> bool:
         """True if the drain should wait for a step's outcome to be recorded in this group.
@@ -282,12 +297,13 @@ class Assembly:
             or runtime.run_actors.count_local_steps(self._app.housekeeping_types) > 0
         )
 
-    def report_unfinished_steps(self) -> None:
+    def report_unfinished_steps(self, *, counts_tasks: bool = True) -> None:
         """Log how many steps the stop cuts off, unless there are none or that was logged before."""
-        ignored = self._app.housekeeping_types
+        tasks = {definition.name for definition in self._app.definitions if definition.is_task}
+        ignored = self._app.housekeeping_types | (set() if counts_tasks else tasks)
         count = sum(each.run_actors.count_local_steps(ignored) for each in self.runtimes.values())
         if count and not self._has_reported_steps:
-            self._has_reported_steps = True
+            self._has_reported_steps = counts_tasks  # the tasks may still have to be reported
             advice = (
                 "they will run again, unless they are at-most-once. To let them finish, raise"
                 " --drain or NodeConfig(drain=...), and the grace period of your process manager"
@@ -312,6 +328,7 @@ class Assembly:
                 self.is_connected,
                 self._drain_period,
             )
+        await self.workers.release_tasks()
 
     # -- creating the parts -----------------------------------------------------------------------
 

@@ -26,7 +26,13 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from flowactor.concurrency.bridge import AsyncioLoop, EventLoop, PassEnd, current_loop, has_mock_clock
+from flowactor.concurrency.bridge import (
+    AsyncioLoop,
+    EventLoop,
+    PassEnd,
+    current_loop,
+    has_mock_clock,
+)
 from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.machine.failures import Failure
 from flowactor.observability.events import Observer
@@ -48,7 +54,6 @@ from flowactor.steps.threads import WorkerThreads
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
 
-
 _SIDE_LOOP: Final = "__flowactor_side_loop__"
 """An attribute with which an integration gives its own asyncio step a separate event loop. Its
 value replaces the app's hooks, because these may use objects that belong to the shared loop.
@@ -68,9 +73,8 @@ class IsolatedSteps:
         processes: for those that ask for one.
         executors: for the bodies with these labels.
         side_loop: returns the runner for the async bodies that no other body may hold up.
-        canary: tells whether a stop signal has reached the programs of steps.
         stop: finds the failures that a stop has caused.
-        tasks: runs its reviews.
+        tasks: runs its reviews, and watches for signals.
     """
 
     def __init__(
@@ -85,7 +89,6 @@ class IsolatedSteps:
         processes: WorkerProcesses,
         executors: Mapping[str, BodyRunner],
         side_loop: Callable[[], BodyRunner],
-        canary: Canary,
         stop: StopReview,
         tasks: trio.Nursery,
     ) -> None:
@@ -98,7 +101,8 @@ class IsolatedSteps:
         self._processes: Final = processes
         self._executors: Final = executors
         self._side_loop: Final = side_loop
-        self._canary: Final = canary
+        self._canary: Final = Canary(stop.is_stopping)
+        tasks.start_soon(self._canary.watch, name="canary")
         self._stop: Final = stop
         self._tasks: Final = tasks
 
@@ -149,7 +153,8 @@ class IsolatedSteps:
         GIL_WATCH.stir()
         limit_connections(job)
         call = job.call
-        if (own_hooks := getattr(call.function, _SIDE_LOOP, None)) is not None:
+        declared = call.signature and call.signature.function  # without the engine's wrappers
+        if (own_hooks := getattr(declared, _SIDE_LOOP, None)) is not None:
             job.call = evolve(call, around=own_hooks)
             return self._side_loop()
         self._canary.note_body(job.is_over)
@@ -234,8 +239,6 @@ def open_steps(
             external[label] = ExternalExecutor(label, create, default_loop, back)
             closing.callback(external[label].close)
         stop = StopReview(is_stopping or (lambda: own_slots.is_draining))
-        canary = Canary(stop.is_stopping)
-        tasks.start_soon(canary.watch, name="canary")
         yield IsolatedSteps(
             own_slots,
             watch,
@@ -243,10 +246,9 @@ def open_steps(
             own_loops=node_loops[default_loop],
             default_loop=default_loop,
             threads=threads,
-            processes=WorkerProcesses(tasks, processes, recycling or Recycling()),
+            processes=WorkerProcesses(tasks, processes, recycling or Recycling(), stop.is_stopping),
             executors=external,
             side_loop=cache(partial(own_loops, OneLoop, SideAsyncioThread)),
-            canary=canary,
             stop=stop,
             tasks=tasks,
         )

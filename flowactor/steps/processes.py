@@ -51,7 +51,7 @@ from flowactor.steps.outcomes import Outcome
 from flowactor.steps.process_logs import handle_records
 from flowactor.steps.process_reports import ReportKind, ReportReader
 from flowactor.steps.signal_reach import OWN_CHILDREN
-from flowactor.steps.stopping import Disturbed
+from flowactor.steps.stopping import Disturbed, withdrawal
 from flowactor.steps.worker import WorkerJob, preparation
 from flowactor.workflow import Cancelled, Reporter, StepCall, StepInfo, encode_failure
 
@@ -89,9 +89,17 @@ class WorkerProcesses:
         tasks: runs a task for each worker, which ends the worker with the node.
         size: how many workers there are at most. None means one for each usable CPU.
         recycling: checked after each attempt.
+        is_stopping: returns whether the node or worker has begun to drain.
     """
 
-    def __init__(self, tasks: trio.Nursery, size: int | None, recycling: Recycling) -> None:
+    def __init__(
+        self,
+        tasks: trio.Nursery,
+        size: int | None,
+        recycling: Recycling,
+        is_stopping: Callable[[], bool],
+    ) -> None:
+        self._is_stopping: Final = is_stopping
         self._recycling: Final = recycling
         self._tasks: Final = tasks
         self._size: Final = size
@@ -122,6 +130,8 @@ class WorkerProcesses:
         self._may_warn = False
         try:
             async with self._limiter:
+                if self._is_stopping() and (failure := withdrawal(call, info)):
+                    return failure
                 try:
                     worker = self._take()
                 except OSError as error:  # too many open files

@@ -12,6 +12,8 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from typing import Final
 
+from flowactor._support.thread_errors import keep_running
+
 LoopAccess = Callable[[], AbstractContextManager[asyncio.AbstractEventLoop | None]]
 """Provides a loop that runs in another thread during the block, or None if there is none."""
 
@@ -36,13 +38,23 @@ class LoopOfProcess:
         if self._loop.is_closed():  # by a plain step
             self._loop = asyncio.new_event_loop()
         loop = self._loop
-        started = threading.Event()
+        started, is_done = threading.Event(), threading.Event()
+
+        def serve() -> None:
+            while not is_done.is_set():  # a coroutine may stop the loop too
+                loop.run_forever()
+
+        def stop() -> None:
+            is_done.set()
+            loop.stop()
+
         loop.call_soon(started.set)
-        thread = threading.Thread(target=loop.run_forever, name="flowactor steps", daemon=True)
+        name = "flowactor steps"
+        thread = threading.Thread(target=keep_running, args=(serve,), name=name, daemon=True)
         thread.start()
         try:
             started.wait()
             yield loop
         finally:
-            loop.call_soon_threadsafe(loop.stop)
+            loop.call_soon_threadsafe(stop)
             thread.join()

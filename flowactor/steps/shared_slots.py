@@ -9,7 +9,8 @@ Nothing wakes a process when another one returns slots, so it polls while bodies
 process that returns slots can reuse them at once, unless another one is starving.
 
 A process is *starving* once it has polled ``_STARVING_POLLS`` times without getting a slot. The
-others then take no slots until the process that has starved longest has had its turn.
+others then take no slots until the process that has starved longest has had its turn. A draining
+process cannot starve, so it uses that column to say whether it waits for background tasks.
 
 The base class counts only this process: ``taken`` is its number of slots, whereas ``_taken`` is the
 shared column. ``_waiting`` is its queue of bodies, and ``_changed`` admits them through ``_claim``.
@@ -26,6 +27,8 @@ from flowactor.steps.slots import Slots, TakenSlots
 _POLL_SECONDS: Final = 0.005
 _STARVING_POLLS: Final = 10
 _HEARTBEAT_SECONDS: Final = 2.0
+_WITHOUT_TASKS: Final = -1
+_WITH_TASKS: Final = -2
 
 
 class SharedSlots(Slots):
@@ -57,11 +60,13 @@ class SharedSlots(Slots):
             if self._waiting and not self.is_draining:
                 await trio.sleep(_POLL_SECONDS)
                 self._polls += 1
-                is_starving = self._polls >= _STARVING_POLLS
-                self._starving[self._index] = self._polls if is_starving else 0
+                if self._starving[self._index] >= 0:  # it may have begun to drain meanwhile
+                    is_starving = self._polls >= _STARVING_POLLS
+                    self._starving[self._index] = self._polls if is_starving else 0
                 self._changed()
             else:
-                self._starving[self._index] = self._polls = 0
+                self._starving[self._index] = min(0, self._starving[self._index])
+                self._polls = 0
                 with trio.move_on_after(_HEARTBEAT_SECONDS):
                     await self._idle.park()
 
@@ -70,6 +75,14 @@ class SharedSlots(Slots):
         await super().drain()
         while sum(self._taken):  # noqa: ASYNC110
             await trio.sleep(_POLL_SECONDS)
+
+    def has_tasks_on_machine(self, has_tasks: bool, *, counts_unaware: bool) -> bool:
+        """See ``Slots``. The tasks of the other processes may need this one's groups."""
+        self._starving[self._index] = _WITH_TASKS if has_tasks else _WITHOUT_TASKS
+        return any(
+            state == _WITH_TASKS or (counts_unaware and taken and state >= 0)
+            for taken, state in zip(self._taken, self._starving, strict=True)
+        )
 
     def _claim(self, count: int) -> bool:
         """Take the slots if they are free and no other process has been starving for longer."""

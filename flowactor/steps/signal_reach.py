@@ -15,13 +15,15 @@ Programs that have detached themselves from this process are not seen.
 """
 
 import math
+import os
 import resource
 import select
-import subprocess
+import signal
+import socket
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -38,6 +40,8 @@ _SIGNAL_VALID_SECONDS: Final = 120.0
 """If no stop follows a signal within this time, the signal was not part of one. A web server first
 finishes its requests, and only then stops an embedded node.
 """
+_IDLE_CODE: Final = "import posix; posix.closerange(3, 4096); posix.read(0, 1)  # flowactor canary"
+"""It closes the files that it has inherited, such as the listening socket of a web server."""
 
 OWN_CHILDREN: Final[set[int]] = set()
 """The ids of flowactor's own child processes, which are not programs of a step."""
@@ -75,7 +79,7 @@ class Canary:
     def __init__(self, is_stopping: Callable[[], bool]) -> None:
         self._is_stopping: Final = is_stopping
         self._lock: Final = threading.Lock()
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: _IdleProcess | None = None
         # Recent values of ``ended_children``, with their times. The first is the newest one that
         # is older than ``SAME_MOMENT_SECONDS``, if there is such a sample.
         self._samples: Final[deque[tuple[float, object]]] = deque()
@@ -115,7 +119,7 @@ class Canary:
             samples.append((now, ended_children()))
             while len(samples) > 1 and samples[1][0] <= now - SAME_MOMENT_SECONDS:
                 samples.popleft()
-            if self._process is not None and _has_ended(self._process):
+            if self._process is not None and self._process.has_ended():
                 # In this order, a program is seen even if it is waited for in between.
                 if has_programs() or ended_children() != samples[0][1]:
                     self._hit_at = max(self._hit_at, now)
@@ -128,37 +132,49 @@ class Canary:
         # If the system has no room for another process, the next sample tries again.
         with self._lock, suppress(OSError):
             if self._process is None:
-                self._process = subprocess.Popen(  # noqa: S603  # a fixed command
-                    _idle_command(),
-                    stdin=subprocess.PIPE,
-                    stdout=subprocess.PIPE,
-                    stderr=subprocess.DEVNULL,
-                    bufsize=0,
-                )
-                OWN_CHILDREN.add(self._process.pid)
-                hide_from_forks(self._process.stdin)
+                self._process = _IdleProcess()
 
     def _end_process(self) -> None:
         if self._process is not None:
-            with self._process as process:  # closes the pipes, and waits for it
-                process.kill()
-            OWN_CHILDREN.discard(process.pid)
+            self._process.end()
             self._process = None
 
 
-def _idle_command() -> list[str]:
-    """A program that waits for the end of its input. Python is preferred, because a script may stop
-    a service with ``pkill python``.
+class _IdleProcess:
+    """A child process that waits for the end of its input, which is one end of a socket pair.
+
+    This avoids ``subprocess``, which the tests of users often replace with a mock.
     """
+
+    def __init__(self) -> None:
+        ours, theirs = socket.socketpair()
+        with theirs, ExitStack() as on_failure:
+            on_failure.callback(ours.close)
+            command = _idle_command()
+            streams = [(os.POSIX_SPAWN_DUP2, theirs.fileno(), number) for number in (0, 1, 2)]
+            self._id: Final = os.posix_spawnp(command[0], command, os.environ, file_actions=streams)
+            on_failure.pop_all()
+        self._socket: Final = hide_from_forks(ours)
+        OWN_CHILDREN.add(self._id)
+
+    def has_ended(self) -> bool:
+        """The process writes nothing, so the socket becomes readable only when the process ends."""
+        poll = select.poll()
+        poll.register(self._socket, select.POLLIN)
+        return bool(poll.poll(0))
+
+    def end(self) -> None:
+        with suppress(ChildProcessError):  # users' code has waited for it
+            if os.waitpid(self._id, os.WNOHANG) == (0, 0):
+                os.kill(self._id, signal.SIGKILL)
+                os.waitpid(self._id, 0)
+        self._socket.close()
+        OWN_CHILDREN.discard(self._id)
+
+
+def _idle_command() -> list[str]:
+    """Python is preferred, because a script may stop a service with ``pkill python``."""
     try:
-        return [choose_interpreter(), "-I", "-S", "-c", "open(0).read()  # flowactor's canary"]
+        return [choose_interpreter(), "-I", "-S", "-c", _IDLE_CODE]
     except RuntimeError:
         return ["cat"]
-
-
-def _has_ended(canary: "subprocess.Popen[bytes]") -> bool:
-    """The canary never writes, so its output becomes readable only when it ends."""
-    assert canary.stdout is not None, "it is a pipe"
-    poll = select.poll()
-    poll.register(canary.stdout, select.POLLIN)
-    return bool(poll.poll(0))

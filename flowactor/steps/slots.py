@@ -34,8 +34,10 @@ class Slots:
         self._free = total
         self._abandoned = 0  # how many of the taken slots belong to abandoned bodies
         self._waiting: Final[deque[_Waiter]] = deque()
-        # None until ``drain`` is called. It is set once only abandoned bodies hold slots.
+        # None until ``close`` is called. It is set once only abandoned bodies hold slots.
         self._drained: trio.Event | None = None
+        self.admits_housekeeping = False
+        """True while flowactor's own steps may begin without a slot, although the node drains."""
 
     @property
     def taken(self) -> int:
@@ -55,7 +57,7 @@ class Slots:
 
     @property
     def is_draining(self) -> bool:
-        """True once ``drain`` was called."""
+        """True once ``close`` or ``drain`` was called."""
         return self._drained is not None
 
     async def acquire(self, count: int) -> "TakenSlots":
@@ -79,12 +81,25 @@ class Slots:
         self._free -= count
         return True
 
-    async def drain(self) -> None:
-        """Give out no more slots, and wait for all bodies that were not abandoned."""
+    def close(self) -> None:
+        """Give out no more slots."""
         if self._drained is None:
             self._drained = trio.Event()
         self._changed()
+
+    async def drain(self) -> None:
+        """Give out no more slots, and wait for all bodies that were not abandoned."""
+        self.close()
+        assert self._drained is not None, "it is closed"
         await self._drained.wait()
+
+    def has_tasks_on_machine(self, has_tasks: bool, *, counts_unaware: bool) -> bool:
+        """During a drain: say whether this process waits for background tasks, and return whether
+        any process of the machine does. With ``counts_unaware``, a process that has running bodies
+        but is not draining yet counts too.
+        """
+        del counts_unaware
+        return has_tasks
 
     async def _wait(self, count: int) -> None:
         """Wait in line until ``_changed`` has claimed ``count`` slots on behalf of this task."""

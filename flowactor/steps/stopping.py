@@ -28,11 +28,10 @@ from attrs import evolve
 
 from flowactor._support.lazy_classes import frozen
 from flowactor._support.python_exit import at_start_of_exit
-from flowactor.errors import Unavailable
+from flowactor.errors import RetryAfter, Unavailable
 from flowactor.levels import ONLY_FAILURES_COUNT
 from flowactor.limits import LOOK_SECONDS
 from flowactor.machine.failures import Failure
-from flowactor.steps.outcomes import Outcome
 from flowactor.steps.signal_reach import SAME_MOMENT_SECONDS, ended_children, has_programs
 from flowactor.workflow import StepCall, StepInfo, encode_failure
 
@@ -84,7 +83,7 @@ class Disturbances:
         return self._is_noted or _PYTHON_EXITS.is_set() or self._has_hit_programs()
 
     def is_possible(self) -> bool:
-        """True if the attempt is disturbed, or if a signal that is about to arrive may show that."""
+        """True if the attempt is disturbed, or if a signal that arrives late may show that."""
         if self._is_cleared:
             return False
         return self.is_found() or has_programs() or ended_children() != self._ended
@@ -104,7 +103,9 @@ class Disturbances:
                 set_waiting(True)
             is_cut_off = _block_until(self.is_found, _SIGNAL_WAIT_SECONDS) and (
                 set_waiting is None
-                or _block_until(lambda: self._is_stopping() or _is_closing_pools(), _STOP_WAIT_SECONDS)
+                or _block_until(
+                    lambda: self._is_stopping() or _is_closing_pools(), _STOP_WAIT_SECONDS
+                )
             )
             if set_waiting is not None:
                 set_waiting(False)
@@ -163,6 +164,16 @@ def cut_off(info: StepInfo) -> Failure:
     """The failure of an attempt that a stop has ended. It does not count, and is repeated."""
     error = Unavailable(f"step {info.name} was cut off, because its node or worker is stopping")
     return evolve(encode_failure(error), was_cut_off=True)
+
+
+def withdrawal(call: StepCall, info: StepInfo) -> Failure | None:
+    """The failure with which a stopping process gives back a task that has not begun, so that the
+    stop does not wait for it. None for any other step, and if the attempt would count.
+    """
+    if not info.task or min(info.level, call.run_level) < ONLY_FAILURES_COUNT:
+        return None
+    text = f"the task {info.task} has not begun, because its node or worker is stopping"
+    return evolve(encode_failure(RetryAfter(0, text)), was_cut_off=True)
 
 
 def may_be_cut_off(call: StepCall, info: StepInfo) -> bool:

@@ -5,6 +5,9 @@ pacer calls ``_launch`` to start the thread, and ``_live`` runs the step there. 
 to the node's event loop through ``back``, a thread-safe queue of calls.
 """
 
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
 from typing import Final
@@ -19,7 +22,7 @@ from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.steps.shared_loop import SHARED_LOOP, LoopAccess
 from flowactor.steps.slots import Slots
-from flowactor.steps.stopping import CUT_OFF_CHECK, may_be_cut_off
+from flowactor.steps.stopping import CUT_OFF_CHECK, may_be_cut_off, withdrawal
 from flowactor.steps.task_modules import import_task, needs_import
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import encode_failure, step_context
@@ -75,11 +78,15 @@ class WorkerThreads:
     def _live(self, job: Job, paced: PacedBody) -> None:
         """Run the job in the worker thread, unless it was given up or the node is stopping."""
         try:
+            is_draining = self._slots.is_draining
+            if is_draining and (failure := withdrawal(job.call, job.info)):
+                if job.take(self):
+                    self._back.put(job.settle, failure)
             # The start of an at-most-once step is in the log, so no other node could run it.
-            if self._slots.is_draining and not job.call.at_most_once:
+            elif is_draining and not job.call.at_most_once:
                 self._back.put(job.withdraw)
             elif job.take(self):
-                SHARED_LOOP.set(self._shared_loop)
+                SHARED_LOOP.set(partial(_loop_for, job, self._shared_loop))
                 self._back.put(job.settle, _perform(job, paced))
         except BaseException as error:  # noqa: BLE001  # nothing else would settle the job
             self._back.put(job.fail, error)
@@ -106,6 +113,20 @@ def _perform(job: Job, paced: PacedBody) -> Outcome:
         return failure_of(error, job.info, ())
     exit_if_forked(job.info)
     return result
+
+
+@contextmanager
+def _loop_for(job: Job, access: LoopAccess) -> Iterator[asyncio.AbstractEventLoop | None]:
+    """Provide the shared loop. A program that shuts down may cancel all tasks of its loop before it
+    stops its node, so a cancellation disturbs the attempt.
+    """
+    assert job.disturbances is not None, "threads are not simulated"
+    try:
+        with access() as loop:
+            yield loop
+    except asyncio.CancelledError:
+        job.disturbances.note_disturbance()
+        raise
 
 
 def _is_cut_off(job: Job, may_repeat: bool) -> bool:

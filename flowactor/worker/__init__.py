@@ -72,6 +72,7 @@ from flowactor.protocol.requests import Answer, Request
 from flowactor.protocol.workers import WORKER_FACT, WORKER_PROTOCOL, Begin, Join
 from flowactor.steps import open_steps
 from flowactor.steps.processes import Recycling
+from flowactor.steps.task_wait import TaskWait
 from flowactor.transport.addresses import is_loopback
 from flowactor.transport.hello import Hello, level_of, with_facts
 from flowactor.transport.link import dial_and_greet
@@ -286,13 +287,15 @@ class Worker:
                 yield portal
                 tasks.cancel_scope.cancel()
 
-    async def drain(self) -> None:
+    async def drain(self, tasks: TaskWait | None = None) -> None:
         """Take no more steps, and wait for the running ones. Call it in the loop of ``serve``."""
-        if self._links is not None and not await self._links.drain(self._drain_seconds):
+        tasks = tasks or TaskWait()
+        if self._links is not None and not await self._links.drain(self._drain_seconds, tasks):
             _LOGGER.warning(
-                "worker %s cancels the steps that are still running after a drain of %g s",
+                "worker %s cancels the steps that are still running after a drain of %g s%s",
                 self.name,
                 self._drain_seconds,
+                f", and the tasks after {tasks.seconds:g} s" if tasks.seconds else "",
             )
 
     async def dial(self, address: str) -> tuple[Connection, Hello]:

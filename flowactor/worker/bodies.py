@@ -32,17 +32,19 @@ from functools import partial
 from typing import Final, Protocol
 
 import trio
+from attrs import evolve
 
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.errors import MalformedDataError, WorkerLost
 from flowactor.identity import RunId
-from flowactor.limits import WORKER_RESULTS_BYTES_MAX
+from flowactor.limits import TASK_DRAIN_SECONDS, WORKER_RESULTS_BYTES_MAX
 from flowactor.machine.execution.traces import TraceContext
 from flowactor.machine.failures import Failure
 from flowactor.observability.events import Observer, StepAbandoned, StepFinished, StepStarted
 from flowactor.observability.tracing import below
 from flowactor.protocol.workers import Begin, Ended, OutOfTime, Unknown
 from flowactor.steps import StepExecutor, TakenSlots
+from flowactor.steps.stopping import cut_off, may_be_cut_off
 from flowactor.worker.reports import BodyReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure
 from flowactor.workflow.steps.checkpoints import Checkpoints
@@ -82,6 +84,9 @@ class WorkerBody:
         claimed_until: the latest end of a lease among the claims that have ended.
         is_delivered: an owner was sent the outcome.
         is_awaited: owners want the outcome even after they have cancelled the body.
+        task: names the background task that the body executes. Empty for any other step.
+        released_at: when an owner last let go of the body on purpose, as it does when it stops.
+        is_cut_off: the worker has cancelled the body, because it is stopping.
     """
 
     def __init__(self, key: str, reports: "Callable[[WorkerBody], BodyReports]") -> None:
@@ -90,8 +95,9 @@ class WorkerBody:
         self.scope: Final = trio.CancelScope()
         self.reports: Final = reports(self)
         self.outcome: bytes | Failure | OutOfTime | None = None
-        self.is_delivered = self.is_awaited = False
-        self.claimed_until = -math.inf
+        self.is_delivered = self.is_awaited = self.is_cut_off = False
+        self.task = ""
+        self.claimed_until = self.released_at = -math.inf
 
     @property
     def is_cancelled(self) -> bool:
@@ -201,6 +207,34 @@ class Bodies:
             not body.is_delivered for body, _ in self._results.values()
         )
 
+    def running_tasks(self) -> list[str]:
+        """Name the background tasks that are running, or whose result waits for an owner."""
+        self._forget_results()
+        undelivered = (body for body, _ in self._results.values() if not body.is_delivered)
+        bodies = (*(body for body in self._running if not body.is_cancelled), *undelivered)
+        return [body.task for body in bodies if body.task]
+
+    def keep_released_tasks(self) -> None:
+        """Renew the leases of the background tasks whose node has stopped in an orderly way. Call
+        this while no node can be reached, because a large project takes long to restart.
+        """
+        now = trio.current_time()
+        finished = [body for body, _ in self._results.values() if not body.is_delivered]
+        for body in (*self._running, *finished):
+            if body.task and is_adoptable(body) and now < body.released_at + TASK_DRAIN_SECONDS:
+                if body.outcome is None:
+                    body.scope.deadline = body.claimed_until = now + self._lease
+                else:
+                    self._keep(body)
+
+    def cut_off_steps(self) -> int:
+        """Cancel all bodies but those of tasks, so that they run elsewhere. Return their number."""
+        steps = [body for body in self._running if not (body.task or body.is_cancelled)]
+        for body in steps:
+            body.is_cut_off = True
+            body.scope.cancel()
+        return len(steps)
+
     # -- what nodes say ---------------------------------------------------------------------------
 
     def begin(self, claimant: Claimant, begin: Begin, taken: TakenSlots | None) -> None:
@@ -230,6 +264,7 @@ class Bodies:
         else:
             self._drop(begin.key)
             body = self._bodies[begin.key] = WorkerBody(begin.key, partial(self._reports, begin))
+            body.task = begin.task and f"{begin.task} ({begin.workflow_id})"
             self._running[body] = None
             self.probe.began(body, begin, taken)
             self._claim(body, claimant, begin)
@@ -323,7 +358,9 @@ class Bodies:
         if begin.cleanup_ms and not has_ended.is_set():
             with trio.move_on_after(begin.cleanup_ms / 1000):
                 await has_ended.wait()
-        if outcome is None:
+        if outcome is None and body.is_cut_off:
+            outcome = evolve(cut_off(info), was_cut_off=may_be_cut_off(call, info))
+        elif outcome is None:
             outcome = encode_failure(WorkerLost(f"another owner has cancelled step {info.name}"))
         self._finish(body, outcome)
         self.probe.finished(body, begin)

@@ -54,6 +54,7 @@ from flowactor.protocol.workers import (
     Take,
 )
 from flowactor.steps import TakenSlots
+from flowactor.steps.task_wait import TaskWait, WaitingLog
 from flowactor.transport import message_batches as frames
 from flowactor.transport.backoff import Backoff
 from flowactor.transport.hello import Hello, level_of
@@ -187,6 +188,8 @@ class Link:
                 elif taken := self._taken.pop(message.number, None):
                     taken.release()
             case Stop():
+                if not message.cancel and (body := self.claims.get(message.number)):
+                    body.released_at = trio.current_time()
                 self._bodies.stop(self, message.number, cancel=message.cancel)
             case CheckpointAnswer():
                 if body := self.claims.get(message.number):
@@ -291,20 +294,28 @@ class Links:
             self._start(address)
         await self._tried.wait()
 
-    async def drain(self, seconds: float) -> bool:
+    async def drain(self, seconds: float, tasks: TaskWait) -> bool:
         """Take nothing new, and wait until the nodes have the outcomes of all bodies. Return False
-        if that took longer than ``seconds``.
+        if steps were still running after ``seconds``, or background tasks after their own limit.
         """
         self.is_draining = True
         for link in self._links.values():
             link.is_draining = True
             link.beat()
+        task_deadline = trio.current_time() + tasks.seconds
+        log = WaitingLog(tasks.seconds)
         with trio.move_on_after(seconds):
-            while self._bodies.is_busy or any(  # noqa: ASYNC110  # it depends on all links
-                link.has_taken for link in self._links.values()
-            ):
+            while self._bodies.is_busy or any(link.has_taken for link in self._links.values()):
+                if tasks.seconds:
+                    log.note(self._bodies.running_tasks())
                 await trio.sleep(LOOK_SECONDS)
-        is_done = not self._bodies.is_busy
+        steps_cut_off = 0
+        while trio.current_time() < task_deadline and (running := self._bodies.running_tasks()):
+            steps_cut_off += self._bodies.cut_off_steps()
+            log.note(running)
+            tasks.on_wait()
+            await trio.sleep(LOOK_SECONDS)
+        is_done = not (self._bodies.is_busy or steps_cut_off)
         # Messages arrive in order, so the answer to one more beat confirms the outcomes before it.
         for link in self._links.values():
             link.beat()
@@ -357,6 +368,8 @@ class Links:
                 error = _first(errors)
                 self._failed(address, error)
                 pause = _REFUSED_SECONDS if _is_refusal(error) else 0.0
+            if not (self._links or self.is_draining):
+                self._bodies.keep_released_tasks()
             if trio.current_time() - began > LINK_STABLE_SECONDS:
                 backoff.reset()
             await trio.sleep(pause or backoff.next_seconds())

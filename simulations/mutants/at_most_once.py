@@ -53,6 +53,15 @@ def new_owner_forgets_the_start(original: Original, live: Any, run: Any) -> None
     original(live, run)
 
 
+@mutant(steps.restart_steps, rule="at_most_one_start", workload=AT_MOST_ONCE)
+def interruption_counts_as_an_error(original: Original, live: Any, run: Any) -> None:
+    """A step that retries its errors is also retried when its run gets a new owner."""
+    for step in run.steps.values():
+        if step.rule.retries_errors:
+            step.command = evolve(step.command, retry=evolve(step.rule, at_most_once=False))
+    original(live, run)
+
+
 @mutant(steps._leave_uncounted, rule="only_failures_count", workload=Workload(_one_crash))
 def crash_uses_up_an_attempt(original: Original, step: PendingStep) -> None:
     """An attempt that a change of the owner cuts off counts towards the limit."""

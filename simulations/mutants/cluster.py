@@ -16,6 +16,7 @@ from flowactor.machine.level import Level
 from flowactor.machine.migration.moves import MigrationPhase, SlotMigrations
 from flowactor.machine.migration.operations import ExpectSlots, FreezeSlots
 from flowactor.machine.migration.slots import SlotState
+from flowactor.machine.owners.handover import Handovers
 from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.replies import Rejected
 from flowactor.machine.state import RunState
@@ -57,6 +58,7 @@ from simulations.mutants.workload import (
     scripted,
 )
 from simulations.scenarios import (
+    a_deploy_during_long_tasks,
     a_deploy_with_a_drain,
     a_laggard_at_night,
     a_majority_cannot_write,
@@ -65,6 +67,7 @@ from simulations.scenarios import (
 
 IDLE_CLUSTER = scripted(a_sleeping_cluster.STORY)
 DRAINING_CLUSTER = scripted(a_deploy_with_a_drain.STORY)
+LONG_TASKS = scripted(a_deploy_during_long_tasks.STORY)
 
 # -- configurations -------------------------------------------------------------------------------
 
@@ -333,6 +336,14 @@ def moved_run_without_owner(original: Original, ownership: Ownership, run: RunSt
 def released_during_a_step(original: Original, actor: RunActor, run: RunState) -> set[Any]:
     """An owner releases a run although it has begun one of its attempts."""
     return set()
+
+
+@mutant(Handovers.movable, rule="planned_handover", workload=LONG_TASKS)
+def running_task_is_handed_over(
+    original: Original, handovers: Handovers, node: NodeId, kept: Any
+) -> Any:
+    """A node that waits for its tasks gives their runs away together with the others."""
+    return original(handovers, node, ())
 
 
 @mutant(SlotMigrations.may_freeze, rule="planned_handover", workload=DRAINING_CLUSTER)

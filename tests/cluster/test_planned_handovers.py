@@ -8,11 +8,13 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.extending import as_job
 from flowactor.identity import slot_of
-from flowactor.levels import PLANNED_HANDOVERS
+from flowactor.levels import KEPT_TASKS, PLANNED_HANDOVERS
 from flowactor.limits import DRAIN_SECONDS
 from flowactor.observability.events import StepsCutOff
 from flowactor.placement.operations import AbortMove, CreateGroup, MoveSlots
+from flowactor.steps.task_wait import TaskWait
 from tests.cluster.harness import cluster
 
 EXECUTIONS = Counter()
@@ -49,15 +51,21 @@ async def branches(plan: list[list[tuple[str, float]]]) -> list[int]:
     return attempts
 
 
+@fa.workflow
+async def task(seconds: float) -> int:
+    return await STEPS["plain"](seconds)
+
+
 APP = fa.App([branches, STEPS["plain"]], queues=[QUEUE])
+APP_WITH_TASKS = fa.App([branches, as_job(task, is_task=True)], queues=[QUEUE])
 
 
 @pytest.fixture
 def draining_cluster(tmp_path):
     @asynccontextmanager
-    async def start(slots=1000, **options):
+    async def start(slots=1000, app=APP, **options):
         EXECUTIONS.clear()
-        async with cluster(tmp_path, APP, **options) as c:
+        async with cluster(tmp_path, app, **options) as c:
             await c.stop()
             for member in c.members.values():
                 member.drain, member.slots = DRAIN_SECONDS, slots
@@ -194,3 +202,61 @@ async def test_a_move_waits_only_as_long_as_needed(
         waited = await seconds_of(c.until(lambda: topology(c).slots[slot_of("job")] != source))
         assert waited < min(seconds, DRAIN_SECONDS) + 1.5
         assert await run.result() == attempts
+
+
+async def start_task(c, seconds):
+    """Start a task on node 1, and wait until it is executing."""
+    before = len(EXECUTIONS)
+    run = await c.client(1).start(task, seconds, id="task")
+    await c.until(lambda: len(EXECUTIONS) > before)
+    assert c.owner(run) == 1
+    return run
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("level", [KEPT_TASKS - 1, KEPT_TASKS])
+async def test_a_node_keeps_only_the_runs_of_its_tasks(
+    draining_cluster, autojump_clock, nursery, level
+):
+    """Its other runs and its leadership move after the time for steps, once all nodes know how."""
+    async with draining_cluster(app=APP_WITH_TASKS, level=level) as c:
+        sleeper = await c.client(1).start(branches, [[("sleep", 3600)]])
+        await trio.sleep(0.2)
+        kept = await start_task(c, 30)
+        await trio.sleep(2)
+        await c.client(2).execute(branches, [])  # advances log time
+        slow = await start_chain(c, ("plain", 3600))
+        assert {c.owner(run) for run in (sleeper, slow)} == {1}
+        nursery.start_soon(c.stop, 1)
+        await trio.sleep(DRAIN_SECONDS + 3)
+        assert c.owner(kept) == 1
+        assert {c.owner(run) == 1 for run in (sleeper, slow)} == {level < KEPT_TASKS}
+        assert c.node(2).group.leader != 1
+        assert await c.client(2).get_handle("task").result() == 1
+        await c.until(lambda: 1 not in c.running)
+
+
+@pytest.mark.long
+async def test_nodes_that_stop_together_keep_a_majority_for_a_task(
+    draining_cluster, autojump_clock
+):
+    """A node that is not needed for that does not wait."""
+    async with draining_cluster(app=APP_WITH_TASKS) as c:
+        await start_task(c, 40)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(c.stop, 1)
+            await trio.sleep(0.5)
+            assert await seconds_of(c.stop(2)) < DRAIN_SECONDS + 2
+            assert await seconds_of(c.stop(3)) > 25
+        await c.start()
+        assert await c.client(2).get_handle("task").result() == 1
+
+
+@pytest.mark.long
+async def test_an_endless_task_is_cut_off_in_the_end(draining_cluster, autojump_clock):
+    """It is reported like a step."""
+    async with draining_cluster(app=APP_WITH_TASKS) as c:
+        await start_task(c, 3600)
+        c.node(1).task_wait = TaskWait(20)
+        assert 20 < await seconds_of(c.stop(1)) < 25
+        assert [event.count for event in c.seen(StepsCutOff)] == [1]

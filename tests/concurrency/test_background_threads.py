@@ -3,6 +3,7 @@ fails its node. The threads of ``concurrency/gil`` have tests of their own.
 """
 
 import ast
+import asyncio
 import gc
 import os
 import re
@@ -41,6 +42,7 @@ from flowactor.steps import block_watch, outcomes, threads
 from flowactor.steps.django_connections import spares as spare_connections
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.loop_threads import LoopThread
+from flowactor.steps.shared_loop import LoopOfProcess
 from flowactor.storage.workers import ThreadWorker
 from flowactor.stores.memory import MemoryStore
 from flowactor.stores.objects import ObjectStore
@@ -541,3 +543,18 @@ def test_the_watch_on_garbage_continues(monkeypatch):
     monkeypatch.setattr(garbage, "THRESHOLDS", gc.get_threshold())
     with garbage.managed_garbage_collector():
         until(lambda: len(calls) > 1)
+
+
+@covers("steps/shared_loop.py")
+def test_the_loop_of_a_pool_process_outlives_its_coroutines(monkeypatch):
+    """They may stop it or exit in it. It is the same loop for the next step."""
+    monkeypatch.setattr(asyncio, "set_event_loop", lambda _: None)
+    shared = LoopOfProcess()
+    with shared.running() as loop:
+        for trouble in (loop.stop, sys.exit):
+            loop.call_soon_threadsafe(trouble)
+            answer = asyncio.run_coroutine_threadsafe(asyncio.sleep(0.01, "alive"), loop)
+            assert answer.result(PATIENCE) == "alive"
+    with shared.running() as again:
+        assert again is loop
+    loop.close()

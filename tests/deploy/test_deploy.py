@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 import flowactor as fa
-from flowactor.limits import STOP_SECONDS
+from flowactor.limits import STOP_SECONDS, TASK_DRAIN_SECONDS
 from flowactor.security import Role
 from tests.deploy.hosts import PATIENCE_SECONDS, ROOT, Hosts, kubernetes_api
 
@@ -228,10 +228,12 @@ def test_the_files_agree_with_each_other():
     ports = {each["name"]: each["containerPort"] for each in CONTAINER["ports"]}
     for probe in (value for key, value in CONTAINER.items() if key.endswith("Probe")):
         assert OPTIONS["--metrics"].endswith(f":{ports[probe['httpGet']['port']]}")
-    stop = int(OPTIONS["--drain"]) + STOP_SECONDS
+    assert "--drain" not in OPTIONS  # it would also limit the wait for tasks
+    stop = TASK_DRAIN_SECONDS + STOP_SECONDS
     for wait in ("--leave-seconds", "--wait-seconds"):
         assert POD["terminationGracePeriodSeconds"] > int(OPTIONS[wait]) + stop
     assert int(UNIT["TimeoutStopSec"]) > stop
+    assert int(re.search(r"--stop-timeout (\d+)", PAGE)[1]) > stop
     for sources in re.findall(r"^COPY (\w.*) \S+$", DOCKERFILE, re.MULTILINE):
         assert all((ROOT / source).exists() for source in sources.split())
 

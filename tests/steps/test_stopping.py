@@ -2,33 +2,35 @@
 
 import subprocess
 import time
+from contextlib import nullcontext
 
 import pytest
 import trio
 
 import flowactor as fa
 from flowactor.observability.events import AttemptFailed
-from flowactor.steps import stopping
+from flowactor.steps import signal_reach
+from tests.processes.services import signal_each
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
-KILLED = ["/bin/sh", "-c", "kill $$"]
-
 
 @pytest.mark.parametrize(
-    ("has_program", "drains", "at_most_once", "is_repeated"),
+    ("has_program", "is_signalled", "drains", "at_most_once", "is_repeated"),
     [
-        (True, True, False, True),
-        (True, False, False, False),
-        (False, True, False, False),
-        (True, True, True, False),
+        (True, True, True, False, True),
+        (True, False, True, False, False),
+        (True, True, False, False, False),
+        (False, True, True, False, False),
+        (True, True, True, True, False),
     ],
 )
 async def test_only_a_disturbed_attempt_of_a_stopping_node_is_repeated(
-    node_of, events, monkeypatch, *, has_program, drains, at_most_once, is_repeated
+    node_of, events, monkeypatch, *, has_program, is_signalled, drains, at_most_once, is_repeated
 ):
-    """An ordinary bug during a drain is final, and so is a killed program without a drain."""
-    monkeypatch.setattr(stopping, "_has_signalled_child", lambda: False)  # left by other tests
+    """That takes a program, a signal to all child processes, and a drain."""
+    of_other_tests = signal_reach.children_of("self")
+    monkeypatch.setattr(signal_reach, "OWN_CHILDREN", set(of_other_tests))
     begun = []
     once = {"at_most_once": True} if at_most_once else {"retry": fa.RetryPolicy(maximum_attempts=1)}
 
@@ -37,8 +39,9 @@ async def test_only_a_disturbed_attempt_of_a_stopping_node_is_repeated(
         begun.append(True)
         while drains and not node.steps.slots.is_draining:
             time.sleep(0.01)
-        if has_program:
-            subprocess.call(KILLED)
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE) if has_program else nullcontext():
+            if is_signalled:
+                signal_each(signal_reach.children_of("self") - of_other_tests)
         raise ValueError("no video")
 
     async with node_of(fa.App([convert]), embedded=True) as node:

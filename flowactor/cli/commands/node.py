@@ -67,6 +67,7 @@ from flowactor.limits import (
     IDLE_RUNS_MAX,
     STEPS_RUNNING_MAX,
     STOP_SECONDS,
+    TASK_DRAIN_SECONDS,
 )
 from flowactor.node import Node
 from flowactor.node_config import NodeConfig
@@ -74,6 +75,7 @@ from flowactor.placement.state import NodeState
 from flowactor.script import RunCalled, stopping_at_run
 from flowactor.steps import early_asyncio_loop
 from flowactor.steps.task_modules import load_project
+from flowactor.steps.task_wait import default_task_wait
 from flowactor.workflow import App
 
 HASH_SEED: Final = "0"
@@ -250,7 +252,8 @@ Example:
     show_default=True,
     metavar="SECONDS",
     help="When stopped, wait this long for steps that are running. New work goes to other nodes"
-    " meanwhile. Steps that take longer are cut off and run again. 0 does not wait.",
+    " meanwhile. Steps that take longer are cut off and run again. 0 does not wait. Without this"
+    f" option, Django tasks get up to {TASK_DRAIN_SECONDS:g} seconds.",
 )
 @click.option(
     "--slots",
@@ -332,10 +335,10 @@ def node(
     Later starts ignore --bootstrap and --join, and refuse a different --peers list. A node's
     address may change only if it is the only node. --cores may change at any start.
 
-    When stopped, the node lets its running steps finish (--drain), hands its runs and the
-    leadership of its groups to other nodes, and remains a member of the cluster. A second signal
-    stops it immediately, which is also safe. If it cannot shut down cleanly, it exits by force 10
-    seconds after the drain, with code 5.
+    When stopped, the node lets its running steps and tasks finish (--drain), hands its runs and
+    the leadership of its groups to other nodes, and remains a member of the cluster. A second
+    signal stops it immediately, which is also safe. If it cannot shut down cleanly, it exits by
+    force 10 seconds after the drain, with code 5.
     """
     if join and (bootstrap or peers):
         raise click.UsageError(
@@ -367,7 +370,14 @@ def node(
         else:
             supervised.report("ready", ready_lines(running, supervised.pid, as_json=as_json))
 
-    run_node(prepare, announce, output, log_level, supervised, leave=leave)
+    waits = has_default_drain()
+    run_node(prepare, announce, output, log_level, supervised, leave=leave, waits_for_tasks=waits)
+
+
+def has_default_drain() -> bool:
+    """True if the current command was not given ``--drain``."""
+    source = click.get_current_context().get_parameter_source("drain")
+    return source is click.core.ParameterSource.DEFAULT
 
 
 def run_node(
@@ -378,6 +388,7 @@ def run_node(
     supervised: Supervised | None = None,
     *,
     leave: bool = False,
+    waits_for_tasks: bool = False,
 ) -> None:
     """Dedicate this process to a node, and exit when the node has stopped.
 
@@ -388,6 +399,7 @@ def run_node(
         log_level: the value of ``--log-level``.
         supervised: the link to the supervisor, in a process of ``--cores``.
         leave: the value of ``--leave``.
+        waits_for_tasks: a stop gives Django tasks more time than steps.
     """
     defer_signals()
     fix_hash_seed(os.environ, os.execve)
@@ -408,7 +420,8 @@ def run_node(
         reset_signals_in_forks()
         forced_end = ForcedEnd(as_json=output.as_json)
         try:
-            code = run_trio(partial(serve, app, config, on_ready, output, forced_end, supervised))
+            settings = (forced_end, supervised, waits_for_tasks)
+            code = run_trio(partial(serve, app, config, on_ready, output, *settings))
         except BaseException:
             forced_end.at_exit(Exit.NODE_FAILED)
             raise
@@ -436,6 +449,7 @@ async def serve(
     output: Output,
     forced_end: ForcedEnd,
     supervised: Supervised | None = None,
+    waits_for_tasks: bool = False,
 ) -> Exit:
     """Run the node until a signal stops it, and return the exit code.
 
@@ -449,6 +463,8 @@ async def serve(
     stopped_at = inf
     # The time limit after the first signal. Leaving has none, because it hands over all data.
     stop_limit = None if config.leave or isinf(config.drain) else config.drain + STOP_SECONDS
+    if waits_for_tasks:
+        node.task_wait = default_task_wait(app, forced_end.postpone)
     try:
         with trio.open_signal_receiver(*SIGNALS) as signals, ExitStack() as stack:
             if supervised is None:
@@ -473,8 +489,11 @@ async def serve(
                     if config.leave:
                         output.complain(LEAVING.format(running.node_id))
                 # With a longer drain or --leave, Docker's default time limit is too short anyway.
-                if config.drain <= DRAIN_SECONDS and not config.leave:
-                    forced_end.shorten_exit(stopped_at + GRACE_SECONDS - trio.current_time())
+                # The same holds if the node has waited for tasks beyond that limit.
+                left = stopped_at + GRACE_SECONDS - trio.current_time()
+                is_past_limit = bool(node.task_wait.seconds) and left < -1
+                if config.drain <= DRAIN_SECONDS and not (config.leave or is_past_limit):
+                    forced_end.shorten_exit(left)
                 nursery.cancel_scope.cancel()
     except* Refused:  # which is not an error for a node that has served and then left on request
         if not (serving.is_set() and has_left(node)):

@@ -13,6 +13,7 @@ import trio
 from flowactor.cli.commands.node import (
     finish_loading,
     handle_signals,
+    has_default_drain,
     load_app,
     log_level_option,
     recycle_above_option,
@@ -44,6 +45,7 @@ from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.limits import (
     STOP_SECONDS,
+    TASK_DRAIN_SECONDS,
     WORKER_DRAIN_SECONDS,
     WORKER_LEASE_SECONDS,
     WORKER_LEASE_SECONDS_MAX,
@@ -52,6 +54,7 @@ from flowactor.limits import (
     WORKER_SLOTS_MAX,
 )
 from flowactor.steps import early_asyncio_loop
+from flowactor.steps.task_wait import TaskWait, default_task_wait
 from flowactor.worker import Worker
 
 
@@ -113,7 +116,8 @@ Example:
     default=WORKER_DRAIN_SECONDS,
     show_default=True,
     metavar="SECONDS",
-    help="When stopped, wait this long for steps that are running. No new steps start meanwhile.",
+    help="When stopped, wait this long for steps that are running. No new steps start meanwhile."
+    f" Without this option, Django tasks get up to {TASK_DRAIN_SECONDS:g} seconds.",
 )
 @tls_option
 @token_option
@@ -148,9 +152,12 @@ def worker(
             finish_loading(running.app, handler, level)
         reset_signals_in_forks()
         forced_end = ForcedEnd(as_json=as_json)
+        tasks = TaskWait()
+        if has_default_drain():
+            tasks = default_task_wait(running.app, forced_end.postpone)
         code = Exit.NODE_FAILED
         try:
-            code = run_trio(partial(_serve, running, drain, output, forced_end))
+            code = run_trio(partial(_serve, running, drain, tasks, output, forced_end))
         except FlowactorError as error:
             code = exit_of(error)
             raise
@@ -163,7 +170,9 @@ def worker(
         call_to_exit(body, output)
 
 
-async def _serve(worker: Worker, drain: float, output: Output, forced_end: ForcedEnd) -> Exit:
+async def _serve(
+    worker: Worker, drain: float, tasks: TaskWait, output: Output, forced_end: ForcedEnd
+) -> Exit:
     serving = trio.Event()
     stop = trio.Event()
     with trio.open_signal_receiver(*SIGNALS) as signals, single_error(), ExitStack() as stack:
@@ -183,7 +192,7 @@ async def _serve(worker: Worker, drain: float, output: Output, forced_end: Force
                     worker.name,
                     drain,
                 )
-                await worker.drain()
+                await worker.drain(tasks)
             nursery.cancel_scope.cancel()
     return Exit.OK
 

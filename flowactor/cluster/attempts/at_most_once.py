@@ -5,6 +5,9 @@ attempt has its slots, so a step that was still waiting for them survives a chan
 owner that has lost the run cannot commit the record, and therefore never starts the body. Once the
 record is committed, only the actor that proposed it may start the body, and only once.
 
+A step that ``retries_errors`` has such a record for each attempt. It is retried after an error that
+its body has raised, but never after an interruption.
+
 **Why.** Some effects must never happen twice, and have no idempotency key. An error such as a
 broken connection does not prove that nothing happened. Treating every scheduled step as started
 would save the commit, but a restart would then fail steps that were only waiting.
@@ -26,9 +29,10 @@ from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgress
 from flowactor.machine.state import PendingStep, RunState
 
+_UNAVAILABLE: Final = "flowactor.errors.Unavailable"
 _INTERRUPTIONS: Final = (
     "flowactor.errors.StepTimedOut",
-    "flowactor.errors.Unavailable",
+    _UNAVAILABLE,
     "flowactor.errors.WorkerLost",
 )
 """The errors of an attempt that timed out, or that lost its event loop, process or worker."""
@@ -48,7 +52,7 @@ class StartRecords:
     async def record(self, run: RunState, step: PendingStep, progress: StepProgress) -> None:
         """Return when the log has a record of the step's start, from this actor or another."""
         key = step.command.step
-        if progress.has_started(run.run_id, key):
+        if progress.has_started(run.run_id, step):
             return
         recorded = self._unused[key] = Promise()
         # This is report number 1, with no heartbeat and no stream values.
@@ -68,12 +72,15 @@ class StartRecords:
         for step, recorded in list(self._unused.items()):
             if step not in run.steps:
                 del self._unused[step]
-            elif not recorded.done and progress.has_started(run.run_id, step):
+            elif not recorded.done and progress.has_started(run.run_id, run.steps[step]):
                 recorded.set(None)
 
 
-def final_failure(step: StepKey, failure: Failure) -> Failure:
-    """Return what the workflow gets when the only attempt of a step ends with ``failure``."""
-    if failure.error_type in _INTERRUPTIONS:
-        return outcome_unknown(step, failure.message, failure)
-    return evolve(failure, retryable=False)
+def final_failure(step: PendingStep, failure: Failure) -> Failure:
+    """Return what to record when an attempt of an at-most-once step ends with ``failure``."""
+    retries_errors = step.rule.retries_errors
+    # The body's own use of a client can raise ``Unavailable`` too, which then has a traceback.
+    is_raised = failure.error_type == _UNAVAILABLE and bool(failure.traceback)
+    if failure.error_type in _INTERRUPTIONS and not (retries_errors and is_raised):
+        return outcome_unknown(step.command.step, failure.message, failure)
+    return failure if retries_errors else evolve(failure, retryable=False)

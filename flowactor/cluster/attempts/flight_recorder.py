@@ -59,6 +59,9 @@ _ENTRY: Final = Struct("<BBB?I40s80s")
 _TRIAL_OFFSET: Final = 1
 _RETRIAL_OFFSET: Final = 2
 _IS_SHARED_OFFSET: Final = 3
+_RUN_ID_OFFSET: Final = 8
+_NOT_ASCII: Final = 0xFF
+"""A run id that begins with this byte makes its entry invalid."""
 _ENTRIES: Final = 2048
 """Twice the number of step bodies that run at once by default. Further ones are not noted."""
 _SCRATCH: Final = 0
@@ -232,6 +235,8 @@ class FlightRecorder:
         used = set(range(_ENTRY.size, len(self.memory), _ENTRY.size)) - {*self._free}
         for entry in used - self._suspects.keys():
             self.memory[entry] = _NO_CODE
+            # An async body writes the first byte again whenever it resumes.
+            self.memory[entry + _RUN_ID_OFFSET] = _NOT_ASCII
 
     def suspects(self, group: GroupId) -> tuple[Suspect, ...]:
         """The suspected runs of a group that were not reported yet. Each appears once."""

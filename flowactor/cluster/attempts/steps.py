@@ -170,6 +170,10 @@ class StepRunner:
         """The sealer of the group."""
         return self._group.sealer
 
+    def may_begin(self, call: StepCall) -> bool:
+        """False if the call would have to wait for the next process, because this one drains."""
+        return not self.is_draining or (self._workers is not None and self._workers.is_remote(call))
+
     def earlier_values(self, run_id: RunId, side: UserCode) -> EarlierValues:
         """Return a new object that records the large values of a run."""
         return EarlierValues(self._group, run_id, self.run_by_size, side.in_engine)
@@ -295,6 +299,10 @@ class StepRunner:
         self, call: StepCall, due: Callable[[], DueAttempt | None]
     ) -> tuple[RunState, PendingStep, TakenSlots] | None:
         """Wait for slots, and return them with the attempt. Return None if it is no longer due."""
+        if self._slots.admits_housekeeping and (attempt := due()) is not None:
+            run, _ = attempt
+            if run.workflow_type in self.housekeeping:
+                return (*attempt, TakenSlots(self._slots, 0))
         taken = await self._slots.acquire(call.slots)
         while not self.large_values.has_room_for_results:
             taken.release()
@@ -388,6 +396,7 @@ class StepRunner:
         reports.is_claimed = True
         try:
             if pending.rule.at_most_once:
+                call = evolve(call, at_most_once=True)
                 await starts.record(run, pending, self._group.machine.progress)
                 if (current := due()) is None:
                     return None
@@ -433,7 +442,7 @@ class StepRunner:
             if outcome is None:
                 outcome = _timed_out(pending, info, timeout_kind, seconds)
             if isinstance(outcome, Failure) and _is_at_most_once(call, pending):
-                outcome = final_failure(info.step, outcome)
+                outcome = final_failure(pending, outcome)
         finally:
             self.finish(attempt, outcome)
         return outcome
@@ -533,6 +542,8 @@ class StepRunner:
             run, pending = current
             step = pending.command.step
             is_once = _is_at_most_once(call, pending)
+            if is_once and self.is_draining:  # its next owner could not adopt it
+                await trio.sleep_forever()
             kept = self._group.machine.lineage.kept_key_of(run.run_id, pending.command)
             key = kept.key if kept else idempotency_key(run, step, call.key_prefix)
             attempt = pending.attempt
@@ -548,6 +559,8 @@ class StepRunner:
                     return None if due() is None else self._gave_up_waiting(run, pending, awaited)
                 if (current := due()) is None:
                     return None
+                if is_once and self.is_draining:
+                    continue
                 if remote.is_adoption or self.large_values.has_room_for_results:
                     # None stands for the trial: a body on a worker cannot crash this process.
                     given = (call, *current, remote, None, reports)

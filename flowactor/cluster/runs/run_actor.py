@@ -132,6 +132,16 @@ _CLEANING_UP: Final = 0
 """Takes the place of the attempt's number while the actor waits for a cancelled body to end."""
 
 
+@fast_frozen
+class RunningTask:
+    """A background task that a stop would interrupt, unless its next owner can adopt it."""
+
+    run_id: RunId
+    workflow_id: str
+    name: str
+    is_adoptable: bool
+
+
 class RunActor:
     """One run on one node.
 
@@ -213,6 +223,7 @@ class RunActor:
         self._queries: Final[list[QueryRequest]] = []
         self._has_left = False  # ``leave`` was called, so the next turn is the last
         self._has_tried_input = False  # see ``_must_try_input``
+        self._awaits_restart = False  # see ``_must_await_restart``
         self._is_released = False  # this owner has promised to begin no attempt in this epoch
         # Accounts for the run's large values in memory. None until it has one.
         self._large: LargeValuesOfRun | None = None
@@ -570,15 +581,18 @@ class RunActor:
             self._steps.settle_failures(run)
         if self._code.activating is not None:
             self._code.proceed(run)
-        elif self._proposed is None and not self._awaits_restart(run) and self._code.is_ready:
+        elif self._proposed is None and not self._awaits_restart and self._code.is_ready:
             self._activate(run)
 
-    def _awaits_restart(self, run: RunState) -> bool:
-        """True for a new task on a draining node that cannot hand it over. If the task scheduled
-        its step now, the restart would count that as its first attempt.
+    def _must_await_restart(self, run: RunState, outcome: Activated) -> bool:
+        """True for a new task that a draining node can neither execute nor hand over. If the task
+        scheduled its step now, the restart would count that as its first attempt.
         """
-        is_stopping = not run.position and self._steps.runner.is_draining
-        return is_stopping and self._is_task and self._group.machine.voters == (self._node,)
+        runner = self._steps.runner
+        if run.position or not (runner.is_draining and self._is_task):
+            return False
+        is_alone = self._group.machine.voters == (self._node,)
+        return is_alone and not all(map(runner.may_begin, dict(outcome.calls).values()))
 
     @property
     def _is_task(self) -> bool:
@@ -603,7 +617,7 @@ class RunActor:
     def _change_ownership(self, run: RunState, owning: bool) -> None:
         """The epoch has changed: discard everything that was executed or decided in the old one."""
         self._ownership = (run.epoch, owning)
-        self._is_released = False
+        self._is_released = self._awaits_restart = False
         self.cancel_steps()
         self._steps.unreadable = None
         self._results.clear()
@@ -684,6 +698,10 @@ class RunActor:
         run = self._group.machine.runs.get(self.run_id)
         machine = self._group.machine
         if run is None or not self._is_due(run, ticket):
+            self._discard_code()
+            return
+        if self._must_await_restart(run, outcome):
+            self._awaits_restart = True
             self._discard_code()
             return
         if outcome.unread_from is not None and not machine.may_leave_signals:
@@ -970,6 +988,15 @@ class RunActor:
         return sum(
             self._steps.runner.remote_attempt_of(self.run_id, step) is None for step in steps
         )
+
+    def running_task(self, run: RunState) -> RunningTask | None:
+        """Describe the run if it is a background task with an attempt in progress."""
+        for step in self._steps_in_progress(run) if self.is_owner and self._is_task else ():
+            remote = self._steps.runner.remote_attempt_of(self.run_id, step)
+            name = self._group.machine.retention.task_of(run) or run.workflow_type
+            is_adoptable = remote is not None and remote.outlives_its_owner
+            return RunningTask(self.run_id, run.workflow_id, name, is_adoptable)
+        return None
 
     def ask_steps_to_finish(self) -> None:
         """Tell the bodies in progress that a handover is waiting for them."""

@@ -50,7 +50,7 @@ from flowactor.cluster.runs.background_check import BackgroundCheck
 from flowactor.cluster.runs.call_waiters import CallWaiters
 from flowactor.cluster.runs.code_session import QueryRequest
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
-from flowactor.cluster.runs.run_actor import Recheck, RunActor, RunActorMessage
+from flowactor.cluster.runs.run_actor import Recheck, RunActor, RunActorMessage, RunningTask
 from flowactor.cluster.runs.run_scheduler import ActorScheduler
 from flowactor.cluster.runs.unloading import Unloader
 from flowactor.cluster.runs.variable_actors import VariableActors
@@ -313,10 +313,18 @@ class RunActors:
         """True if the outcome of a step is not recorded yet."""
         return any(actor.has_outcomes for actor in self._at_work.values())
 
-    def ask_steps_to_finish(self) -> None:
-        """Tell all bodies in progress that the node is draining."""
-        for actor in self._at_work.values():
-            actor.ask_steps_to_finish()
+    def ask_steps_to_finish(self, spared_types: Container[str]) -> None:
+        """Tell the bodies in progress that the node is draining."""
+        runs = self._group.machine.runs
+        for run_id, actor in self._at_work.items():
+            if run_id not in runs or runs[run_id].workflow_type not in spared_types:
+                actor.ask_steps_to_finish()
+
+    def running_tasks(self) -> list[RunningTask]:
+        """The background tasks that have an attempt in progress, here or on a worker."""
+        runs = self._group.machine.runs
+        at_work = ((runs.get(run_id), actor) for run_id, actor in self._at_work.items())
+        return [task for run, actor in at_work if run and (task := actor.running_task(run))]
 
     def count_local_steps(self, ignored_types: Container[str]) -> int:
         """How many attempts would be cut off if this node stopped now."""

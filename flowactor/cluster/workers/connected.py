@@ -273,6 +273,17 @@ class WorkerPool:
         for link in self._links:
             self._stop_offering(link)
 
+    async def release_tasks(self) -> None:
+        """Tell the workers that this node stops on purpose, so that they keep its background tasks
+        until it is back. Call this last, because their outcomes no longer arrive here.
+        """
+        attempts = [remote for link in self._links for remote in link.attempts.values()]
+        tasks = [remote for remote in attempts if remote.info is not None and remote.info.task]
+        for remote in tasks:
+            remote.close(cancels=False)
+        if tasks:
+            await trio.sleep(LOOK_SECONDS)  # for the messages to be sent
+
     # -- views for operators ----------------------------------------------------------------------
 
     def workers(self, nodes: tuple[NodeId, ...] = ()) -> list[WorkerView]:

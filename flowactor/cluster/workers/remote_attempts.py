@@ -187,6 +187,11 @@ class RemoteAttempt:
     def release(self) -> None:
         """Do nothing. This mirrors ``TakenSlots``, but a worker's slots are freed by ``close``."""
 
+    @property
+    def outlives_its_owner(self) -> bool:
+        """True if a worker runs the body, and would keep it for another owner to adopt."""
+        return self.may_adopt and self._link is not None and not self._link.taker.is_draining
+
     def close(self, *, cancels: bool) -> None:
         """End the attempt, and tell the worker to stop the body or to free the reserved slots.
 

@@ -29,6 +29,7 @@ from django.utils.module_loading import import_string
 import flowactor as fa
 from flowactor.ext import outbox
 from flowactor.ext.django import conf
+from flowactor.ext.django.async_tasks import in_shared_loop
 from flowactor.ext.django.framework import (
     Task,
     TaskContext,
@@ -267,25 +268,23 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         for signal in signals_named("task_finished"):
             signal.send_robust(sender, task_result=finished)
 
+    has_returned = False
     try:
         _check_expiry(job, options, now)
         for signal in signals_named("task_started"):
             signal.send(sender, task_result=running)
-        context = [TaskContext(task_result=running)] if task.takes_context else []
-        # The task gets copies, because it may change them, and ``finish`` needs valid JSON.
-        value = portable(task.call(*context, *deepcopy(job.args), **deepcopy(job.kwargs)))
+        returned = _call(task, job, running)
+        has_returned = True
+        value = portable(returned)
         # The signal must not report a value that the node then refuses.
         encode_value(value, Any, f"result of task {job.task}")
         progress.value = value
     except BaseException as error:
         # Behind a decorator, a misfit only shows when the task is called.
-        if checks_arguments and is_refusal_of_arguments(error, task, job.args, job.kwargs):
+        is_checked = checks_arguments and not has_returned
+        if is_checked and is_refusal_of_arguments(error, task, job.args, job.kwargs):
             _wait_for_code(error)
-        is_retried = (
-            options.retries(type(error)) and is_retryable(error) and not info.is_last_attempt
-        )
-        decide_retry(is_retried=is_retried)
-        if is_retried or is_cut_off():
+        if _is_repeated(error, options, has_returned=has_returned):
             raise
         path = f"{type(error).__module__}.{type(error).__qualname__}"
         text = "".join(traceback.format_exception(error))
@@ -297,6 +296,26 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
     if options.policy is None:
         decide_retry(is_retried=False)  # an ``around`` hook could still raise an error
     return progress.value
+
+
+def _call(task: "Task[..., Any]", job: Job, running: "TaskResult[..., Any]") -> object:
+    context = [TaskContext(task_result=running)] if task.takes_context else []
+    with in_shared_loop(task):
+        # The task gets copies, because it may change them, and its result needs valid JSON.
+        return task.call(*context, *deepcopy(job.args), **deepcopy(job.kwargs))
+
+
+def _is_repeated(error: BaseException, options: TaskOptions, *, has_returned: bool) -> bool:
+    """Decide whether another attempt follows this error, and tell the engine.
+
+    A task that has returned has done its work. Its result would be just as unusable next time.
+    """
+    is_allowed = options.retries(type(error)) and is_retryable(error)
+    is_retried = is_allowed and not (has_returned or fa.step_info().is_last_attempt)
+    decide_retry(is_retried=is_retried)
+    if has_returned or options.at_most_once:
+        return is_cut_off(may_repeat=False) or is_retried
+    return is_retried or is_cut_off()
 
 
 def _check_expiry(job: Job, options: TaskOptions, now: datetime) -> None:

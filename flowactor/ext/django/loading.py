@@ -30,36 +30,53 @@ from django.conf import settings
 from django.core import checks
 from django.utils.module_loading import import_string, module_has_submodule
 
+import flowactor as fa
 from flowactor.ext.django import conf
 from flowactor.ext.django.task_options import is_pattern
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _SETUP_SECONDS: Final = 30
 """How long a task waits for ``django.setup()`` if its node was started in ``AppConfig.ready``."""
+_TEMPORARY_ERRORS: Final = (db.Error, OSError, fa.WorldError)
+
+_Part = tuple[str, Callable[[], object]]
+"""The description of a part of the project, and the function that imports it."""
 
 _LOADING: Final = threading.RLock()
 _LOADED: Final = threading.Event()
+_TO_RETRY: Final[list[_Part]] = []
+"""The parts whose import needs something that was down, such as the database."""
 
 
 def load_project() -> None:
     """Import the project, unless this process has done so. Any thread may call this."""
     # The URLconf must not be imported early: the admin's URLs depend on the later apps.
-    if _LOADED.is_set() or not apps.ready:
+    if (_LOADED.is_set() and not _TO_RETRY) or not apps.ready:
         return
     with _LOADING, _like_a_shell():
-        if _LOADED.is_set():
-            return
-        for name, load in _parts():
-            try:
-                load()
-            except (Exception, SystemExit):  # a module may raise anything
-                _LOGGER.warning(
-                    "%s cannot be imported. Tasks and steps still run, but without the signal"
-                    " receivers that it would connect",
-                    name,
-                    exc_info=True,
-                )
+        is_first = not _LOADED.is_set()
+        parts = list(_parts() if is_first else _TO_RETRY)
+        _TO_RETRY[:] = [part for part in parts if _must_retry(part, logs=is_first)]
         _LOADED.set()
+
+
+def _must_retry(part: _Part, *, logs: bool) -> bool:
+    """Import a part of the project, and return True if that has failed but may work later."""
+    name, load = part
+    try:
+        load()
+    except (Exception, SystemExit) as error:  # a module may raise anything
+        is_temporary = isinstance(error, _TEMPORARY_ERRORS)
+        if logs or not is_temporary:
+            _LOGGER.warning(
+                "%s cannot be imported%s. Tasks and steps still run, but without the signal"
+                " receivers that it would connect",
+                name,
+                ", and is tried again before each task" if is_temporary else "",
+                exc_info=True,
+            )
+        return is_temporary
+    return False
 
 
 def import_task_module(path: str) -> None:
@@ -83,8 +100,7 @@ def import_task_module(path: str) -> None:
         raise LookupError(f"the task {path} cannot be imported: {error}{advice}") from error
 
 
-def _parts() -> Iterator[tuple[str, Callable[[], object]]]:
-    """A description of each part of the project, and the function that imports it."""
+def _parts() -> Iterator[_Part]:
     for path in settings.MIDDLEWARE:
         yield f"the middleware {path}", functools.partial(import_string, path)
     # These checks are Django's public way to import the views and the template tags.

@@ -27,6 +27,7 @@ SHARED_KINDS: Final[dict[str, tuple[Any, str]]] = {
     "start_to_close": _DURATION,
     "expires": _DURATION,
     "process": (bool, "True or False"),
+    "at_most_once": (bool, "True or False"),
     "on": (str, 'the label of a worker, such as "heavy"'),
 }
 """The type and the description of each option that both queues and tasks can have."""
@@ -45,6 +46,7 @@ class TaskOptions:
     start_to_close: float | timedelta | None = None
     expires: float | timedelta | None = None
     process: bool | None = None
+    at_most_once: bool | None = None
     on: str | None = None
     queue: str | None = None
     schedule: Mapping[str, Any] | Sequence[Mapping[str, Any]] | None = None

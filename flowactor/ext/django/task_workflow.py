@@ -34,7 +34,7 @@ from flowactor.ext.django.jobs import (
 from flowactor.ext.django.task_arguments import fitted_at_enqueue
 from flowactor.ext.django.task_options import TaskOptions
 from flowactor.ext.django.task_values import ReturnValue
-from flowactor.extending import JSON_LIKE, as_job, require_code
+from flowactor.extending import JSON_LIKE, as_job, never_after_interruption, require_code
 
 
 def task_workflow(config: conf.Config) -> object:
@@ -107,15 +107,16 @@ def _step(options: TaskOptions) -> fa.Step[[Job], Any]:
     # A timeout cannot stop a thread, so the next attempt has to wait for its end.
     could_overlap = (
         options.start_to_close is not None
-        and not options.process
+        and not (options.process or options.at_most_once)
         and options.retries(fa.StepTimedOut)
         and _recorded_policy(options).maximum_attempts != 1
     )
-    return _placed_step(options.on, process=bool(options.process)).options(
+    step = _placed_step(options.on, process=bool(options.process)).options(
         retry=_recorded_policy(options),
         start_to_close=options.start_to_close,
         on_cancel="wait" if could_overlap else "abandon",
     )
+    return never_after_interruption(step) if options.at_most_once else step
 
 
 def _placed_step(label: str | None, *, process: bool) -> fa.Step[[Job], Any]:

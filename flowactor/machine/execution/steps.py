@@ -252,7 +252,7 @@ def restart_steps(live: LiveState, run: RunState) -> None:
             _give_up(live, run, step, CLEANUP_LOST)
         elif step.rule.at_most_once:
             # Only if its body has not started can the new owner still execute it.
-            if live.progress.has_started(run.run_id, key):
+            if live.progress.has_started(run.run_id, step):
                 failure = outcome_unknown(key, "its node stopped or lost the run")
                 _end(live, run, step, failure)
             elif lacks_slot:
@@ -387,7 +387,7 @@ def _may_retry(rule: RetryRule, attempt: int, failure: Failure) -> bool:
     """True if the retry policy allows another attempt after this failure. ``non_retryable`` may
     list an error type by its qualified name or by its class name.
     """
-    if rule.at_most_once or not failure.retryable:
+    if (rule.at_most_once and not rule.retries_errors) or not failure.retryable:
         return False
     if failure.was_cut_off:  # an interruption is not the step's fault
         return True

@@ -22,7 +22,7 @@ from flowactor.levels import DELTAS, KEY_LIMITS, STEP_CHECKPOINTS, STEP_HOLDERS
 from flowactor.machine.interaction.streams import Streams
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.tables import pack_key
-from flowactor.machine.state import RunState, StepState
+from flowactor.machine.state import PendingStep, RunState, StepState
 
 
 @record(580)
@@ -87,9 +87,12 @@ class StepProgress:
         by_step = self._table.by_run.get(run_id)
         return _NONE if by_step is None else by_step.get(_key(step), _NONE)
 
-    def has_started(self, run_id: RunId, step: StepKey) -> bool:
-        """True if a step has a report. An at-most-once step reports before its body starts."""
-        return self.of(run_id, step) is not _NONE
+    def has_started(self, run_id: RunId, step: PendingStep) -> bool:
+        """True if an at-most-once step has the report that it makes before its body starts. If it
+        ``retries_errors``, only its current attempt counts.
+        """
+        last = self.of(run_id, step.command.step)
+        return last.attempt == step.attempt if step.rule.retries_errors else last is not _NONE
 
     def is_next(self, run: RunState, report: ReportProgress) -> bool:
         """False if the report is a duplicate, or its attempt is no longer current."""

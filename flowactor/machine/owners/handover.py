@@ -13,10 +13,15 @@ of them it has begun. So the owner decides when the run may go:
 The attempts of a released run have not begun, so they keep their numbers under the next owner. A
 run without a due attempt needs no release. If a step outlasts the time limit, its run changes the
 owner as it would after a crash. All this applies from level 10 on (rule *planned_handover*).
+
+A node that waits for long background tasks ends that time limit for its other runs with a second
+``FinishSteps``, which lists the runs that it keeps.
 """
 
+from collections.abc import Iterable
 from typing import Final
 
+from flowactor.identity import NodeId, RunId
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration.moves import SlotMigrations
 from flowactor.machine.operations import FinishSteps, ReleaseRun
@@ -36,12 +41,18 @@ class Handovers:
         """True if the owner of this running run should begin no attempt, and release the run."""
         if run.slot in self._migrations.finishing_slots:
             return True
-        nodes = self._live.nodes
-        if not nodes[run.owner].is_finishing:
-            return False
-        # Keep the run if no other node could take it, or if that node is draining too.
+        return self._live.nodes[run.owner].is_finishing and self._has_successor(run)
+
+    def movable(self, node: NodeId, kept: Iterable[RunId]) -> list[RunState]:
+        """The runs of a node, other than ``kept``, that another node could take."""
+        excluded = set(kept)
+        runs = (run for run in self._ownership.owned_by(node) if run.run_id not in excluded)
+        return [run for run in runs if self._has_successor(run)]
+
+    def _has_successor(self, run: RunState) -> bool:
+        """False if no node could take the run, or only one that is draining."""
         successor = self._ownership.choose(run.workflow_type, run.version)
-        return bool(successor) and not nodes[successor].is_finishing
+        return bool(successor) and not self._live.nodes[successor].is_finishing
 
     def apply(self, operation: FinishSteps | ReleaseRun) -> None:
         """Apply or refuse an operation. Repeating one changes nothing."""
@@ -51,7 +62,9 @@ class Handovers:
             self._release(operation)
 
     def _begin_drain(self, operation: FinishSteps) -> None:
-        """Mark a node as finishing its steps, and notify it about its runs that have steps."""
+        """Mark a node as finishing its steps, and notify it about its runs that have steps. If it
+        is marked already, reassign the runs that it does not keep.
+        """
         live = self._live
         node = live.nodes.get(operation.node)
         if node is None or node.incarnation != operation.incarnation:
@@ -63,6 +76,9 @@ class Handovers:
                 run = live.open[run_id]
                 if run.owner == node.node and run.steps:
                     live.steps.notify_owner(run)
+        elif node.is_finishing and operation.hands_over:
+            for run in self.movable(node.node, operation.kept):
+                self._ownership.assign_owner(run)
 
     def _release(self, operation: ReleaseRun) -> None:
         """Note that the run's due attempts have not begun, and reassign it unless its slot is

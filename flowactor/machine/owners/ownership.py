@@ -249,7 +249,7 @@ class Ownership:
         # The suspects are the runs whose code was executing when the last process died.
         if previous is None or restarted:
             self._count_crash(operation.suspects)
-        for run in self._owned_by(operation.node):
+        for run in self.owned_by(operation.node):
             if not node.has(run.workflow_type, run.version):
                 self._hand_over(run)
             elif restarted:
@@ -270,7 +270,7 @@ class Ownership:
         node.is_finishing = False
         self._live.nodes.put(node)
         if node.draining:
-            for run in self._owned_by(node.node):
+            for run in self.owned_by(node.node):
                 if owner := self.choose(run.workflow_type, run.version):
                     self._assign(run, owner)
         else:
@@ -322,7 +322,7 @@ class Ownership:
             return
         node.alive = False
         self._live.nodes.put(node)
-        for run in self._owned_by(operation.node):
+        for run in self.owned_by(operation.node):
             self._hand_over(run)
 
     def park(self, operation: ParkRun) -> None:
@@ -482,7 +482,7 @@ class Ownership:
             if run.parking is Parking.NO_NODE:
                 self._try_to_continue(run)
 
-    def _owned_by(self, node: NodeId) -> list[RunState]:
+    def owned_by(self, node: NodeId) -> list[RunState]:
         """The runs of a node, sorted by id. The scan is skipped if it owns none, because a new node
         announces itself every second until it has received the state.
         """

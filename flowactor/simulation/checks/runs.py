@@ -46,7 +46,7 @@ from flowactor.machine.events import Reminder, StepCompleted, StepEnded, TimerFi
 from flowactor.machine.execution.advance import ENDS_TOO_EARLY
 from flowactor.machine.forks.plan_values import unpacked
 from flowactor.machine.migration.operations import ReleaseMove
-from flowactor.machine.operations import Advance, InboxRef, ReleaseRun
+from flowactor.machine.operations import Advance, FinishSteps, InboxRef, ReleaseRun
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Filing, Keep
 from flowactor.machine.retention.old_answers import ANSWER_NS
@@ -739,8 +739,12 @@ class RunsChecker:
 
 
 def _hands_over(entry: Entry) -> bool:
-    """True if the entry can give a new owner to runs that their owner has released."""
+    """True if the entry can give a new owner to runs that their owner has given up."""
     if entry.kind is EntryKind.CONFIGURATION or not entry.data:
         return False
     operations = decode_batch(entry.data).operations
-    return any(isinstance(each, ReleaseRun | ReleaseMove) for each in operations)
+    return any(
+        isinstance(each, ReleaseRun | ReleaseMove)
+        or (isinstance(each, FinishSteps) and each.hands_over)
+        for each in operations
+    )

@@ -76,12 +76,14 @@ class StepsChecker:
 
     def started(self, run_id: RunId, step: str, attempt: int) -> ScheduleStep:
         """I23: a body begins only after its request was committed, and only once per attempt.
-        The body of an at-most-once step begins only once in all. Returns the request.
+        The body of an at-most-once step begins only once in all, unless it retries errors and all
+        its attempts have failed. Returns the request.
         """
         book = self._book(run_id, step)
         if book.rule is None or book.call is None:
             raise CheckFailed("I23", f"the body of step {step} began before it was requested")
-        if book.rule.at_most_once and book.attempts:
+        may_follow = {"failed"} if book.rule.retries_errors else set()
+        if book.rule.at_most_once and not may_follow.issuperset(book.attempts.values()):
             raise CheckFailed("I22", f"at-most-once step {step} of run {run_id} began twice")
         if book.last_attempt is not None and attempt > book.last_attempt:
             raise CheckFailed("I22", f"step {step} of run {run_id} began again after its cancel")

@@ -180,4 +180,7 @@ EARLY_CELERY_TASK: Final = evolve(
 )
 PERIODIC_CELERY_TASK: Final = evolve(CELERY_TASK, is_periodic=True)
 DJANGO_TASK: Final = Advice("task", "a stable id (of the record, or context.task_result.id)")
+AT_MOST_ONCE_TASK: Final = evolve(
+    DJANGO_TASK, never_repeated="has the option at_most_once, so it is not repeated"
+)
 FUNCTION: Final = Advice("function", "a stable id (of the record or the job)")

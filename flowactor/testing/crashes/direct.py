@@ -31,6 +31,7 @@ from flowactor.errors import InvalidInput
 from flowactor.testing.crashes import mock_effects
 from flowactor.testing.crashes.advice import (
     AT_MOST_ONCE,
+    AT_MOST_ONCE_TASK,
     CELERY_TASK,
     DJANGO_TASK,
     EARLY_CELERY_TASK,
@@ -103,7 +104,7 @@ class _DirectCall:
         self._trial: Final = trial
         self._function: Final = function
         self._attempts: Final = trial.direct_attempts(name, function, advice)
-        self._has_step_info: Final = advice in (STEP, AT_MOST_ONCE, DJANGO_TASK)
+        self._has_step_info: Final = advice in (STEP, AT_MOST_ONCE, DJANGO_TASK, AT_MOST_ONCE_TASK)
         # The contexts that provide ``fa.step_info()``. They stay open until the call has ended.
         self._contexts: Final = ExitStack()
 
@@ -331,9 +332,18 @@ def _creating_django_task(check: Callable[[Any], None]) -> Callable[[Any], None]
 
     def created(task: Any) -> None:
         check(task)
-        _make_repeatable(task.func, task.func.__name__, DJANGO_TASK)
+        _make_repeatable(task.func, task.func.__name__, lambda: _django_advice(task))
 
     return created
+
+
+def _django_advice(task: Any) -> Advice:
+    """Choose the fixes that reports suggest for a Django task, according to its options."""
+    if (conf := sys.modules.get("flowactor.ext.django.conf")) is None:
+        return DJANGO_TASK
+    tasks = conf.load().tasks
+    queue = tasks.of(task.module_path, task.queue_name).queue or task.queue_name
+    return AT_MOST_ONCE_TASK if tasks.of(task.module_path, queue).at_most_once else DJANGO_TASK
 
 
 @contextmanager

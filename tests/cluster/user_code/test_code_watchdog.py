@@ -9,6 +9,7 @@ import trio
 
 from flowactor.cluster.user_code import watchdog
 from flowactor.codec.payloads import value_classes
+from flowactor.codec.payloads.ordinary_code import call_as_ordinary_code
 from flowactor.limits import CODE_REQUEST_SECONDS, NANOSECONDS
 from flowactor.observability import ignore
 
@@ -55,6 +56,28 @@ def test_compiling_value_classes_does_not_count(monkeypatch):
 
     monkeypatch.setattr(value_classes, "_WATCHERS", [exceed_the_limit])
     value_classes.announce(type("Part", (), {}))
+    assert interrupted == []
+    exceed_the_limit()
+    assert interrupted == [thread.thread]
+
+
+def test_importing_a_module_for_a_run_does_not_count(monkeypatch):
+    """The module of a task may load a model. The limit applies again afterwards."""
+    interrupted, thread = [], watchdog.Watched()
+    monkeypatch.setattr(watchdog, "_interrupt", interrupted.append)
+    thread.thread = threading.current_thread()
+    task = SimpleNamespace(run_id="", progress=0, is_closed=False)
+    task.answers_request = task.give_up = lambda *_: False
+    thread.begin(task, None)
+    clock = SimpleNamespace(monotonic_ns=count(0, NANOSECONDS).__next__)
+    watching = watchdog.CodeWatch(clock, watchdog.CodeLimits(seconds=3), ignore, lambda _: False)
+    watching.add(thread)
+
+    def exceed_the_limit():
+        for _ in range(5):
+            watching._look()
+
+    call_as_ordinary_code(exceed_the_limit)
     assert interrupted == []
     exceed_the_limit()
     assert interrupted == [thread.thread]

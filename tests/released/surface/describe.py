@@ -104,6 +104,7 @@ INNER = frozenset(
         "Node.serve",
         "Node.steps",
         "Node.steward",
+        "Node.task_wait",
         "NodeConfig.check",
         "NodeConfig.code_limits",
         "NodeConfig.core",
