@@ -2,12 +2,15 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
+from re import Pattern
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import astuple, evolve, frozen
 
 from flowactor import identity
 from flowactor.client.calls.start_policy import start_fields
+from flowactor.client.connection.options import parse_addresses
+from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.impatient import without_waiting
 from flowactor.client.messages import Message, send_message
@@ -27,6 +30,7 @@ from flowactor.steps.django_connections import django_surroundings, leave_django
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.steps.shared_loop import SHARED_LOOP
 from flowactor.steps.stopping import CUT_OFF_CHECK
+from flowactor.transport.addresses import is_loopback, parse_address
 from flowactor.workflow.definition import as_job, definition_of
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.errors.failures import encode_failure
@@ -46,6 +50,7 @@ if TYPE_CHECKING:
 
     from flowactor import sync
     from flowactor.client import Client
+    from flowactor.sync.connecting import Connection
 
 __all__ = [
     "JSON_LIKE",
@@ -79,6 +84,7 @@ __all__ = [
     "never_after_interruption",
     "offer_steps",
     "on_change",
+    "reaches_outside",
     "repeatable",
     "repeatable_run_id",
     "report_outbox",
@@ -88,6 +94,7 @@ __all__ = [
     "should_finish",
     "start_all",
     "using_key",
+    "wait_for_starts",
     "without_waiting",
 ]
 
@@ -305,6 +312,46 @@ async def lineage(client: "Client") -> tuple[str, str, tuple[float, ...]]:
 def on_change(client: "sync.Client", function: Callable[[], None]) -> None:
     """Call ``function`` in the caller's thread whenever the client is about to change something."""
     client._sender.on_change = function  # noqa: SLF001  # part of the client
+
+
+def wait_for_starts(
+    client: "Connection",
+    ids: Pattern[str],
+    explain: Callable[[str], str | None],
+    hold: Callable[[str], None],
+) -> None:
+    """Let the client's handles wait for runs whose starts have not reached the cluster yet.
+
+    Args:
+        client: the result of ``sync.connect``.
+        ids: matches the workflow ids of such runs.
+        explain: called with the id when the cluster has no such run. It returns where the start is
+            waiting, or None to let the handle raise ``NotFound``.
+        hold: called with the id before a run is cancelled or terminated. If its start is waiting,
+            it should create the run with a delay, so that the run cannot begin first.
+    """
+    from flowactor.sync.pending_starts import PendingStarts
+
+    client._pending_starts = PendingStarts(ids, explain, hold)  # noqa: SLF001  # its own part
+
+
+def reaches_outside(addresses: str, cluster: str) -> bool:
+    """True if a client for ``addresses`` would reach one of the addresses in ``cluster``, and no
+    node of this process would answer it. Both are written as for ``connect``.
+    """
+    from flowactor.node.redirection import REDIRECTIONS
+
+    if CLIENT_REDIRECTION.active is not None:
+        return False
+    own = {_endpoint(node.address) for node in list(REDIRECTIONS.unredirected) if node.is_holder}
+    reached = set(map(_endpoint, parse_addresses(addresses))) - own
+    return not reached.isdisjoint(map(_endpoint, parse_addresses(cluster)))
+
+
+def _endpoint(address: str) -> tuple[str, int]:
+    """The host and the port, with one spelling for all names of the loopback interface."""
+    host, port = parse_address(address)
+    return "localhost" if is_loopback(address) else host.lower(), port
 
 
 def has_stopped(client: "Client") -> bool:

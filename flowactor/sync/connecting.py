@@ -1,10 +1,10 @@
 """``Connection``: a client of a cluster, for programs without an event loop."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from threading import Lock
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self, TypeVar, overload
 from weakref import WeakSet
 
 from flowactor._support.fork_safety import after_fork, notice_fork
@@ -15,7 +15,12 @@ from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import OwnThread
 from flowactor.errors import CallerError
 from flowactor.sync.client import Client
+from flowactor.sync.handle import WorkflowHandle
+from flowactor.sync.pending_starts import PatientHandle, PendingStarts
 from flowactor.sync.request_sender import BlockingSender
+from flowactor.workflow import definition_of
+
+R = TypeVar("R")
 
 
 class Connection(Client):
@@ -30,7 +35,34 @@ class Connection(Client):
         self._thread: OwnThread[AsyncClient] | None = None
         self._redirection = CLIENT_REDIRECTION.active
         self._lock = Lock()
+        self._pending_starts: PendingStarts | None = None
         _CONNECTIONS.add(self)
+
+    @overload
+    def get_handle(self, id: str, run_id: str | None = None) -> WorkflowHandle[Any]: ...
+    @overload
+    def get_handle(
+        self, id: str, run_id: str | None = None, *, result_type: type[R]
+    ) -> WorkflowHandle[R]: ...
+    @overload
+    def get_handle(
+        self, id: str, run_id: str | None = None, *, workflow: Callable[..., Awaitable[R]]
+    ) -> WorkflowHandle[R]: ...
+    def get_handle(
+        self,
+        id: str,  # noqa: A002 - the name in the public API
+        run_id: str | None = None,
+        *,
+        result_type: Any = None,
+        workflow: Any = None,
+    ) -> WorkflowHandle[Any]:
+        """See ``Client.get_handle``."""
+        if workflow is not None:
+            result_type = definition_of(workflow).run.returns
+        starts = self._pending_starts
+        if starts and not run_id and starts.ids.fullmatch(str(id)):
+            return PatientHandle(self._sender, id, result_type or Any, starts)
+        return super().get_handle(id, run_id, result_type=result_type)
 
     def close(self) -> None:
         """Disconnect. Requests in progress fail."""

@@ -22,10 +22,14 @@ from flowactor.client.connection.request_sender import RequestSender, request_sp
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.errors import FlowactorError
 from flowactor.ports import Entropy
+from flowactor.protocol.calls import CheckCall
 from flowactor.protocol.requests import Answer, Mutation, Read
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_CHANGES: Final = Mutation | CheckCall
+"""``CheckCall`` only reads, but it is the first request of a debounce."""
 
 
 class BlockingSender:
@@ -57,7 +61,7 @@ class BlockingSender:
         **options: P.kwargs,
     ) -> T:
         """See ``RequestSender``."""
-        if self.on_change is not None and any(isinstance(each, Mutation) for each in args):
+        if self.on_change is not None and any(isinstance(each, _CHANGES) for each in args):
             self.on_change()
         return self._sender().run_blocking(function, *args, **options)
 

@@ -7,7 +7,7 @@ require("django", "django")
 from typing import TYPE_CHECKING, Any
 
 from flowactor.ext.django.assembly import make_app
-from flowactor.ext.django.conf import get_client
+from flowactor.ext.django.clients import get_client
 from flowactor.ext.django.starts import asend, astart, send, start
 from flowactor.ext.django.transactions import once
 

@@ -1,7 +1,6 @@
 """The backend for ``django.tasks``. Each task is a run, and ``result_ids`` relates their ids.
 
-A task that is enqueued in a transaction first becomes a row in the outbox, and the relay then
-starts its run.
+A task first becomes a row in the outbox (see ``starts``), and the relay then starts its run.
 
 ``get_result`` searches the outbox before the cluster, because the relay deletes a row only after
 the run exists. This module and ``jobs`` need the tasks framework, so nothing imports them unless a
@@ -11,6 +10,7 @@ project uses tasks.
 import re
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Annotated, Any, Final, ParamSpec, TypeVar, cast
@@ -20,7 +20,8 @@ from django.utils import timezone
 
 import flowactor as fa
 from flowactor.ext import outbox
-from flowactor.ext.django import conf, routing
+from flowactor.ext.django import conf
+from flowactor.ext.django.clients import get_client
 from flowactor.ext.django.framework import (
     BaseTaskBackend,
     InvalidTask,
@@ -42,10 +43,11 @@ from flowactor.ext.django.jobs import (
     run_task,
 )
 from flowactor.ext.django.result_ids import workflow_id_of
-from flowactor.ext.django.starts import start_row
+from flowactor.ext.django.starts import enqueue_row
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.django.task_signals import signals_named
 from flowactor.ext.django.task_values import ReturnValue
+from flowactor.ext.outbox.tables import load
 from flowactor.extending import JSON_LIKE, members_of
 
 P = ParamSpec("P")
@@ -81,7 +83,7 @@ class Backend(BaseTaskBackend):
     def enqueue(
         self, task: "Task[P, R]", args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> "TaskResult[P, R]":
-        """Start the task's run, as ``start`` does."""
+        """Write the task to the outbox, from which a node starts its run."""
         self.validate_task(task)
         try:
             find_task(task.module_path)
@@ -94,14 +96,7 @@ class Backend(BaseTaskBackend):
         not_before = min(not_before, job.enqueued_at.timestamp() + _DELAY_SECONDS_MAX)
         # The result id is also the row's primary key, by which ``_in_outbox`` finds it.
         row = attrs.evolve(outbox.Start.of(call, result_id), key=result_id, not_before=not_before)
-        try:
-            start_row(row)
-        except (fa.NotFound, fa.UnknownWorkflowType):
-            # The nodes still run a release without this queue, or without any tasks.
-            if not (databases := conf.load().databases):
-                raise
-            # Leave the start in the outbox, where it waits for the deploy.
-            routing.tables_of(databases[0]).add("starts", attrs.asdict(row))
+        enqueue_row(row)
         result: Any = result_of(job, result_id, JobProgress())
         for signal in signals_named("task_enqueued"):
             signal.send(type(self), task_result=result)
@@ -126,27 +121,32 @@ class Backend(BaseTaskBackend):
 
 
 def _in_outbox(result_id: str) -> tuple[Job, JobProgress] | None:
+    """Look up a task that has a row. The row stays for a moment after its delivery, during which
+    the task may even finish.
+    """
     for alias in conf.load().databases:
         tables = Tables(alias)
         if not tables.has("starts"):
             continue
-        has_key: outbox.Condition = ("key", "exact", result_id)
-        for (data,) in tables.select("starts", ["call"], has_key):
-            call = fa.Call.from_bytes(bytes(data))
-            if call.name == run_task.name:
-                job = fa.decode_value(call.arguments, _ARGUMENTS)[0]
-                return job, JobProgress()
+        for row in load(tables, "starts", outbox.Start, ("key", "exact", result_id)):
+            call = row.decoded()
+            if call.name != run_task.name:
+                continue
+            if row.attempted:  # its delivery has begun
+                with suppress(fa.NotFound, fa.WorldError):
+                    return _in_cluster(row.id, row.run_id)
+            return fa.decode_value(call.arguments, _ARGUMENTS)[0], JobProgress()
     return None
 
 
-def _in_cluster(workflow_id: str) -> tuple[Job, JobProgress]:
+def _in_cluster(workflow_id: str, run_id: str | None = None) -> tuple[Job, JobProgress]:
     """Reconstruct a task's call and its progress from the history of its run."""
-    view = conf.get_client().get_handle(workflow_id).describe()
+    view = get_client().get_handle(workflow_id, run_id).describe()
     if view.workflow_type != run_task.name:
         raise fa.NotFound(f"{workflow_id} is a run of {view.workflow_type}")
     # A run that waits in its queue answers no query, so the job is read from its history.
     result_type: Any = ReturnValue
-    run = conf.get_client().get_handle(workflow_id, view.run_id, result_type=result_type)
+    run = get_client().get_handle(workflow_id, view.run_id, result_type=result_type)
     events = run.history()
     inputs = [event.value_as(_ARGUMENTS)[0] for event in events if event.kind == "input"]
     job = inputs[-1]  # a debounce replaces the input

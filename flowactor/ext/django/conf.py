@@ -5,20 +5,15 @@ given twice must have the same value.
 """
 
 import functools
-import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from importlib.util import find_spec
-from inspect import currentframe
-from itertools import takewhile
 from os import PathLike, fspath
-from traceback import walk_stack
-from types import FrameType
 from typing import Any, Final
 
 import attrs
-from django.conf import settings
+from django.conf import global_settings, settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.db import DEFAULT_DB_ALIAS, connections, router
@@ -27,9 +22,7 @@ from django.utils.module_loading import import_string
 
 import flowactor as fa
 from flowactor.ext import home, outbox
-from flowactor.ext.django import under_test
 from flowactor.ext.django.task_options import SHARED_KINDS, TaskSettings, checked_settings
-from flowactor.extending import on_change
 
 PACKAGE: Final = "flowactor.ext.django"
 CONCURRENCY: Final = 10
@@ -37,6 +30,9 @@ CONCURRENCY: Final = 10
 
 TIMEOUT_SECONDS: Final = 10
 """The default for each call of ``get_client()``. Gunicorn kills a worker after 30 seconds."""
+
+_ADDRESS: Final = "127.0.0.1:7400"
+"""The default of the option ``connect``."""
 
 _KINDS: Final[dict[str, tuple[Any, str]]] = {
     "connect": (str, 'a string such as "127.0.0.1:7400"'),
@@ -72,7 +68,7 @@ class Config:
 
     databases: tuple[str, ...]
     queues: tuple[fa.Queue, ...]
-    connect: str = "127.0.0.1:7400"
+    connect: str = _ADDRESS
     tls: str | None = None
     token: str = attrs.field(default="", repr=False)
     keys: str | None = None
@@ -129,56 +125,20 @@ def _forget(**_: object) -> None:
     load.cache_clear()
 
 
-def get_client() -> "fa.sync.Client":
-    """Return a blocking client for the cluster in the settings. All threads share it, and it
-    connects on its first request. Do not close it. A request fails after the option ``timeout``.
-
-    Its requests do not wait for your transaction, so it issues a ``RuntimeWarning`` if it changes
-    something inside one. Use ``start`` and ``send`` there.
-
-    Inside ``testing.local_node``, it is the client of the test's node.
-    """
-    # ``NODES`` holds the node of ``testing.local_node`` while that runs, and is otherwise empty.
-    client = under_test.NODES[-1].client if under_test.NODES else None
-    if client is None:
-        config = load()
-        seconds = outbox.seconds_of("timeout", config.timeout)
-        timeouts = {"connect_timeout": min(seconds, 5), "request_timeout": seconds}
-        client = connect(config.connect, config.tls, config.token, **timeouts)
-    on_change(client, _warn_in_transaction)
-    return client
+def real_addresses() -> str:
+    """Return the option ``connect`` as it is without any ``override_settings``."""
+    original = settings._wrapped  # noqa: SLF001  # Django has no public way to undo an override
+    # Each override wraps the previous settings. ``settings.configure`` wraps Django's defaults.
+    while getattr(original, "default_settings", global_settings) is not global_settings:
+        original = original.default_settings
+    for _, given in _sources(original):
+        if isinstance(given, Mapping) and "connect" in given:
+            return str(given["connect"])
+    return _ADDRESS
 
 
-def _warn_in_transaction() -> None:
-    """Warn if a transaction is open, other than the one that wraps a Django ``TestCase``."""
-    for connection in connections.all(initialized_only=True):
-        blocks = [x for x in connection.atomic_blocks if not getattr(x, "_from_testcase", False)]
-        if blocks or not connection.settings_dict["AUTOCOMMIT"]:
-            # Skip flowactor's frames, so that the warning points to the user's line.
-            callers = takewhile(_is_our_frame, (frame for frame, _ in walk_stack(currentframe())))
-            warnings.warn(
-                f"get_client() is changing something inside a transaction on {connection.alias!r}."
-                " The change takes effect even if the transaction is rolled back, and may arrive"
-                " before a run that the transaction starts. Use start(...) or"
-                " send(fa.Message.signal(...)) from flowactor.ext.django instead",
-                RuntimeWarning,
-                stacklevel=len(list(callers)) + 1,
-            )
-            return
-
-
-def _is_our_frame(frame: FrameType) -> bool:
-    return str(frame.f_globals.get("__name__")).startswith("flowactor.")
-
-
-@functools.cache
-def connect(addresses: str, tls: str | None, token: str, **timeouts: float) -> "fa.sync.Client":
-    """Return the process's client with these options."""
-    return fa.sync.connect(addresses, tls=tls, token=token, **timeouts)
-
-
-def _backends() -> dict[str, Mapping[str, Any]]:
-    backends: Mapping[str, Mapping[str, Any]] = getattr(settings, "TASKS", {})
+def _backends(source: object = settings) -> dict[str, Mapping[str, Any]]:
+    backends: Mapping[str, Mapping[str, Any]] = getattr(source, "TASKS", {})
     return {alias: each for alias, each in backends.items() if _is_backend(each.get("BACKEND", ""))}
 
 
@@ -193,9 +153,9 @@ def _is_ours(path: str) -> bool:
     return f"{path}.".startswith(f"{PACKAGE}.")
 
 
-def _sources() -> Iterator[tuple[str, object]]:
-    yield "FLOWACTOR", getattr(settings, "FLOWACTOR", {})
-    for alias, backend in _backends().items():
+def _sources(source: object = settings) -> Iterator[tuple[str, object]]:
+    yield "FLOWACTOR", getattr(source, "FLOWACTOR", {})
+    for alias, backend in _backends(source).items():
         yield f"TASKS[{alias!r}]['OPTIONS']", backend.get("OPTIONS", {})
 
 

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from flowactor.ext.django import conf
+from flowactor.ext.django.clients import get_client
 from flowactor.ext.django.schedule_settings import default_name, given_schedules
 
 _LENGTH_MAX: Final = 63
@@ -44,5 +45,5 @@ def _candidates(prefix: str, time: str) -> Iterator[str]:
     for path, given in given_schedules(conf.load()):
         if isinstance(given, Mapping):
             yield f"{given.get('name', default_name(path))}{time}"
-    for run in conf.get_client().select(id_prefix=prefix):
+    for run in get_client().select(id_prefix=prefix):
         yield run.workflow_id

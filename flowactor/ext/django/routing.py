@@ -21,12 +21,12 @@ def deciding_alias(using: str | None) -> str | None:
     """
     if using is not None:
         tables_of(using)  # only to raise if it has no tables
-        return using if _is_in_transaction(using) else None
+        return using if is_in_transaction(using) else None
     databases = conf.load().databases
     # Databases with an outbox come first. The others are searched too, so that ``tables_of`` can
     # report a transaction that the row cannot join.
     for alias in (*databases, *connections):
-        if _is_in_transaction(alias) and not _is_bystander(alias, databases):
+        if is_in_transaction(alias) and not _is_bystander(alias, databases):
             return alias
     return None
 
@@ -70,7 +70,7 @@ def _has_just_committed(alias: str) -> bool:
     return is_calling and connection.connection is not None
 
 
-def _is_in_transaction(alias: str) -> bool:
+def is_in_transaction(alias: str) -> bool:
     """True inside ``atomic``, or if autocommit is off. This never opens a connection."""
     connection = connections[alias]
     if connection.connection is None and not connection.in_atomic_block:

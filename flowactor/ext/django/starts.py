@@ -2,22 +2,29 @@
 
 They are inserted into the outbox. Outside a transaction, a start can go directly to the cluster. It
 must not overtake a waiting row with the same workflow id, or in the same ordered line.
+
+``start`` prefers the direct way, so that its caller learns of a refusal, such as an id that is
+taken. ``enqueue`` prefers the outbox. A node answers slowly while its tasks hold the GIL, so a view
+that sent its tasks directly would wait for the work that it has just enqueued.
+
+**Why not the outbox only after a slow answer.** Tasks would then behave differently under load than
+in development, and only some of them would be repeated after a restore.
 """
 
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from datetime import timedelta
-from typing import Final
+from typing import Any, Final
 
 from asgiref.sync import sync_to_async
 from attrs import asdict, evolve
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, Error
+from django.db import DEFAULT_DB_ALIAS, Error, connections
 from django.utils.asyncio import async_unsafe
 
 import flowactor as fa
 from flowactor.ext import outbox, system
-from flowactor.ext.django import conf, routing, under_test
+from flowactor.ext.django import clients, conf, routing, under_test
 from flowactor.ext.outbox import keys, reading
 
 _PATIENCE_SECONDS: Final = 2
@@ -26,6 +33,10 @@ _BYPASS_SECONDS: Final = 10
 """For this long afterwards, starts go straight to the outbox, so an outage slows few requests."""
 _LAST_OUTAGE: Final[dict[str, float]] = {}
 """The time at which a start last failed to reach the cluster, by its addresses."""
+_LOCK_WAIT_MS: Final = 50
+"""How long ``enqueue`` waits for the write lock of SQLite before it starts its task directly."""
+_MIGRATION: Final = ("flowactor", "0004_outbox_indexes")
+"""After this migration, the outbox has all its tables."""
 
 
 def start(
@@ -96,7 +107,7 @@ def send(message: fa.Message, *, using: str | None = None) -> None:
     values = outbox.Message.values_of(message)
     alias = routing.deciding_alias(using) or using
     alias = alias or next(iter(conf.load().databases), DEFAULT_DB_ALIAS)
-    routing.tables_of(alias).add("messages", values)
+    _insert(alias, "messages", values)
 
 
 async def asend(message: fa.Message, *, using: str | None = None) -> None:
@@ -104,7 +115,43 @@ async def asend(message: fa.Message, *, using: str | None = None) -> None:
     await sync_to_async(send)(message, using=using)
 
 
-@async_unsafe("start() and enqueue() would block the event loop: await astart() or aenqueue()")
+@async_unsafe("enqueue() would block the event loop: await aenqueue()")
+def enqueue_row(row: outbox.Start) -> None:
+    """Insert the row of a task. If the outbox cannot take it now, start the task like any run."""
+    databases = conf.load().databases
+    if databases and not (routing.deciding_alias(None) or under_test.is_testing()):
+        # The database may be locked, read-only, unreachable or not migrated. If the row has been
+        # committed after all, the relay finds the run that it describes.
+        with suppress(Error, ImproperlyConfigured), _impatiently(connections[databases[0]]):
+            _insert(databases[0], "starts", asdict(row))
+            return
+    try:
+        start_row(row)
+    except (fa.NotFound, fa.UnknownWorkflowType):
+        if not databases:
+            raise
+        # The nodes still run a release without this queue, or without any tasks. The row waits for
+        # the deploy.
+        _insert(databases[0], "starts", asdict(row))
+
+
+@contextmanager
+def _impatiently(connection: Any) -> Iterator[None]:
+    """Wait only briefly for SQLite's write lock, which a task may hold for as long as it runs."""
+    if connection.vendor != "sqlite":
+        yield
+        return
+    connection.ensure_connection()
+    driver = connection.connection
+    [(usual_ms,)] = driver.execute("PRAGMA busy_timeout")
+    driver.execute(f"PRAGMA busy_timeout = {_LOCK_WAIT_MS}")
+    try:
+        yield
+    finally:
+        driver.execute(f"PRAGMA busy_timeout = {usual_ms}")
+
+
+@async_unsafe("start() would block the event loop: await astart()")
 def start_row(row: outbox.Start, using: str | None = None, *, is_new_id: bool = True) -> None:
     """Start the run of a row, or insert the row. See ``start``.
 
@@ -124,7 +171,33 @@ def start_row(row: outbox.Start, using: str | None = None, *, is_new_id: bool = 
     unsent = row if alias else _send_directly(config, row, is_behind=bool(line_alias))
     if unsent is not None:
         alias = alias or line_alias or using or config.databases[0]
-        routing.tables_of(alias).add("starts", asdict(unsent))
+        _insert(alias, "starts", asdict(unsent))
+
+
+def _insert(alias: str, table: outbox.Table, row: Mapping[str, Any]) -> None:
+    """Add a row to the outbox. If its table does not exist yet, the error says what to do."""
+    try:
+        routing.tables_of(alias).add(table, row)
+    except Error as error:
+        if not _is_table_missing(error):
+            raise
+        connection = connections[alias]
+        if connection.vendor == "sqlite":
+            # The transaction is intact. If it stayed marked for rollback, the end of a migration
+            # would raise a TransactionManagementError in place of this error.
+            connection.needs_rollback = False
+        raise type(error)(
+            f"the database {alias!r} does not have flowactor's tables yet: run 'manage.py migrate'."
+            " If this happens in one of your migrations, add"
+            f" {_MIGRATION!r} to that migration's dependencies"
+        ) from error
+
+
+def _is_table_missing(error: Error) -> bool:
+    """Recognize the error of PostgreSQL, MySQL or SQLite, which has no code for it."""
+    cause = error.__cause__
+    sql_state = getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None)
+    return sql_state == "42P01" or error.args[:1] == (1146,) or "no such table" in str(error)
 
 
 def _alias_where(
@@ -151,15 +224,14 @@ def _send_directly(
         if config.databases:
             return row  # only a node on the test database will find the row
         if under_test.NODES:
-            row.send(conf.get_client())
+            row.send(clients.get_client())
             return None
     since_outage = system.now() - _LAST_OUTAGE.get(config.connect, 0)
     if config.databases and 0 <= since_outage < _BYPASS_SECONDS:
         return row
     began = system.now()
-    timeouts = dict.fromkeys(("connect_timeout", "request_timeout"), _PATIENCE_SECONDS)
     try:
-        client = conf.connect(config.connect, config.tls, config.token, **timeouts)
+        client = clients.client_for_starts(_PATIENCE_SECONDS)
         if is_behind and _keeps_order(client, row.decoded()):
             return row
         obstacle = _start(client, row)
