@@ -9,7 +9,10 @@ A full collection pauses all threads, for a time that depends on the number of o
 are kept short by freezing the objects that exist at startup, and a process that does not grow gets
 no additional pauses. ``benchmarks/bench_garbage.py`` measures them.
 
-Only the commands do this. An embedded node leaves its program's collector alone.
+The thread also lets a process shrink after a burst of work (``GrowthCollector.review``). For that,
+the commands call ``share_one_arena`` before they start any thread.
+
+Only the commands do this. An embedded node leaves its program's collector and allocator alone.
 """
 
 import gc
@@ -28,6 +31,7 @@ threshold is reached. Scanning 100,000 objects takes 40 ms, so it must not be mu
 number is Python's default.
 """
 _CHECK_SECONDS: Final = 0.25
+_CHECKS_PER_REVIEW: Final = 20
 
 
 @contextmanager
@@ -51,5 +55,9 @@ def managed_garbage_collector() -> Iterator[None]:
 
 def _collect_after_growth(stop: threading.Event) -> None:
     collector = GrowthCollector()
+    checks = 0
     while not stop.wait(_CHECK_SECONDS):
         collector.collect_if_grown()
+        checks += 1
+        if checks % _CHECKS_PER_REVIEW == 0:
+            collector.review()

@@ -85,11 +85,12 @@ class OwnerBalanced(OwnerChanged):
 
 @frozen
 class RunParked:
-    """The run cannot continue, for this reason."""
+    """The run cannot continue, for this reason. ``task`` is the path of its Django task, if any."""
 
     run_id: RunId
     workflow_id: str
     reason: str
+    task: str = ""
 
 
 @frozen

@@ -30,6 +30,8 @@ LOST_DATA: Final = (
     " start the other machines. If the data is gone for good, restore a backup, or run `flowactor"
     " restore --partial` on the data directory, which gives up those runs"
 )
+SHARED_FOLDER: Final = "shared"
+"""The subdirectory through which the processes of a shared node find each other."""
 _OWN_FILES: Final = (
     *(flight_recorder.FILE, VERSIONS_FILE, ENCRYPTED_FILE, PEER_KEYS_FILE, f"{PEER_KEYS_FILE}.new"),
     *(JOINING_FILE, f"{LOG_FILE}-wal", f"{LOG_FILE}-journal", LOG_FILE, IDENTITY_FILE),
@@ -63,6 +65,15 @@ def _own_files(data: Path) -> list[str]:
     """Return the names of the node's files in a directory, in the order of their deletion."""
     names = [path.name for path in data.iterdir() if path.is_file()]
     return [*filter(is_file_of_group, names), *(name for name in _OWN_FILES if name in names)]
+
+
+def foreign_files(data: Path) -> list[str]:
+    """Return the sorted names of the files and folders that no node has put into a new data
+    directory. Hidden ones, such as ``.gitkeep``, and those of the file system do not count.
+    """
+    own = {*_own_files(data), LOCK_FILE, f"{IDENTITY_FILE}-journal", SHARED_FOLDER, "lost+found"}
+    names = sorted(path.name for path in data.iterdir())
+    return [name for name in names if name not in own and not re.fullmatch(r"\..*|core-\d+", name)]
 
 
 def is_member(data: Path) -> bool:

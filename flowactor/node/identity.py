@@ -6,6 +6,7 @@ A data directory always gets the same node id. The processes of ``--cores`` have
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from typing import Final
 
 import trio
 from attrs import evolve
@@ -26,10 +27,10 @@ from flowactor.errors import ConfigurationError, DeadlineExceeded, Refused, Unav
 from flowactor.identity import ClusterId
 from flowactor.levels import MACHINES
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, RESEND_SECONDS
-from flowactor.node.directories import LOST_DATA
+from flowactor.node.directories import LOST_DATA, foreign_files
 from flowactor.node.key_checks import check_new_node
 from flowactor.node_config import NodeConfig, World
-from flowactor.observability.events import JoinDelayed, JoinIgnored, Observer
+from flowactor.observability.events import ForeignFiles, JoinDelayed, JoinIgnored, Observer
 from flowactor.placement.operations import AdmitNode
 from flowactor.placement.replies import Admitted
 from flowactor.placement.state import (
@@ -42,9 +43,19 @@ from flowactor.placement.state import (
 )
 from flowactor.ports import Disk
 from flowactor.security.keys import KeyRing
-from flowactor.storage import forget_disk_id, keep_disk_id, open_identity, read_identity, remember
+from flowactor.storage import (
+    DirectoryDisk,
+    forget_disk_id,
+    keep_disk_id,
+    open_identity,
+    read_identity,
+    remember,
+)
 from flowactor.transport.addresses import reachable, shifted
 from flowactor.transport.hello import Hello
+
+_NAMED_FILES_MAX: Final = 5
+"""How many foreign files the warning about a data directory names."""
 
 
 async def identify_node(
@@ -85,6 +96,9 @@ async def identify_node(
             " (--peers) or of this node alone with bootstrap (--bootstrap), or join an existing"
             " one with join (--join)"
         )
+    # A simulated disk has no real directory.
+    if isinstance(disk, DirectoryDisk) and (names := foreign_files(config.data)):
+        observer(ForeignFiles(disk.describe(), len(names), tuple(names[:_NAMED_FILES_MAX])))
     now_ns = world.clock.now_ns()
     fields = identity_facts(identity)
     # Store the identity before the disk id's own file is deleted, so a crash cannot lose the id.

@@ -64,6 +64,7 @@ from flowactor.limits import (
     SHARED_START_SECONDS,
 )
 from flowactor.node.assembly import Assembly
+from flowactor.node.directories import SHARED_FOLDER
 from flowactor.node.key_checks import check_sharing_process
 from flowactor.node_config import NodeConfig
 from flowactor.ports import Connection, Entropy
@@ -108,7 +109,7 @@ class SharedNode:
         run: Callable[[], AbstractAsyncContextManager[Assembly]],
     ) -> None:
         self._data: Final = config.data.resolve()
-        self._folder: Final = self._data / "shared"
+        self._folder: Final = self._data / SHARED_FOLDER
         self._socket: Final = self._folder / "socket"
         self._drain_seconds: Final = config.drain or SHARED_DRAIN_SECONDS
         self._entropy: Final = entropy

@@ -52,6 +52,22 @@ class SetOrderNotGuaranteed:
 
 
 @frozen
+class ForeignFiles:
+    """A new node keeps its data in a ``directory`` that already had ``count`` other files or
+    folders. ``names`` has the first of them.
+    """
+
+    directory: str
+    count: int
+    names: tuple[str, ...]
+    advice: str = attrs.field(
+        init=False,
+        default="The node is adding its own files to these, so deleting the directory to start"
+        " afresh would delete them too. Give the node a directory of its own.",
+    )
+
+
+@frozen
 class JoinIgnored:
     """The node was told to join through ``seeds``, but its data directory belongs to ``cluster``,
     which has no node at any of them, as far as is known here.
@@ -240,7 +256,7 @@ class RunEnded:
 @frozen
 class RunFailed:
     """The code of a run raised ``error``. ``traceback`` has the same format as in
-    ``AttemptFailed``.
+    ``AttemptFailed``. ``task`` is the path of its Django task, if any.
     """
 
     run_id: RunId
@@ -248,6 +264,7 @@ class RunFailed:
     workflow_type: str
     error: str
     traceback: str
+    task: str = ""
 
 
 @frozen
@@ -255,18 +272,26 @@ class RunSuspected:
     """The last process of this node died, and this run may have killed it: by the step of this
     name, or by its workflow code if ``step`` is empty. ``place`` is the file and line of the step's
     call or of the workflow. It and ``workflow_id`` are empty if the node does not know them.
+    For a Django task, ``task`` is its path, and ``place`` is empty.
     """
 
     run_id: RunId
     step: str
     workflow_id: str = ""
     place: str = ""
-    advice: str = attrs.field(
-        init=False,
-        default="The node's previous process died while this code was running. If the code exits,"
-        " crashes in C or uses too much memory, fix it or move it to a step with process=True."
-        " The run is parked if this keeps happening.",
-    )
+    task: str = ""
+    advice: str = attrs.field(init=False)
+
+    @advice.default
+    def _advice(self) -> str:
+        isolate = 'give the task the option "process"'
+        if not self.task:
+            isolate = "move it to a step with process=True"
+        return (
+            "The node's previous process died while this code was running. If the code exits,"
+            f" crashes in C or uses too much memory, fix it or {isolate}. The run is parked if this"
+            " keeps happening."
+        )
 
 
 @frozen
@@ -290,7 +315,7 @@ class StepFinished:
 class AttemptFailed:
     """An attempt of a step failed with ``error``. ``retry_seconds`` is the time until the next one,
     or None if there is none. ``traceback`` is a string of several lines, with the causes of the
-    error and the members of an exception group.
+    error and the members of an exception group. ``task`` is the path of its Django task, if any.
     """
 
     run_id: RunId
@@ -300,6 +325,7 @@ class AttemptFailed:
     retry_seconds: float | None
     error: str
     traceback: str
+    task: str = ""
 
 
 @frozen
@@ -406,6 +432,7 @@ class StorageFailed:
 ObservedEvent = (
     NodeStarted
     | NodeStopped
+    | ForeignFiles
     | JoinIgnored
     | JoinDelayed
     | HashSeedNotFixed

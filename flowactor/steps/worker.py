@@ -25,7 +25,7 @@ from typing import Any, Final, NoReturn, Self
 
 from attrs import evolve
 
-from flowactor._support.garbage import GrowthCollector
+from flowactor._support.garbage import GrowthCollector, share_one_arena
 from flowactor._support.lazy_classes import frozen
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError
@@ -147,6 +147,7 @@ def serve(
     tracker_descriptor: int,
 ) -> None:
     """Run jobs until the node has no more. For ``notify_guard``, see ``_Descendants``."""
+    share_one_arena()
     for descriptor in (jobs_descriptor, reports_descriptor, tracker_descriptor):
         os.set_inheritable(descriptor, False)
     # As in a spawned process, shared memory and semaphores are cleaned up when the node ends.

@@ -12,7 +12,7 @@ from flowactor.errors import ConfigurationError, Refused, Unavailable
 from flowactor.identity import NodeId
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS
 from flowactor.machine.operations import OpenSession
-from flowactor.observability.events import JoinIgnored, LinkDown
+from flowactor.observability.events import ForeignFiles, JoinIgnored, LinkDown
 from flowactor.placement.operations import AdmitNode
 from flowactor.placement.replies import Admitted
 from flowactor.protocol.requests import Request, Response, SessionOpened
@@ -176,3 +176,22 @@ async def test_error_in_on_event_does_not_stop_the_node(tmp_path, caplog):
             with trio.fail_after(20):
                 await node.client.variable("x", int).set(1)
     assert "on_event failed on node started" in caplog.text
+
+
+@pytest.mark.parametrize("foreign", [(), ("customers.db", "uploads/photo.jpg")])
+async def test_foreign_files_in_a_new_directory_are_reported(tmp_path, foreign):
+    """Only the first start warns. The files stay, and those of a fresh volume do not count."""
+    events = []
+    for name in (".gitkeep", "lost+found/inode", *foreign):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text("precious")
+    config = fa.NodeConfig(
+        data=tmp_path, listen="memory:1", insecure=True, bootstrap=True, on_event=events.append
+    )
+    for _ in range(2):
+        world = fa.World(transport=MemoryTransport(MemoryNetwork(), "memory:1"))
+        async with fa.Node(fa.App([]), config, world):
+            pass
+    reported = [event.names for event in events if isinstance(event, ForeignFiles)]
+    assert reported == ([("customers.db", "uploads")] if foreign else [])
+    assert all((tmp_path / name).read_text() == "precious" for name in foreign)

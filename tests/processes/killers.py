@@ -8,6 +8,7 @@ import time
 import trio
 
 import flowactor as fa
+from flowactor.identity import TASK_TYPE
 from tests.processes.outside import Outside
 
 
@@ -105,6 +106,22 @@ class Ponders:
         await fa.sleep(3600)
 
 
+@fa.workflow(name=TASK_TYPE)
+async def exiting_task() -> None:
+    """A Django task is a run of this type with the attribute ``task``."""
+    await exits_in_a_thread()
+
+
 app = fa.App(
-    [Ponders, Blocks, Exits, ExitsInAThread, ExitsItself, ExitsLate, ExitsOnceDeployed, Waits]
+    [
+        Ponders,
+        Blocks,
+        Exits,
+        ExitsInAThread,
+        ExitsItself,
+        ExitsLate,
+        ExitsOnceDeployed,
+        Waits,
+        exiting_task,
+    ]
 )

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.identity import TASK_TYPE
 from tests.processes.cluster import Cluster
 from tests.processes.killers import (
     Blocks,
@@ -202,3 +203,16 @@ async def test_kills_from_outside_park_nobody(alone):
             alone.start()
         with trio.fail_after(PATIENCE_SECONDS):
             assert await run.result() == "waited"
+
+
+@pytest.mark.long
+async def test_the_reports_about_a_task_name_the_task(alone):
+    """All tasks share a step and its line, so these would not tell which task has crashed."""
+    alone.start(app=KILLERS)
+    async with supervised(alone), alone.client() as client:
+        await client.start(TASK_TYPE, id="killer", attributes={"task": "shop.resize"})
+        assert "ran the task shop.resize. " in await parked(client, "killer")
+        log = alone.nodes[1].log_text().splitlines()
+    reports = [line for line in log if "suspected" in line.lower()]
+    assert reports
+    assert all("shop.resize" in line and "killers.py" not in line for line in reports)

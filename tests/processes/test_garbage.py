@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
 
 import pytest
@@ -29,7 +30,9 @@ def running(*words):
 def client(tmp_path_factory):
     data = tmp_path_factory.mktemp("data")
     with (
-        running("node", "--bootstrap", "--data", data, "--listen", "127.0.0.1:0") as node,
+        running(
+            "node", "--bootstrap", "--data", data, "--listen", "127.0.0.1:0", "--processes", "1"
+        ) as node,
         running("worker", "--connect", node["address"]),
         fa.sync.connect([node["address"]]) as client,
     ):
@@ -40,5 +43,17 @@ def client(tmp_path_factory):
 @pytest.mark.parametrize("place", ["node", "worker"])
 def test_garbage_is_collected(client, place, kind):
     """Forty steps leave about 400 MB of garbage."""
-    megabytes = [client.execute(place, kind) for _ in range(40)]
+    megabytes = [client.execute(f"{place} litter", kind) for _ in range(40)]
     assert max(megabytes) < megabytes[0] + 150, megabytes
+
+
+@pytest.mark.parametrize("is_cyclic", [False, True])
+@pytest.mark.parametrize("place", ["node", "worker", "process"])
+def test_an_idle_process_returns_its_memory(client, place, is_cyclic):
+    """Ten threads have held 240 MB, and nothing makes the process grow afterwards."""
+    before = client.execute(f"{place} size")
+    client.execute(f"{place} edit_photo", 10, is_cyclic)
+    deadline = time.monotonic() + 60
+    while (megabytes := client.execute(f"{place} size")) > before + 50:
+        assert time.monotonic() < deadline, (before, megabytes)
+        time.sleep(0.5)

@@ -23,6 +23,7 @@ from flowactor.cluster.service.task_statistics import count_open_tasks
 from flowactor.extending import as_job
 from flowactor.identity import TASK_TYPE, slot_of
 from flowactor.levels import DORMANT_TASK_TOTALS
+from flowactor.observability.events import AttemptFailed, RunFailed
 from flowactor.web.visit import Site
 from tests.cluster.harness import TrioClock, cluster
 from tests.features.messages.conftest import add_group
@@ -189,3 +190,12 @@ async def test_pages_metrics_and_spans_name_the_task(tmp_path, autojump_clock, m
     by_name = {span.name: span.attributes for span in spans.get_finished_spans()}
     assert by_name["run shop.resize"]["flowactor.workflow.type"] == TASK_TYPE
     assert by_name["step crm.sync"]["flowactor.task"] == "crm.sync"
+
+
+async def test_log_events_name_the_task(tmp_path, autojump_clock):
+    """Their step and their workflow type are the same for all tasks."""
+    async with cluster(tmp_path, APP, 1) as c:
+        await (await enqueue(c.client(1), "crm.sync", "default", "failed")).wait()
+        await trio.sleep(1)
+        for kind in (AttemptFailed, RunFailed):
+            assert [event.task for event in c.seen(kind)] == ["crm.sync"]

@@ -31,6 +31,7 @@ from typing import Any, Final
 import click
 import trio
 
+from flowactor._support.garbage import share_one_arena
 from flowactor.cli.cores.process import Supervised, find_supervisor, supervise_if_needed
 from flowactor.cli.early_signals import (
     SIGNALS,
@@ -404,6 +405,7 @@ def run_node(
     defer_signals()
     fix_hash_seed(os.environ, os.execve)
     fork_if_init()
+    share_one_arena()
     level = logging.getLevelNamesMapping()[log_level.upper()]
     handler = start_logging(
         level, as_json=output.as_json, core=supervised.number if supervised else 0

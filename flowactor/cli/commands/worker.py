@@ -10,6 +10,7 @@ from typing import Any
 import click
 import trio
 
+from flowactor._support.garbage import share_one_arena
 from flowactor.cli.commands.node import (
     finish_loading,
     handle_signals,
@@ -143,6 +144,7 @@ def worker(
     output = Output(as_json)
     defer_signals()
     fork_if_init()
+    share_one_arena()
     level = logging.getLevelNamesMapping()[log_level.upper()]
     handler = start_logging(level, as_json=as_json)
 

@@ -496,6 +496,7 @@ class StepRunner:
                 attempt,
                 None if wait_ns is None else wait_ns / NANOSECONDS,
                 *error_texts(failure),
+                self._group.machine.retention.task_of(run),
             )
         )
 

@@ -34,18 +34,22 @@ class SuspectReports:
         self.waiting = [suspect for suspect in calls.suspects if suspect.weight > HARDLY]
 
     def report(self, machine: Machine) -> None:
-        """Report each suspect whose source location is known by now.
+        """Report each suspect whose task or source location is known by now.
 
         ``calls.suspects`` becomes empty once the group has registered this process. The remaining
         suspects are then reported without a location.
         """
         for suspect in list(self.waiting):
             run = machine.runs.get(suspect.run_id)
-            location = "" if run is None else call_sites.described(self._site(run, suspect))
-            if location or not self._calls.suspects:
+            task = "" if run is None else machine.retention.task_of(run)
+            # All tasks are called at the same line of flowactor, which would mislead.
+            location = "" if run is None or task else call_sites.described(self._site(run, suspect))
+            if task or location or not self._calls.suspects:
                 self.waiting.remove(suspect)
                 workflow_id = "" if run is None else run.workflow_id
-                self._observer(RunSuspected(suspect.run_id, suspect.step, workflow_id, location))
+                self._observer(
+                    RunSuspected(suspect.run_id, suspect.step, workflow_id, location, task)
+                )
 
     def _site(self, run: RunState, suspect: Suspect) -> str:
         """Return the source location of the suspected step or workflow, or "" if it is unknown."""

@@ -550,7 +550,8 @@ class RunActors:
         self._observer(RunEnded(notice.run_id, workflow_id, notice.status.value))
         if run is not None and run.failure is not None and run.owner == self._node:
             texts = error_texts(opened_if_possible(run.failure, self._group.sealer))
-            self._observer(RunFailed(run.run_id, run.workflow_id, run.workflow_type, *texts))
+            task = self._group.machine.retention.task_of(run)
+            self._observer(RunFailed(run.run_id, run.workflow_id, run.workflow_type, *texts, task))
 
     def _owner_changed(self, notice: notices.OwnerChanged) -> None:
         run_id = notice.run_id

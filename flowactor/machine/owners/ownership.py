@@ -43,6 +43,7 @@ from flowactor.codec.record_layouts import record
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.levels import (
     BALANCED_OWNERS,
+    CRASHING_TASKS,
     LONG_LIVES,
     PARKED_RUNS_RECOVER,
     PARKING_ADVICE,
@@ -438,7 +439,10 @@ class Ownership:
             parking = Parking.BY_OWNER if suspect.step else Parking.KILLS
             code = f"step {suspect.step}" if suspect.step else "its workflow code"
             reason = f"node processes died one after another while they ran {code}"
-            if self._live.level >= PARKING_ADVICE:
+            task = self._live.retention.task_of(run)
+            if task and self._live.level >= CRASHING_TASKS:
+                reason = _crashing_task_reason(run, task)
+            elif self._live.level >= PARKING_ADVICE:
                 reason += _crash_advice(run, suspect.step, self._live.level)
             self._park(run, parking, reason)
 
@@ -519,7 +523,8 @@ class Ownership:
         run.parking = parking
         run.reason = reason
         self._live.record(run, Parked(reason))
-        self._live.notices.append(RunParked(run.run_id, run.workflow_id, reason))
+        task = self._live.retention.task_of(run)
+        self._live.notices.append(RunParked(run.run_id, run.workflow_id, reason, task))
         step_aside_if_parked(self._live, run)
 
     def _try_to_continue(self, run: RunState, first: NodeId = NodeId(0)) -> bool:
@@ -555,6 +560,14 @@ class Ownership:
         """Plain values that are equal exactly if the voters and their loads are equal."""
         busy = self._live.load.busy if self._live.level >= BALANCED_OWNERS else {}
         return [*self.voters, *sorted((node, len(runs)) for node, runs in busy.items() if runs)]
+
+
+def _crashing_task_reason(run: RunState, task: str) -> str:
+    return (
+        f"node processes died one after another while they ran the task {task}. Fix the code that"
+        f" crashes, deploy it, and run `flowactor resume {last_argument(run.workflow_id)}`. With"
+        ' the option "process", a crash kills only the task\'s own process'
+    )
 
 
 def _crash_advice(run: RunState, step_name: str, level: int) -> str:

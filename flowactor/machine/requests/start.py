@@ -330,7 +330,10 @@ class StartRun:
         filing = _with_queue(self.filing, place)
         live.retention.opened(run, filing, ownership.deciding_nodes, queue)
         if run.status is RunStatus.PARKED:
-            live.notices.append(rules.notices.RunParked(run.run_id, run.workflow_id, run.reason))
+            task = live.retention.task_of(run)
+            live.notices.append(
+                rules.notices.RunParked(run.run_id, run.workflow_id, run.reason, task)
+            )
         return run
 
 

@@ -1,6 +1,7 @@
 """``Step.options`` changes the settings of single calls."""
 
 import math
+from datetime import timedelta
 
 import pytest
 
@@ -81,3 +82,19 @@ def test_wrong_options_are_refused():
     assert fa.call(charge.run, 1).name == "charge"
     with pytest.raises(fa.ConfigurationError, match="cannot be started as a run"):
         fa.call(charge.options(slots=2).run, 1)
+
+
+@pytest.mark.parametrize(
+    ("options", "cap"),
+    [
+        ({}, 100),
+        ({"initial_interval": 60}, 100),
+        ({"initial_interval": 900}, 900),
+        ({"initial_interval": timedelta(hours=1)}, 3600),
+        ({"initial_interval": 900, "maximum_interval": 100.0}, 100),
+    ],
+)
+def test_only_a_given_cap_cuts_the_initial_interval(options, cap):
+    """The default cap rises to a longer initial interval, and no further."""
+    policy = fa.RetryPolicy(**options)
+    assert policy.rule().maximum_ns == cap * NANOSECONDS
