@@ -1,14 +1,21 @@
 """The rows of the tables that show Django tasks by their names."""
 
 import math
+import re
 import shlex
 from collections import Counter
 from collections.abc import Iterable
+from typing import Final
 
 from attrs import Factory, define, frozen
 
 from flowactor.identity import TASK_TYPE
 from flowactor.protocol.statistics import OpenTasks, TaskStatistics
+
+_LONG_ID: Final = re.compile(r"[0-9a-f]{24}([0-9a-f]{8})|.+(@\d{4}-\d\d-\d\dT.+)|.{2,}(.{24})")
+"""An enqueued task's id, a periodic task's ``NAME@TIME``, or any other long id. The group is the
+end that is shown.
+"""
 
 
 @frozen
@@ -68,3 +75,15 @@ def task_rows(now_open: Iterable[OpenTasks], ended: Iterable[TaskStatistics] = (
 def task_search(task: str) -> str:
     """The search terms for the runs of a task."""
     return f"type={TASK_TYPE} task={shlex.quote(task)}"
+
+
+def short_ids(workflow_ids: Iterable[str]) -> dict[str, str]:
+    """Map the ids of tasks to their ends, since the ids in a queue or a schedule all begin alike.
+    Ids whose ends are equal stay whole.
+    """
+    short = {}
+    for workflow_id in workflow_ids:
+        match = _LONG_ID.fullmatch(workflow_id)
+        short[workflow_id] = f"…{match[match.lastindex or 0]}" if match else workflow_id
+    uses = Counter(short.values())
+    return {whole: end if uses[end] == 1 else whole for whole, end in short.items()}

@@ -20,7 +20,7 @@ from flowactor.machine.retention.attributes import decode_attributes, text_of
 from flowactor.protocol.group_health import node_state
 from flowactor.protocol.run_views import RunView
 from flowactor.web.agent_names import checkpoint_title
-from flowactor.workflow import failure_lines, summary
+from flowactor.workflow import failure_lines, message_of
 
 _UNITS: Final = ((86_400, "d"), (3_600, "h"), (60, "min"))
 _SECOND: Final = float(NANOSECONDS)
@@ -158,8 +158,19 @@ def note(run: RunView) -> str:
             return attempt if run.task else f"{step.key}, {attempt}"
     if run.failed_messages and run.status is RunStatus.RUNNING:
         return failed_count(run)
-    error = run.error_type.removeprefix("builtins.")
-    return ": ".join(filter(None, (error, " ".join(run.reason.split()))))
+    return _error_line(run.error_type, run.reason)
+
+
+def summary(failure: Failure) -> str:
+    """A failure in one line."""
+    return _error_line(failure.error_type, message_of(failure))
+
+
+def _error_line(error_type: str, message: str) -> str:
+    """``Class: message (module)``. The module comes last, because the line may be cut off."""
+    module, _, name = error_type.removeprefix("builtins.").rpartition(".")
+    line = ": ".join(filter(None, (name, " ".join(message.split()))))
+    return f"{line} ({module})" if module else line
 
 
 def with_visible_controls(page: str) -> str:

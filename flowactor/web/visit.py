@@ -28,6 +28,7 @@ from flowactor.web.guard import FORM_FIELD
 from flowactor.web.histories import Histories
 from flowactor.web.proxies import is_encrypted
 from flowactor.web.rendering import TEMPLATES, Assets
+from flowactor.web.task_calls import TaskCalls
 from flowactor.web.texts import with_visible_controls
 from flowactor.web.visitors import ANYBODY, Visitors, remote_of
 
@@ -55,6 +56,7 @@ class Site:
     without_graph: set[tuple[str, int]] = field(factory=set)
     """Workflow types and versions that are not graphs."""
     histories: Histories = field(factory=Histories)
+    task_calls: TaskCalls = field(factory=TaskCalls)
 
 
 @frozen(eq=False)

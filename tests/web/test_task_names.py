@@ -11,6 +11,8 @@ from random import Random
 
 import pytest
 import trio
+from hypothesis import given
+from hypothesis import strategies as st
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -24,6 +26,7 @@ from flowactor.extending import as_job
 from flowactor.identity import TASK_TYPE, slot_of
 from flowactor.levels import DORMANT_TASK_TOTALS
 from flowactor.observability.events import AttemptFailed, RunFailed
+from flowactor.web.task_rows import short_ids
 from flowactor.web.visit import Site
 from tests.cluster.harness import TrioClock, cluster
 from tests.features.messages.conftest import add_group
@@ -199,3 +202,41 @@ async def test_log_events_name_the_task(tmp_path, autojump_clock):
         await trio.sleep(1)
         for kind in (AttemptFailed, RunFailed):
             assert [event.task for event in c.seen(kind)] == ["crm.sync"]
+
+
+@fa.step(name=TASK_TYPE)
+async def decline(job: dict) -> None:
+    raise fa.NonRetryableError("no such customer")
+
+
+@fa.workflow(name=TASK_TYPE)
+async def declined(job: dict) -> None:
+    await decline(job)
+
+
+async def test_the_list_shows_the_arguments_and_distinct_ids_of_tasks(tmp_path, autojump_clock):
+    """The arguments follow a debounce, and a large one hides neither the others nor the error."""
+    name = {"task": "shop.mail"}
+    ids = [f"fffe91418841{number:020x}" for number in (0xA1, 0xA2)]
+    async with cluster(tmp_path, fa.App([declined]), 1) as c:
+        client = c.client(1)
+        site = fa.web.asgi(client)
+        for workflow_id, length in zip(ids, (1000, 100_000), strict=True):
+            job = {"args": ["<b>" * length], "kwargs": {"order": 7}}
+            await (await client.start(declined, job, id=workflow_id, attributes=name)).wait()
+        for edit in (1, 2):
+            call = fa.call(declined, {"args": [], "kwargs": {"edit": edit}}, attributes=name)
+            await client.debounce(call, id="page", quiet=600)
+            await trio.sleep(1)
+            page = await get(site, "/")
+            assert f"shop.mail edit={edit}" in words(page)
+    error = "NonRetryableError: no such customer (flowactor.errors)"
+    assert f"…000000a1 shop.mail '{'<b>' * 12}<b…, order=7 {error}" in words(page)
+    assert "…000000a2 shop.mail 300 kB of arguments" in words(page)
+
+
+@given(st.lists(st.text("af@1-T", max_size=40).map(lambda text: f"{text}{'0' * 20}")))
+def test_shortened_ids_differ_if_the_ids_do(ids):
+    """Also if they differ only in the part that is normally left out."""
+    ids += [f"{name}@2027-01-04T03:00:00Z" for name in ("shop.rates", "shop.carts")]
+    assert len(set(short_ids(ids).values())) == len(set(ids))

@@ -23,6 +23,7 @@ from flowactor.protocol.selection import ListPlace
 from flowactor.web.actions import ACTIONS
 from flowactor.web.run_filter import FAILING, PERIODS, STATUSES, RunFilter
 from flowactor.web.run_kinds import ACTORS, WORKFLOWS, Kinds
+from flowactor.web.task_rows import short_ids
 from flowactor.web.visit import Visit
 
 ROWS: Final = 50
@@ -52,6 +53,8 @@ async def show(visit: Visit) -> Response:
         "run_list.html",
         wanted=wanted,
         runs=runs,
+        short_ids=short_ids(run.workflow_id for run in runs if run.task),
+        task_arguments=await visit.site.task_calls.read(visit.user, visit.client, runs),
         has_more=len(found.runs) > ROWS,
         is_first=after is None,
         backfill=_BACKFILL.fullmatch(visit.asked("did")),
