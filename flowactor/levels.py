@@ -696,3 +696,9 @@ AT_MOST_ONCE_ATTEMPTS: Final = 12
 
 CRASHING_TASKS: Final = 12
 """From this level on, the reason of a Django task that crashes nodes names the task."""
+
+CLOCK_LEADS: Final = 12
+"""From this level on, nodes and clients can read the finding that log time is ahead."""
+
+NEWEST_TIME_ONLY: Final = 12
+"""From this level on, a schedule with the policy ``skip`` starts only its newest due time."""

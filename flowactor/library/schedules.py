@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from flowactor.errors import AlreadyExists, FlowactorError, InvalidInput, NotFound, Refused
 from flowactor.identity import SCHEDULE_TYPE
-from flowactor.levels import APP_ROLLBACKS, DUE_TIMES_STAY, SCHEDULE_BOUNDS
+from flowactor.levels import APP_ROLLBACKS, DUE_TIMES_STAY, NEWEST_TIME_ONLY, SCHEDULE_BOUNDS
 from flowactor.workflow import (
     Log,
     Map,
@@ -48,6 +48,7 @@ BUFFERED_MAX: Final = 10_000
 MISSED_AT_ONCE_MAX: Final = 500
 ON_TIME_SECONDS: Final = 1
 """No reminder is exact, so even ``catch_up=0`` allows this much."""
+_SUPERSEDED: Final = "a later time has come"
 
 
 @dataclass
@@ -59,6 +60,12 @@ class DueTimes:
     schedule: Schedule
     next: dt.datetime
     until: dt.datetime
+
+    @property
+    def following(self) -> dt.datetime | None:
+        """The time after ``next``, if there is one."""
+        time = next(self.schedule.times_after(self.next), None)
+        return time if time is not None and time <= self.until else None
 
 
 @actor(name=SCHEDULE_TYPE)
@@ -318,45 +325,94 @@ class ScheduleActor:
         return time + jitter_max * (int.from_bytes(digest) / 2**32)
 
     def _take_due(self) -> dt.datetime | None:
-        """Advance ``next`` past the missed times, and take the first time that should run now."""
-        for _ in range(MISSED_AT_ONCE_MAX):
-            time = self.next
-            if time is None:
+        """Advance ``next`` past the times to leave out, and take the first that should run now."""
+        left_out = list[ScheduleEvent]()
+        taken = None
+        while taken is None and len(left_out) < MISSED_AT_ONCE_MAX:
+            if self.next is None or not self._is_due(self.next):
                 break
-            if now() < (due := self._due(time, self._schedule)):
-                break
-            self.next = self._after(time)
-            if self._is_in_time(time, due, self._schedule.catch_up):
-                return time
-        return None
+            if event := self._verdict_on_next():
+                left_out.append(event)
+            else:
+                taken = self.next
+            self.next = self._after(self.next)
+        self._leave_out(left_out)
+        return taken
 
     def _take_overdue(self) -> dt.datetime | None:
         """Like ``_take_due``. These times do not wait for the rest of their jitter, which could
         reach past the first time of the new schedule.
         """
         times = self.overdue[0]
-        catch_up = max(times.schedule.catch_up, self._schedule.catch_up)
-        for _ in range(MISSED_AT_ONCE_MAX):
-            time = times.next
-            following = next(times.schedule.times_after(time), None)
-            if following is None or following > times.until:
-                del self.overdue[0]
-                following = None
+        left_out = list[ScheduleEvent]()
+        taken = None
+        while taken is None and len(left_out) < MISSED_AT_ONCE_MAX:
+            if event := self._verdict_on_overdue():
+                left_out.append(event)
             else:
-                times.next = following
-            if self._is_in_time(time, self._due(time, times.schedule), catch_up):
-                return time
-            if following is None:
+                taken = times.next
+            if (following := times.following) is None:
+                del self.overdue[0]
                 break
+            times.next = following
+        self._leave_out(left_out)
+        return taken
+
+    def _is_due(self, time: dt.datetime | None) -> bool:
+        return time is not None and self._due(time, self._schedule) <= now()
+
+    def _verdict_on_next(self) -> ScheduleEvent | None:
+        """Return the reason to leave out ``next``, or None if it may run or is not due."""
+        if self.next is None or not self._is_due(self.next):
+            return None
+        due = self._due(self.next, self._schedule)
+        is_newest = not self._is_due(self._after(self.next))
+        return self._verdict(self.next, due, self._schedule.catch_up, is_newest=is_newest)
+
+    def _verdict_on_overdue(self) -> ScheduleEvent | None:
+        """Return the reason to leave out the first time in ``overdue``, or None if it may run."""
+        times, *later = self.overdue
+        due = self._due(times.next, times.schedule)
+        catch_up = max(times.schedule.catch_up, self._schedule.catch_up)
+        is_newest = not (times.following or later or self._is_due(self.next))
+        return self._verdict(times.next, due, catch_up, is_newest=is_newest)
+
+    def _verdict(
+        self, time: dt.datetime, due: dt.datetime, catch_up: float, *, is_newest: bool
+    ) -> ScheduleEvent | None:
+        late = (now() - due).total_seconds()
+        if late > max(catch_up, ON_TIME_SECONDS):
+            return ScheduleEvent(time, "missed", f"{late:.0f} s late")
+        # Otherwise it would depend on the speed of the runs how many of these times get one.
+        if not is_newest and self._schedule.overlap == "skip" and has_level(NEWEST_TIME_ONLY):
+            return ScheduleEvent(time, "skipped", _SUPERSEDED)
         return None
 
-    def _is_in_time(self, time: dt.datetime, due: dt.datetime, catch_up: float) -> bool:
-        """True if a run may still start for this time. Otherwise, record the time as missed."""
-        late = (now() - due).total_seconds()
-        if late <= max(catch_up, ON_TIME_SECONDS):
-            return True
-        self._note(ScheduleEvent(time, "missed", f"{late:.0f} s late"))
-        return False
+    def _leave_out(self, events: list[ScheduleEvent]) -> None:
+        """Record times that get no run. A long outage takes several messages, and only the last of
+        them logs a warning.
+        """
+        if not events:
+            return
+        has_earlier = bool(self.recent) and _is_left_out(self.recent[-1])
+        for event in events:
+            self._note(event)
+        is_unfinished = len(events) == MISSED_AT_ONCE_MAX and (
+            self._verdict_on_overdue() if self.overdue else self._verdict_on_next()
+        )
+        if is_unfinished or self._schedule.is_polling:
+            return
+        times = f"its time {events[0].time}"
+        if len(events) > 1 or has_earlier:
+            count = f"{'more than ' if has_earlier else ''}{len(events)}"
+            times = f"{count} of its times, up to {events[-1].time}"
+        logger.warning(
+            "schedule %s has left out %s (%s). To run what is missing, use `flowactor schedules"
+            " backfill`",
+            self.name,
+            times,
+            events[-1].detail,
+        )
 
     # -- runs -------------------------------------------------------------------------------------
 
@@ -370,7 +426,7 @@ class ScheduleActor:
                 with suppress(FlowactorError):  # it has ended, and the news is on its way
                     await end(f"{self._id(time)} is due")
             for earlier in self.buffer:
-                self._note(ScheduleEvent(earlier, "skipped", "a later time has come"))
+                self._note(ScheduleEvent(earlier, "skipped", _SUPERSEDED))
             self.buffer = Log()
         # ``cancel_other`` buffers one time too, which starts once the cancelled run has ended.
         room = {"skip": 0, "buffer_all": BUFFERED_MAX}.get(overlap, 1)
@@ -415,6 +471,10 @@ class ScheduleActor:
         self.counts[event.what] = self.counts.get(event.what, 0) + 1
         self.recent.append(event)
         self.recent.drop(len(self.recent) - RECENT_MAX)
+
+
+def _is_left_out(event: ScheduleEvent) -> bool:
+    return event.what == "missed" or event.detail == _SUPERSEDED
 
 
 def _calendar(schedule: Schedule) -> tuple[object, ...]:

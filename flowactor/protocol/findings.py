@@ -7,7 +7,7 @@ from attrs import evolve
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
-from flowactor.levels import TASK_NAMES
+from flowactor.levels import CLOCK_LEADS, TASK_NAMES
 
 
 class Cause(enum.Enum):
@@ -18,6 +18,7 @@ class Cause(enum.Enum):
     """
 
     DISKS_FULL = "disks full"  # no name; the groups; the nodes
+    CLOCK_AHEAD = "clock ahead"  # no name; the seconds by which log time is ahead; no detail
     PARKED = "parked"  # no name; the runs; one of them with its reason
     CODE_MISSING = "code missing"  # a workflow type and version; its dormant runs; no detail
     REFUSED = "refused"  # a schedule; 1; the error
@@ -33,6 +34,8 @@ class Cause(enum.Enum):
     @property
     def level(self) -> int:
         """The lowest level of a node or client that can decode it."""
+        if self is Cause.CLOCK_AHEAD:
+            return CLOCK_LEADS
         newest = (
             Cause.DISKS_FULL,
             Cause.SKIPPING,

@@ -9,7 +9,7 @@ its values must stay the same.
 
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Final, Literal, assert_never
 
 from attrs import evolve
@@ -57,7 +57,7 @@ class Problem:
         kind: what is wrong.
         name: the number of the group or node, or the name of the schedule, queue, actor type,
             workflow type, label, key, zone or outbox. It is empty for parked runs, for full disks,
-            and for problems of whole key files.
+            for the clock, and for problems of whole key files.
         count: the number of parked, failing or waiting runs, waiting steps, failed messages or
             refused rows. Otherwise it is 1.
         summary: what is wrong, as a sentence.
@@ -90,6 +90,7 @@ class Problem:
         "disk_full",
         "code_missing",
         "declaration_ignored",
+        "clock_ahead",
     ]
     name: str
     count: int
@@ -377,7 +378,12 @@ def _combined(view: ClusterView) -> list[Finding]:
     for finding in (each for group in view.groups for each in group.findings):
         key = (finding.cause, finding.name)
         known = totals.get(key)
-        totals[key] = finding if known is None else evolve(known, count=known.count + finding.count)
+        if known is None:
+            totals[key] = finding
+        elif finding.cause is Cause.CLOCK_AHEAD:  # the count is a number of seconds
+            totals[key] = evolve(known, count=max(known.count, finding.count))
+        else:
+            totals[key] = evolve(known, count=known.count + finding.count)
     return sorted(totals.values(), key=lambda each: (list(Cause).index(each.cause), each.name))
 
 
@@ -389,19 +395,7 @@ def _problem(found: Finding) -> Problem:
     word = shlex.quote(name)
     match found.cause:
         case Cause.PARKED:
-            summary = f"{_runs(count)} parked{', for example' if count > 1 else ':'} {detail}"
-            advice = (
-                "See `flowactor list --status parked`, and `flowactor show ID` for the reason."
-                " Deploy code that matches the runs, or add the encryption key that they need."
-                " If they stay parked, use `flowactor resume`."
-            )
-            # A retried run is waiting for a decision: reuse an earlier result, or repeat the call.
-            if doubtful_call(detail.rpartition(": ")[2]):
-                advice = (
-                    "See `flowactor show ID` for both calls, and choose `flowactor reuse` or"
-                    " `flowactor rerun`."
-                )
-            return Problem("parked_runs", name, count, summary, advice)
+            return _of_parked(count, detail)
         case Cause.CODE_MISSING:
             noun = "run" if count == 1 else "runs"
             summary = f"{name} has {count} waiting {noun}, but no live node has its code"
@@ -412,6 +406,8 @@ def _problem(found: Finding) -> Problem:
             return Problem("code_missing", name, count, summary, advice)
         case Cause.DISKS_FULL:
             return Problem("disk_full", name, 1, full_disks(detail), FREE_SPACE)
+        case Cause.CLOCK_AHEAD:
+            return _of_clock(count)
         case Cause.REFUSED | Cause.SKIPPING | Cause.UNDECLARED:
             return _of_schedule(found)
         case Cause.IGNORED:
@@ -451,6 +447,36 @@ def _problem(found: Finding) -> Problem:
             assert_never(found.cause)
     summary = f"queue {name} is stalled, and {_runs(count)} waiting: {why}"
     return Problem("queue_stalled", name, count, summary, advice)
+
+
+def _of_parked(count: int, detail: str) -> Problem:
+    summary = f"{_runs(count)} parked{', for example' if count > 1 else ':'} {detail}"
+    advice = (
+        "See `flowactor list --status parked`, and `flowactor show ID` for the reason."
+        " Deploy code that matches the runs, or add the encryption key that they need."
+        " If they stay parked, use `flowactor resume`."
+    )
+    # A retried run is waiting for a decision: reuse an earlier result, or repeat the call.
+    if doubtful_call(detail.rpartition(": ")[2]):
+        advice = (
+            "See `flowactor show ID` for both calls, and choose `flowactor reuse` or"
+            " `flowactor rerun`."
+        )
+    return Problem("parked_runs", "", count, summary, advice)
+
+
+def _of_clock(seconds: int) -> Problem:
+    lead = timedelta(seconds=seconds)
+    summary = (
+        f"the cluster's clock is ahead of the machines' clocks by {lead}, so schedules run that"
+        " much too early"
+    )
+    advice = (
+        "If the machines' clocks are wrong now, correct them. Otherwise they were ahead earlier,"
+        f" and the cluster's clock never goes back: stop all nodes for {lead}, so that the real"
+        " time catches up. If that is too long, restore a backup from before the clocks were wrong."
+    )
+    return Problem("clock_ahead", "", 1, summary, advice)
 
 
 def _of_schedule(found: Finding) -> Problem:

@@ -149,6 +149,12 @@ async def time_is_not_skipped(
         await original(schedule, time)
 
 
+@mutant(ScheduleActor._verdict, rule="overlap_follows_policy", workload=QUEUES)
+def outage_starts_old_times(original: Original, *args: Any, is_newest: bool) -> Any:
+    """With ``skip``, the times of an outage race with the runs that they start."""
+    return original(*args, is_newest=True)
+
+
 @mutant(ScheduleActor._keep, rule="overlap_follows_policy", workload=MISBEHAVING_CODE)
 async def clean_up_is_not_awaited(
     original: Original, schedule: ScheduleActor, time: dt.datetime

@@ -18,7 +18,7 @@ from flowactor.cluster.api.replica_reports import (
     workflows_of,
 )
 from flowactor.cluster.group.actor import GroupActor
-from flowactor.cluster.group.findings import failing_of, findings_of, outboxes_of
+from flowactor.cluster.group.findings import clock_findings, failing_of, findings_of, outboxes_of
 from flowactor.identity import BUILT_IN_TYPES, ClusterId, GroupId, NodeId, describe_version
 from flowactor.limits import STALLED_SECONDS, TICK_SECONDS
 from flowactor.machine import Machine
@@ -28,6 +28,7 @@ from flowactor.placement.state import MANAGEMENT_GROUP, GroupRecord, SlotMove, T
 from flowactor.placement.terms import Pin
 from flowactor.placement.tolerance import tolerance_of
 from flowactor.protocol.disk_space import DiskSpace
+from flowactor.protocol.findings import Finding
 from flowactor.protocol.views import (
     ClusterView,
     GroupView,
@@ -236,12 +237,17 @@ def _group_view(group: GroupActor[Any], hidden: Collection[str]) -> GroupView:
         by_leader=status.role is Role.LEADER,
         undelivered=outbox.unanswered if outbox else 0,
         waited_ms=outbox.waited_ns(group.clock.now_ns()) // 1_000_000 if outbox else 0,
-        findings=findings_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
+        findings=_findings(group) if outbox else (),
         outboxes=outboxes_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
         stalled_seconds=_stalled_seconds(group.stalled_ticks),
         failing=failing_of(group.machine) if outbox else (),
         unchecked=group.machine.checks.count_unchecked() if outbox else 0,
     )
+
+
+def _findings(group: GroupActor[Any]) -> tuple[Finding, ...]:
+    of_runs = findings_of(group.machine, group.clock.now_ns(), group.sealer)
+    return (*clock_findings(group.clock), *of_runs)
 
 
 def _placement_view(topology: Topology, group: GroupRecord) -> PlacementView:

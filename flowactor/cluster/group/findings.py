@@ -22,6 +22,7 @@ from itertools import islice, takewhile
 from operator import itemgetter
 from typing import Any, Final
 
+from flowactor.cluster.group.log_clock import LogClock
 from flowactor.codec import records
 from flowactor.codec.payloads.api import decode_payload
 from flowactor.codec.sealing import Sealer
@@ -31,6 +32,7 @@ from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, SCHEDULE_TYPE, Run
 from flowactor.levels import APP_ROLLBACKS
 from flowactor.limits import (
     ACTOR_PAGE_ROWS,
+    CLOCKS_DIFFER_SECONDS,
     FINDINGS_MAX,
     NANOSECONDS,
     QUEUE_STALLED_SECONDS,
@@ -75,6 +77,12 @@ def findings_of(machine: Machine, now_ns: int, sealer: Sealer | None = None) -> 
         _failed_messages(machine),
     )
     return tuple(finding for kind in kinds for finding in islice(kind, FINDINGS_MAX))
+
+
+def clock_findings(clock: LogClock) -> tuple[Finding, ...]:
+    """The finding that log time is ahead of the machines' clocks, if it is."""
+    seconds = round(clock.lead_ns() / NANOSECONDS)
+    return (Finding(Cause.CLOCK_AHEAD, "", seconds),) if seconds > CLOCKS_DIFFER_SECONDS else ()
 
 
 def outboxes_of(machine: Machine, now_ns: int, sealer: Sealer | None) -> tuple[OutboxView, ...]:

@@ -19,7 +19,8 @@ up.
 **Costs.**
 
 - A jump is permanent. If a majority of the clocks was ahead, ``fa.now()`` stays ahead after they
-  are corrected.
+  are corrected, and schedules fire early. ``status`` reports that (``lead_ns``). Log time stands
+  still only while all voters are down, so an outage of that length is the remedy.
 - A timer that is set while log time is behind fires early when log time catches up. This can happen
   just after all machines were suspended, or after an outage if one voter is down and another's
   clock is far behind.
@@ -76,6 +77,11 @@ class LogClock:
     def now_ns(self) -> int:
         """The current log time; valid on any node."""
         return self._stamp_ns + self._clock.monotonic_ns() - self._stamped_at_ns
+
+    def lead_ns(self) -> int:
+        """How far log time is ahead of the wall clocks of a majority. 0 if that is unknown."""
+        wall_ns = self._confirmed_ns()
+        return max(self.now_ns() - wall_ns, 0) if wall_ns else 0
 
     def stamp(self) -> int:
         """The stamp for a new batch: log time, moved forward to the confirmed wall clock time."""

@@ -126,3 +126,43 @@ async def test_timers_catch_up_after_all_machines_were_suspended(tmp_path, autoj
         begun = trio.current_time()
         assert await run.result() >= 3600
         assert trio.current_time() - begun < REST_SECONDS_MAX + 1
+
+
+async def clock_problems(c):
+    found = [(await c.client(number).status()).problems for number in c.running]
+    return {each for problems in found for each in problems if each.kind == "clock_ahead"}
+
+
+async def set_clocks(c, ahead_seconds, *numbers):
+    for number in numbers or c.members:
+        c.members[number].clock.ahead_seconds = ahead_seconds
+    await trio.sleep(10)
+    await c.client(1).variable("x", float).set(ahead_seconds)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [1, 3])
+async def test_log_time_that_is_ahead_is_reported_with_its_remedy(tmp_path, autojump_clock, size):
+    """A restart does not help, but an outage as long as the lead does."""
+    async with cluster(tmp_path, APP, size=size, seconds=20_000) as c:
+        await set_clocks(c, 7200)
+        await set_clocks(c, 0)
+        (problem,) = await clock_problems(c)
+        assert "by 2:00:00" in problem.summary
+        assert "stop all nodes for 2:00:00" in problem.advice
+        for seconds, is_reported in ((0, True), (7200, False)):
+            await c.stop()
+            await trio.sleep(seconds)
+            await c.start()
+            await set_clocks(c, 0)
+            assert bool(await clock_problems(c)) == is_reported
+        assert abs(c.node(1).group.clock.now_ns() - c.members[1].clock.now_ns()) < 10**9
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("ahead_seconds", [DAY, -DAY])
+async def test_one_wrong_clock_is_not_taken_for_a_lead(tmp_path, autojump_clock, ahead_seconds):
+    """Log time is right, also in the view of the node with that clock."""
+    async with cluster(tmp_path, APP) as c:
+        await set_clocks(c, ahead_seconds, c.leader())
+        assert await clock_problems(c) == set()

@@ -60,6 +60,49 @@ async def test_an_outage_is_made_up_for_within_the_window(autojump_clock, nodes,
         assert (view.missed, [each.seconds for each in missed]) == (5, [60, 120, 180, 240, 300])
 
 
+def warnings_of(caplog):
+    return [each.getMessage() for each in caplog.records if "has left out" in each.getMessage()]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_changed", [False, True], ids=["same", "changed"])
+async def test_skip_starts_only_the_newest_time_of_an_outage(
+    autojump_clock, nodes, caplog, is_changed
+):
+    """Its runs are so short that the older times would not overlap. One warning names the rest."""
+    async with nodes(minutely()) as c:
+        zero = await until_next(c, later=-1)
+        await c.stop(1)
+        await trio.sleep(630)
+        schedule = evolve(minutely(), cron="@yearly") if is_changed else minutely()
+        await c.start(1, app=app_with(schedule, release=1))
+        await trio.sleep(15)
+        expected = ["skipped"] * 10 + ["started"]
+        assert await outcomes(c.client(1)) == [
+            (zero + dt.timedelta(minutes=minute), what) for minute, what in enumerate(expected)
+        ]
+    (warning,) = warnings_of(caplog)
+    assert "schedule s has left out 10 of its times" in warning
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("missed", [1, 2, 5])
+async def test_each_outage_logs_one_warning_about_missed_times(
+    autojump_clock, nodes, caplog, monkeypatch, missed
+):
+    """That holds however many messages they take, and if no run starts between two outages."""
+    monkeypatch.setattr("flowactor.library.schedules.MISSED_AT_ONCE_MAX", 2)
+    async with nodes(minutely(catch_up=5)) as c:
+        for outages in (1, 2):
+            await until_next(c, later=-1)
+            await c.stop(1)
+            await trio.sleep(60 * missed - 40)
+            await c.start(1)
+            await trio.sleep(15)
+            assert (await c.client(1).schedules.describe("s")).missed == outages * missed
+            assert len(warnings_of(caplog)) == outages
+
+
 @pytest.mark.long
 async def test_a_leader_that_dies_at_the_time_costs_no_run(autojump_clock, nodes):
     """And doubles none."""
