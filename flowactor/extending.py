@@ -110,7 +110,7 @@ def is_retryable(error: BaseException) -> bool:
     """In a step: True if its policy retries this error, provided that attempts are left."""
     info = step_info()
     failure = encode_failure(error, info.non_retryable, info.level)
-    advice = advice_for(error, info.checkpoints.advice) if info.checkpoints else []
+    advice = advice_for(error, info.retry_advice)
     is_final = any(each.is_final for each in advice)
     return isinstance(error, Exception) and failure.retryable and not is_final
 
@@ -154,8 +154,8 @@ def advise_retry(
     is_counted: bool = True,
     delay: float | timedelta | datetime | str | None = None,
 ) -> None:
-    """In an async step: say how to retry the step if it fails with this error. The error keeps its
-    type, so the step or its workflow can still catch it.
+    """In a step: say how to retry the step if it fails with this error. The error keeps its type,
+    so the step or its workflow can still catch it.
 
     Args:
         error: the exception that you are about to raise.
@@ -165,11 +165,10 @@ def advise_retry(
         delay: the wait before the next attempt, as for ``RetryAfter``.
 
     Raises:
-        WorkflowMisuse: the caller is not an async step.
+        WorkflowMisuse: the caller is not a step.
     """
-    if (checkpoints := step_info().checkpoints) is None:
-        raise WorkflowMisuse("advise_retry works only in a step that can have checkpoints")
-    checkpoints.advice.append(RetryAdvice(error, is_final, is_counted, RetryAfter(delay).delay))
+    advice = RetryAdvice(error, is_final, is_counted, RetryAfter(delay).delay)
+    step_info().retry_advice.append(advice)
 
 
 def handler_identity() -> str:

@@ -18,7 +18,7 @@ import logging
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, Final
+from typing import Any, Final, Literal, NamedTuple
 
 Query = Callable[[str], Sequence[Sequence[Any]]]
 """Executes a statement without parameters, and returns its rows, if it has any."""
@@ -41,7 +41,7 @@ without a lock or a read in their transactions. The writers of SQLite share one 
 
 _TESTED: Final = ("postgresql", "sqlite", *MYSQL)
 _LOOK_ALIKE: Final = re.compile("TiDB|Vitess|OceanBase|CockroachDB|-YB-|Redshift")
-_CHECKED: Final[set[str]] = set()
+_CHECKED: Final[dict[str, "Server"]] = {}
 _UPDATE: Final = re.compile(r"UPDATE (?:\S+\.)?`?flowactor_(\w+)`? ")
 _LASTING_SETTING: Final = re.compile(
     r"(?:^|;|\*/|\bBEGIN\b)\s*(?:SET\s+(?!\s|LOCAL\b|TRANSACTION\b|CONSTRAINTS\b)(?:SESSION\s+)?"
@@ -57,6 +57,18 @@ _TENANT_SETTINGS: Final = ("role", "search_path")
 _SQLITE_FULL: Final = 2
 
 
+class Server(NamedTuple):
+    """What flowactor can do with the sessions of a database (see ``server_sessions``).
+
+    Attributes:
+        kind: empty for SQLite, which has no sessions, and for servers that were never tested.
+        has_marks: the user may take advisory locks, and all other sessions can see them.
+    """
+
+    kind: Literal["postgresql", "mysql", ""] = ""
+    has_marks: bool = False
+
+
 def warn_if_untested(kind: str, name: str) -> None:
     """Log a warning unless ``kind`` is the dialect or vendor of a database that is tested."""
     if kind not in _TESTED:
@@ -67,22 +79,41 @@ def warn_if_untested(kind: str, name: str) -> None:
         )
 
 
-def check_server(kind: str, name: str, query: Query) -> None:
-    """Warn about what only the server can tell. Each process asks once for each ``name``."""
-    if name in _CHECKED or kind not in ("postgresql", *MYSQL):
-        return
-    ((version,),) = query("SELECT version()")
-    if _LOOK_ALIKE.search(version):
-        warn_if_untested(version, name)
-    elif kind in MYSQL:
-        ((flush,),) = query("SELECT @@innodb_flush_log_at_trx_commit")
-        if flush in (0, 2):
-            _warn(
-                f"the database {name} has innodb_flush_log_at_trx_commit={flush}, so a crash can"
-                " lose the writes of a once step that flowactor has recorded as complete. Set it"
-                " to 1, because a transaction cannot override it"
-            )
-    _CHECKED.add(name)
+def check_server(kind: str, name: str, query: Query) -> Server:
+    """Describe a server, and warn about what only the server can tell. Each process asks once for
+    each ``name``.
+    """
+    if kind not in ("postgresql", *MYSQL):
+        return Server()
+    if name not in _CHECKED:
+        ((version,),) = query("SELECT version()")
+        if _LOOK_ALIKE.search(version):
+            warn_if_untested(version, name)
+            _CHECKED[name] = Server()
+        else:
+            _CHECKED[name] = _check_mysql(name, query) if kind in MYSQL else _check_postgres(query)
+    return _CHECKED[name]
+
+
+def _check_postgres(query: Query) -> Server:
+    ((may_lock,),) = query(
+        "SELECT has_function_privilege('pg_try_advisory_xact_lock(bigint)', 'EXECUTE')"
+        " AND has_function_privilege('pg_try_advisory_xact_lock_shared(bigint)', 'EXECUTE')"
+    )
+    return Server("postgresql", has_marks=may_lock)
+
+
+def _check_mysql(name: str, query: Query) -> Server:
+    ((flush,),) = query("SELECT @@innodb_flush_log_at_trx_commit")
+    if flush in (0, 2):
+        _warn(
+            f"the database {name} has innodb_flush_log_at_trx_commit={flush}, so a crash can"
+            " lose the writes of a once step that flowactor has recorded as complete. Set it"
+            " to 1, because a transaction cannot override it"
+        )
+    # Each server of a Galera cluster has its own sessions and named locks.
+    is_galera = any(value == "ON" for _, value in query("SHOW VARIABLES LIKE 'wsrep_on'"))
+    return Server("mysql", has_marks=not is_galera)
 
 
 def _warn(text: str) -> None:

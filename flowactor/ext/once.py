@@ -2,7 +2,8 @@
 
 An integration runs the step's function in one transaction, in this order:
 
-1. It inserts a row with ``OnceCall.key``. An overlapping attempt waits at this insert.
+1. It inserts a row with ``OnceCall.key``. An overlapping attempt would wait at this insert, so
+   ``lost_attempts`` first makes sure that it does not wait for a lost process.
 2. If the key exists, it returns ``OnceCall.load`` of that row's result.
 3. Otherwise it calls the function, writes ``OnceCall.dump`` of the result to the row, and commits.
    On PostgreSQL, this write is an upsert. An update would read the table, and at SERIALIZABLE that

@@ -1,5 +1,6 @@
-"""The real clock and random ids, for the rows that integrations write to other databases."""
+"""The real clock, random ids and the environment, for integrations with other databases."""
 
+import os
 import secrets
 import time
 from typing import Final
@@ -16,6 +17,11 @@ def increasing_time() -> float:
     """Like ``now``, but later than the previous result, even if the clock is frozen or set back."""
     _LATEST[0] = result = max(now(), _LATEST[0] + 1e-6)
     return result
+
+
+def is_development() -> bool:
+    """True in the node of ``flowactor dev``."""
+    return "FLOWACTOR_DEV_NODE" in os.environ
 
 
 def unique_id() -> str:

@@ -20,8 +20,14 @@ PUBLIC_MODULES = {
 }
 ENTRY_POINTS = {"flowactor.cli.main"}
 """The function behind the ``flowactor`` command, which ``manage.py flowactor`` calls."""
-STANDALONE = ("flowactor.ext.", "flowactor._support.lazy_annotations.")
-"""The integrations themselves, and a wrapper of the standard library that knows no flowactor."""
+STANDALONE = (
+    "flowactor.ext.",
+    "flowactor._support.fork_safety.",
+    "flowactor._support.lazy_annotations.",
+    "flowactor._support.silent_sockets.",
+    "flowactor._support.timed_queue.",
+)
+"""The integrations themselves, and wrappers of the standard library that know no flowactor."""
 
 
 def is_public(path):

@@ -42,6 +42,8 @@ CODE_FAILED: Final = 1
 KILL_SECONDS: Final = STOP_SECONDS + EXIT_SECONDS
 """A process that is still running this long after it was asked to stop is killed."""
 _TARGET_VARIABLE: Final = "FLOWACTOR_DEV_TARGET"
+_NODE_VARIABLE: Final = "FLOWACTOR_DEV_NODE"
+"""Tells the outbox that an empty data directory is intended (see ``ext.system``)."""
 
 
 @click.command()
@@ -79,6 +81,7 @@ def main(
         watch = partial(_stop_when_closed, supervisor)
         threading.Thread(target=keep_running, args=(watch,), name="supervisor", daemon=True).start()
         sys.meta_path.insert(0, ImportRecorder(lambda path, at: send(file=str(path), stamp=at)))
+        os.environ[_NODE_VARIABLE] = "1"
         loaded = _load_or_exit(target)
         # The target is a script whose import was stopped at its call of ``fa.run``. The child
         # processes that execute its steps must import it in the same way.

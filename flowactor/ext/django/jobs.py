@@ -50,6 +50,7 @@ from flowactor.ext.django.task_arguments import (
 from flowactor.ext.django.task_options import TaskOptions
 from flowactor.ext.django.task_signals import signals_named
 from flowactor.ext.django.task_values import ReturnValue, portable, portable_time
+from flowactor.ext.django.transactions import give_task_attempt_back
 from flowactor.extending import JSON_LIKE, decide_retry, encode_value, is_cut_off, is_retryable
 
 FILLED_IN: Final = ("job.run_after",)
@@ -284,6 +285,8 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         is_checked = checks_arguments and not has_returned
         if is_checked and is_refusal_of_arguments(error, task, job.args, job.kwargs):
             _wait_for_code(error)
+        if give_task_attempt_back(task.func, error, may_repeat=not options.at_most_once):
+            raise
         if _is_repeated(error, options, has_returned=has_returned):
             raise
         path = f"{type(error).__module__}.{type(error).__qualname__}"

@@ -83,14 +83,9 @@ def _visible_schema(connection: Any, table: str) -> str:
     """
 
     def ask() -> list[str]:
-        options = {**connection.settings_dict["OPTIONS"], "pool": False}
-        settings = {**connection.settings_dict, "OPTIONS": options}
-        fresh = connections[connection.alias] = type(connection)(settings, connection.alias)
-        try:
-            with fresh.cursor():  # this is when django-tenants sets the search path
-                return _query(fresh, home.VISIBLE_SCHEMA.format(table=table))
-        finally:
-            fresh.close()
+        # Opening a cursor is when django-tenants sets the search path.
+        with outside_the_pool(connection) as fresh, fresh.cursor():
+            return _query(fresh, home.VISIBLE_SCHEMA.format(table=table))
 
     if found := home.without_tenant(ask):
         return found[0]
@@ -99,6 +94,19 @@ def _visible_schema(connection: Any, table: str) -> str:
         " because only other schemas have it, so nodes would not find it either. Migrate the app"
         " 'flowactor' in the default schema. With django-tenants, list it in SHARED_APPS"
     )
+
+
+@contextmanager
+def outside_the_pool(connection: Any) -> Iterator[Any]:
+    """Give this thread a new connection to the same database, and close it after the block."""
+    options = dict(connection.settings_dict["OPTIONS"])
+    options.pop("pool", None)
+    settings = {**connection.settings_dict, "OPTIONS": options}
+    fresh = connections[connection.alias] = type(connection)(settings, connection.alias)
+    try:
+        yield fresh
+    finally:
+        fresh.close()
 
 
 def _query(connection: Any, sql: str, parameters: list[str] | None = None) -> list[str]:

@@ -6,8 +6,8 @@ They are plain SQL, because the ORM takes longer to build them than a server tak
 ``home_prefix`` names the tables' schema, whichever tenant is selected.
 """
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import ExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary
@@ -18,11 +18,12 @@ from django.apps import apps
 from django.db import Error, connections, transaction
 
 from flowactor.ext import databases, outbox
-from flowactor.ext.django import under_test
-from flowactor.ext.django.schemas import home_prefix, raw_query, table_names
+from flowactor.ext.django import own_connections, under_test
+from flowactor.ext.django.schemas import home_prefix, outside_the_pool, raw_query, table_names
 from flowactor.ext.outbox import waking
 from flowactor.ext.outbox.keys import LINE_LENGTH
 from flowactor.ext.outbox.tables import LINE
+from flowactor.ext.server_sessions import NO_SESSIONS, Sessions
 
 if TYPE_CHECKING:
     from django.db.models import QuerySet
@@ -49,10 +50,12 @@ class Tables:
     Args:
         alias: the database.
         before_write: called before each statement that writes.
+        is_in_test_case: the transaction belongs to a test, so its session must be left alone.
     """
 
     alias: str
     _before_write: Callable[[], None] = lambda: None
+    _is_in_test_case: bool = False
 
     @property
     def steps(self) -> "QuerySet[Any]":
@@ -60,41 +63,72 @@ class Tables:
         rows: QuerySet[Any] = apps.get_model("flowactor", "Step").objects.using(self.alias)
         return rows
 
+    @property
+    def sessions(self) -> Sessions:
+        """The sessions of the server. Like a write, a query about them begins the transaction."""
+        connection = connections[self.alias]
+
+        def query(statement: str) -> Sequence[Sequence[Any]]:
+            self._before_write()
+            return raw_query(connection, statement)
+
+        server = self.check_server()
+        return NO_SESSIONS if self._is_in_test_case else Sessions(server, query)
+
     async def use(self, function: Callable[[outbox.Tables], R], /) -> R:
-        """Run ``_call`` in a thread. A round of the relay keeps one thread and one connection."""
-        return await sync_to_async(self._call)(function)
+        """Run ``call`` in a thread. A round of the relay keeps one thread and one connection."""
+        return await sync_to_async(self.call)(function)
 
-    def _call(self, function: Callable[[outbox.Tables], R]) -> R:
-        """Call ``function`` with tables whose writes form one transaction.
+    def call(self, function: Callable[[outbox.Tables], R]) -> R:
+        """Call ``function`` with tables whose writes form one transaction."""
+        with own_connections.limited(connections[self.alias], function):
+            return self._transact(function)
 
-        The transaction begins with the first write, so that polling never locks SQLite. On MySQL,
-        the isolation level can only be chosen before a transaction's first query. With autocommit,
-        ``begin`` does that. Without it, a transaction may be open already, so it is committed
-        first.
+    def call_on_new_connection(self, function: Callable[[outbox.Tables], R]) -> R:
+        """Like ``call``, in a thread that has no connection yet. This bypasses Django's pool."""
+        with outside_the_pool(connections[self.alias]):
+            return self.call(function)
+
+    def _transact(self, function: Callable[[outbox.Tables], R]) -> R:
+        """With autocommit, the transaction begins with the first write, so that polling never locks
+        SQLite. Without it, any query begins the transaction, and ``atomic`` only makes a savepoint.
+
+        On MySQL, the isolation level can only be chosen before a transaction's first query. Without
+        autocommit, a transaction may be open already, so it is committed first.
         """
         connection = connections[self.alias]
         is_mysql = connection.vendor == "mysql"
         is_in_test_case = connection.in_atomic_block
+        is_manual = not (is_in_test_case or connection.get_autocommit())
+        sessions = self.sessions
+
+        def prepare() -> None:
+            sessions.limit_transaction()
+            after_transaction.callback(remove_limits)
+            if is_mysql:
+                raw_query(connection, databases.READ_COMMITTED)
+
+        def remove_limits() -> None:
+            if connection.connection is driver:  # Django replaces a broken connection
+                with suppress(Error):  # it is broken, and the next statement will say so
+                    sessions.remove_limits()
 
         def begin() -> None:
             if not connection.in_atomic_block:
-                needs_isolation_level = is_mysql and connection.get_autocommit()
                 stack.enter_context(transaction.atomic(self.alias))
-                if needs_isolation_level:
-                    raw_query(connection, databases.READ_COMMITTED)
+                if not is_manual:
+                    prepare()
 
-        with ExitStack() as stack:
-            self.check_server()
+        driver = connection.connection
+        with ExitStack() as after_transaction, ExitStack() as stack:
             if is_mysql:
                 stack.enter_context(connection.execute_wrapper(_force_index))
-                if not (is_in_test_case or connection.get_autocommit()):
+            if is_manual:
+                if is_mysql:
                     connection.commit()
-                    raw_query(connection, databases.READ_COMMITTED)
-            result = function(Tables(self.alias, begin))
-        # With autocommit off, ``atomic`` has only made a savepoint.
-        if not (connection.in_atomic_block or connection.get_autocommit()):
-            connection.commit()
-        return result
+                stack.enter_context(_committing(connection))
+                prepare()
+            return function(Tables(self.alias, begin, is_in_test_case))
 
     @asynccontextmanager
     async def listen(self) -> AsyncIterator[waking.Wait]:
@@ -105,10 +139,13 @@ class Tables:
     def _subscribe(self) -> Any:
         """Listen for PostgreSQL's notifications. Return the driver's connection if that works."""
         connection = connections[self.alias]
-        if connection.vendor == "postgresql" and connection.get_autocommit():
-            driver = connection.connection
-            with suppress(Error), connection.wrap_database_errors, driver.cursor() as cursor:
-                return driver if waking.subscribe(cursor, driver.info.backend_pid) else None
+        if connection.vendor != "postgresql":
+            return None
+        with own_connections.limited(connection, waking.subscribe):
+            if connection.get_autocommit():
+                driver = connection.connection
+                with suppress(Error), connection.wrap_database_errors, driver.cursor() as cursor:
+                    return driver if waking.subscribe(cursor, driver.info.backend_pid) else None
         return None
 
     def add(self, table: outbox.Table, row: Mapping[str, Any]) -> None:
@@ -138,10 +175,11 @@ class Tables:
                 vars(connection)["flowactor_has_rows"] = True
                 connection.on_commit(wake, robust=True)
 
-    def check_server(self) -> None:
-        """Warn once if the server is untested, or does not make its commits durable."""
+    def check_server(self) -> databases.Server:
+        """Describe the server. Warn once if it is untested, or its commits are not durable."""
         connection = connections[self.alias]
-        databases.check_server(connection.vendor, repr(self.alias), partial(raw_query, connection))
+        query = partial(raw_query, connection)
+        return databases.check_server(connection.vendor, repr(self.alias), query)
 
     def has(self, table: outbox.Table) -> bool:
         """True if the table exists. Some databases are never migrated."""
@@ -292,6 +330,18 @@ class _Statement:
         ):
             cursor.execute(" ".join(parts), self._values)
             return int(cursor.rowcount)
+
+
+@contextmanager
+def _committing(connection: Any) -> Iterator[None]:
+    """End the transaction of a connection without autocommit."""
+    try:
+        yield
+    except BaseException:
+        with suppress(Error):
+            connection.rollback()
+        raise
+    connection.commit()
 
 
 def _force_index(execute: Callable[..., Any], statement: str, *rest: object) -> Any:

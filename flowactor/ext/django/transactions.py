@@ -3,26 +3,33 @@
 One transaction inserts a row with the step's key (``_claim``), calls the function, and writes the
 result to that row (``_store``). If the key exists, an earlier attempt has committed, and its result
 is returned instead. ``at_home`` directs queries to flowactor's schema, whichever tenant is
-selected.
+selected. ``WatchedAttempt`` deals with lost processes and connections.
 """
 
 import functools
 import inspect
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, Final, ParamSpec, Protocol, TypeVar, overload
 
 from django.db import DEFAULT_DB_ALIAS, Error, IntegrityError, connections, transaction
 
 import flowactor as fa
+from flowactor._support.timed_queue import sleep
 from flowactor.ext import databases, system
-from flowactor.ext.django import routing
-from flowactor.ext.django.schemas import at_home, raw_query
+from flowactor.ext.django import own_connections, routing
+from flowactor.ext.django.schemas import at_home, home_prefix, raw_query
 from flowactor.ext.django.tables import Tables
+from flowactor.ext.lost_attempts import WatchedAttempt, followed_the_function
 from flowactor.ext.once import Once, OnceCall
+from flowactor.ext.server_sessions import Sessions
+from flowactor.extending import decide_retry
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+_BLOCKED: Final = object()
+_IS_ONCE: Final = "flowactor_once"
 
 
 class _Decorator(Protocol):
@@ -64,7 +71,28 @@ def once(function: Callable[..., Any] | None = None, /, *, using: str = DEFAULT_
         with transactional.call([_comparable(each) for each in args], kwargs) as call:
             return _transact(tables, call, functools.partial(function, *args, **kwargs))
 
+    vars(call_once)[_IS_ONCE] = True  # ``functools.wraps`` copies this to outer decorators
     return call_once
+
+
+def give_task_attempt_back(
+    task_function: Callable[..., Any], error: BaseException, *, may_repeat: bool
+) -> bool:
+    """In a task that has raised: if ``once`` could not reach its database, have the task retried
+    without counting this attempt, and return True.
+
+    That needs ``once`` around the whole task. A task that only calls such a function may have done
+    other work before, which it would repeat throughout the outage. So its own options decide.
+    They also do if the function has already run, unless ``may_repeat`` is true.
+    """
+    advice = fa.step_info().retry_advice
+    is_advised = any(each.error is error and not each.is_counted for each in advice)
+    is_allowed = may_repeat or not followed_the_function(error)
+    if is_advised and is_allowed and hasattr(task_function, _IS_ONCE):
+        decide_retry(is_retried=True, is_counted=False)
+        return True
+    advice[:] = [each for each in advice if each.is_counted]
+    return False
 
 
 def _check_function(function: Any) -> None:
@@ -98,21 +126,81 @@ def _is_in_step() -> bool:
 
 def _transact(tables: Tables, call: OnceCall, function: Callable[[], Any]) -> Any:
     """Run the function and commit its result, or load the result of an earlier attempt."""
-    alias = tables.alias
-    # Filled by the first callback after the commit, so any later error comes from a callback.
-    commits = list[bool]()
-    is_in_test_case = connections[alias].in_atomic_block
-    tables.check_server()
+    connection = connections[tables.alias]
+    # A connection that the step has already used may have settings that the function needs.
+    may_disconnect = connection.connection is None
+    with WatchedAttempt(call, tables.alias, tables.call_on_new_connection) as attempt:
+        while (result := _try_once(tables, call, function, attempt)) is _BLOCKED:
+            with attempt.asking():
+                tables.call(attempt.ask)
+            if may_disconnect:  # there may be more waiting attempts than connections
+                connection.close()
+            sleep(attempt.next_pause_seconds())
+        return result
+
+
+def _try_once(
+    tables: Tables, call: OnceCall, function: Callable[[], Any], attempt: WatchedAttempt
+) -> Any:
+    """Connect, and call ``_commit``. Give the attempt back if the database cannot be reached."""
+    connection = connections[tables.alias]
+    is_in_test_case = connection.in_atomic_block
+    driver = None
     try:
-        with _real_transaction(alias), _durably(connections[alias]):
-            if _claim(tables, call):
-                if not is_in_test_case:  # which never commits, and may count the callbacks
-                    transaction.on_commit(lambda: commits.append(True), alias)
-                result = function()
-                _store(tables, call, result)
-                return result
+        with own_connections.connecting_in_time(connection):
+            driver = connection.connection
+            attempt.begin(driver)
+            sessions = Tables(tables.alias, is_in_test_case=is_in_test_case).sessions
+            try:
+                return _commit(tables, call, function, attempt, sessions)
+            finally:
+                if connection.connection is driver:  # Django replaces a broken connection
+                    with suppress(Error):  # it is broken, and the mark ends with its session
+                        attempt.release_mark(sessions)
+    except Error as error:
+        if connection.vendor != "sqlite" and own_connections.is_lost(driver, error):
+            attempt.give_back(error)
+            if driver is not None:
+                own_connections.drain_pool(connection)
+        raise
+
+
+def _commit(
+    tables: Tables,
+    call: OnceCall,
+    function: Callable[[], Any],
+    attempt: WatchedAttempt,
+    sessions: Sessions,
+) -> Any:
+    """Return the step's result, or ``_BLOCKED`` if an earlier attempt is still in a transaction."""
+    alias = tables.alias
+    connection = connections[alias]
+    is_in_test_case = connection.in_atomic_block
+    is_committed = False
+
+    def note_commit() -> None:
+        """This is the first callback after the commit, so any later error comes from a callback."""
+        nonlocal is_committed
+        is_committed = True
+        attempt.stop_expecting()
+
+    is_mysql = connection.vendor == "mysql"
+    try:
+        with _real_transaction(alias):
+            home = connection.settings_dict["NAME"] if is_mysql else home_prefix(connection)
+            if not attempt.take_mark(sessions, home):
+                return _BLOCKED
+            with _durably(connection, attempt.session):
+                if _claim(tables, call):
+                    if not is_in_test_case:  # which never commits, and may count the callbacks
+                        transaction.on_commit(note_commit, alias)
+                    with attempt.running():
+                        result = function()
+                    attempt.expect_answer()
+                    _store(tables, call, result)
+                    return result
     except Exception as error:
-        if commits:
+        if is_committed:
             raise call.callback_error(error) from error
         raise
     # The claim has failed, so an earlier attempt has committed the result.
@@ -147,16 +235,18 @@ def _real_transaction(alias: str) -> Iterator[None]:
 
 
 @contextmanager
-def _durably(connection: Any) -> Iterator[None]:
+def _durably(connection: Any, session: int | None) -> Iterator[None]:
     """On PostgreSQL, make the commit durable. Behind a pooler, also undo the settings of the block.
     Otherwise they stay for the callbacks of ``on_commit``, until the step closes its connection.
+    ``session`` is the id of the server's process, if that is known already.
     """
     if connection.vendor != "postgresql":
         yield
         return
     query = functools.partial(raw_query, connection)
     # A pooler gives the driver a made-up process id, so equal ids mean a direct connection.
-    if query("SELECT pg_backend_pid()")[0][0] == connection.connection.info.backend_pid:
+    session = session or query("SELECT pg_backend_pid()")[0][0]
+    if session == connection.connection.info.backend_pid:
         yield
         query(databases.COMMIT_DURABLY)
         return

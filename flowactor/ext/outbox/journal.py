@@ -51,6 +51,7 @@ from attrs import asdict, evolve, field, frozen
 from flowactor.ext.outbox.rows import Message, Row, Start
 from flowactor.ext.outbox.tables import (
     BATCH_BYTES,
+    NEVER,
     SIZE,
     Condition,
     Subquery,
@@ -63,9 +64,7 @@ from flowactor.ext.outbox.tables import (
 PAGE_ROWS: Final = 200
 _PROVISIONAL: Final = "provisional "
 _RECOVERING: Final = "recovering"
-"""The recovery marker is a dummy entry with this string as both its key and its origin. No cluster
-has that origin, so queries for delivered rows never find it.
-"""
+"""The recovery marker is a note (see ``add_note``) with this string as its key and its origin."""
 
 
 @frozen
@@ -204,20 +203,31 @@ def set_recovering(tables: Tables, since: float | None) -> None:
     """
     tables.delete("journal", [_RECOVERING])
     if since is not None:
-        entry = JournalEntry(
-            key=_RECOVERING,
-            id="",
-            data=b"",
-            number=0,
-            created=since,
-            not_before=0.0,
-            attempted=0.0,
-            origin=_RECOVERING,
-            first=0,
-            last=0,
-            at=since,
-        )
-        tables.insert("journal", [asdict(entry)])
+        add_note(tables, _RECOVERING, _RECOVERING, since)
+
+
+def add_note(
+    tables: Tables, key: str, origin: str, created: float, *, number: int = 0, text: str = ""
+) -> None:
+    """Insert a note: an entry that is not a delivered row, and that stays until it is deleted.
+
+    ``origin`` names the kind of note. No cluster has such an origin, so queries for delivered rows
+    never find it, not even those of earlier versions.
+    """
+    entry = JournalEntry(
+        key=key,
+        id="",
+        data=text.encode(),
+        number=number,
+        created=created,
+        not_before=0.0,
+        attempted=0.0,
+        origin=origin,
+        first=0,
+        last=0,
+        at=NEVER,
+    )
+    tables.insert("journal", [asdict(entry)])
 
 
 def counter_at(tables: Tables, origin: str, time: float, counter: int) -> int:

@@ -39,7 +39,16 @@ from attrs import asdict, astuple, evolve, frozen
 
 import flowactor as fa
 from flowactor.ext import system
-from flowactor.ext.outbox import delivery, journal, pruning, reading, stopping, waking
+from flowactor.ext.outbox import (
+    blocking,
+    delivery,
+    journal,
+    pruning,
+    reading,
+    replacements,
+    stopping,
+    waking,
+)
 from flowactor.ext.outbox.lease import LEASE_SECONDS, Lease, Watch, claimed
 from flowactor.ext.outbox.ordering import DeliveryBatch
 from flowactor.ext.outbox.rows import seconds_of
@@ -48,6 +57,7 @@ from flowactor.ext.outbox.tables import (
     Condition,
     Table,
     Tables,
+    Trouble,
     UseTables,
     load,
     retrying,
@@ -78,6 +88,15 @@ _GAP_SECONDS: Final = 86_400
 _TEXT_MAX: Final = 400
 _STORED_KEYS: Final = {"pruning_paused_at": "uprooted"}
 """The fields of ``State`` that released versions store under another name."""
+_OLD_TABLES: Final = Trouble(
+    "its database has only the tables of flowactor 0.3.0",
+    "Run `manage.py migrate`, or create and apply an Alembic migration. Until then, messages cannot"
+    " be sent, and a restored cluster does not repeat lost starts.",
+)
+_OLD_BACKUP: Final = Trouble(
+    "the restored backup is older than the rows that the outbox has kept",
+    "Find the missing runs by comparing with your own tables, and start them again.",
+)
 
 _HOLDERS: Final[dict[str, fa.Client | None]] = {}
 """The clusters that have held a lease in this process, with a node's client until it stops. Tests
@@ -106,7 +125,7 @@ def relay_of(
     async def relay(take_over: bool = False) -> None:  # steps take no keywords
         """Deliver the rows in the outbox, and prune old rows. Unless the schedule has started this
         run, it ends as soon as nothing is left to do. With ``take_over``, this cluster takes the
-        outbox from the cluster that has it.
+        outbox from the cluster that has it, or confirms that it has replaced that cluster.
         """
         # The ids of a schedule's runs begin with its name and "@".
         if fa.step_info().workflow_id.startswith(f"{name}@"):
@@ -125,6 +144,8 @@ def relay_of(
         except Exception as error:
             trouble = f"its relay fails with {type(error).__name__}: {error}"[:_TEXT_MAX]
             advice = "Check that every node can reach the database, and may write to it."
+            if isinstance(error, blocking.BlockedError):
+                trouble, advice = error.trouble
             counts = await _counts_after_failure(name, client, use_tables)
             report = evolve(counts, trouble=trouble, advice=advice)
             await report_outbox(client, name, report, system.now())
@@ -198,7 +219,7 @@ class Round:
         self._name: Final = name
         self._client: Final = client
         self._impatient: Final = impatient or client
-        self._use: Final = retrying(use_tables)
+        self._use: Final = blocking.outlasting_lost_relays(retrying(use_tables))
         self._keep: Final = keep
         self._variable: Final = self._impatient.variable(f"flowactor.outbox/{name}", dict[str, Any])
         self._lease: Lease | None = None  # None with the tables of version 0.3.0
@@ -328,27 +349,47 @@ class Round:
                 await self._change(has_taken_over=True)
             else:  # the holder may come back, and its runs then need their rows
                 await self._change(has_taken_over=True, pruning_paused_at=own.renewed)
-        values = {"renewed": own.renewed} if is_own else asdict(new_lease or lease)
-        # An automatic takeover succeeds only if the holder has not renewed since we looked.
-        where = (
-            _held_by(lease)
-            if is_own or is_forced
-            else [*_held_by(lease), ("renewed", "exact", lease.renewed)]
-        )
-
-        def take(tables: Tables) -> bool:
-            is_taken = tables.update("lease", *where, **values) > 0
-            if is_taken and not is_own:
-                journal.set_recovering(tables, own.renewed)
-            return is_taken
-
-        if new_lease is not None and await self._use(take):
+        if new_lease is not None and await self._take(
+            lease, new_lease, is_forced=is_forced, is_gone=is_gone
+        ):
             self._lease = new_lease
             _HOLDERS[new_lease.holder] = self._client
             watch = Watch()
         if watch != stored_watch:
             await self._change(watch=astuple(watch))
         return None if self._lease else lease
+
+    async def _take(
+        self, lease: Lease, new_lease: Lease, *, is_forced: bool, is_gone: bool
+    ) -> bool:
+        """Replace the lease that was read. Returns False if another cluster was faster."""
+        is_own = lease.holder == new_lease.holder
+        values: dict[str, Any] = {"renewed": new_lease.renewed} if is_own else asdict(new_lease)
+        if is_forced:  # the previous holder no longer gets the lease back by itself
+            values["usurped"] = ""
+        # An automatic takeover succeeds only if the holder has not renewed since we looked.
+        where = _held_by(lease)
+        if not (is_own or is_forced):
+            where.append(("renewed", "exact", lease.renewed))
+        # Tests and ``flowactor dev`` start afresh on purpose.
+        is_deliberate = is_gone or system.is_development()
+        is_replacing = not is_own and bool(new_lease.usurped) and not is_deliberate
+
+        def take(tables: Tables) -> bool:
+            if not tables.update("lease", *where, **values):
+                return False
+            if not is_own:
+                journal.set_recovering(tables, new_lease.renewed)
+            if is_forced:
+                replacements.confirm(tables)
+            elif is_replacing:
+                replacements.record(tables, lease)
+            return True
+
+        is_taken = await self._use(take)
+        if is_taken and is_replacing:
+            await self._warn_of_replacement(new_lease)
+        return is_taken
 
     async def _keeps_lease(self, own: Lease) -> bool:
         """True if this cluster may deliver rows without reading its state."""
@@ -579,21 +620,30 @@ class Round:
                 await report_outbox(self._impatient, self._name, report, system.now())
 
     async def _report(self, state: State) -> OutboxReport:
-        report = await self._use(lambda x: _counts(x, has_messages=bool(self._lease)))
-        if self._lease is None:
-            trouble = "its database has only the tables of flowactor 0.3.0"
-            advice = (
-                "Run `manage.py migrate`, or create and apply an Alembic migration. Until then,"
-                " messages cannot be sent, and a restored cluster does not repeat lost starts."
-            )
-        elif system.now() - state.gap < _GAP_SECONDS:
-            trouble = "the restored backup is older than the rows that the outbox has kept"
-            advice = (
-                "Find the missing runs by comparing with your own tables, and start them again."
-            )
-        else:
-            return report
-        return evolve(report, trouble=trouble, advice=advice)
+        def read(tables: Tables) -> tuple[OutboxReport, list[Trouble], bool]:
+            counts = _counts(tables, has_messages=bool(lease))
+            if lease is None:
+                return counts, [_OLD_TABLES], False
+            replaced = replacements.unconfirmed(tables, lease, self._name)
+            return counts, replaced, tables.sessions.server.has_marks
+
+        lease = self._lease
+        report, troubles, has_marks = await self._use(read)
+        if has_marks:
+            with suppress(Exception):  # the database may hide its sessions from this user
+                troubles += await self._use(blocking.blocked_steps)
+        if lease and system.now() - state.gap < _GAP_SECONDS:
+            troubles.append(_OLD_BACKUP)
+        return evolve(
+            report,
+            trouble=", and ".join(each.summary for each in troubles),
+            advice=" ".join(each.advice for each in troubles),
+        )
+
+    async def _warn_of_replacement(self, own: Lease) -> None:
+        troubles = await self._use(lambda x: replacements.unconfirmed(x, own, self._name))
+        for summary, advice in troubles:
+            fa.logger.warning("the outbox %r needs attention: %s. %s", self._name, summary, advice)
 
     async def _report_holder(self, lease: Lease) -> OutboxReport:
         trouble = f"it belongs to the cluster {lease.cluster}, so this cluster leaves it alone"

@@ -16,17 +16,19 @@ After a refusal, the starts that wait for the refused row get the same ``due`` a
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import accumulate
-from typing import Any, Final, Literal, Protocol, TypeVar
+from typing import Any, Final, Literal, NamedTuple, Protocol, TypeVar
 
 import anyio
 import attrs
 
+from flowactor.ext.server_sessions import Sessions
+
 T = TypeVar("T")
 
-_CONFLICTS: Final = ("40001", "40P01")
-"""The SQLSTATE codes of a serialization failure and a deadlock."""
-# MySQL's error numbers for "record has changed since last read" and for a deadlock.
-_MYSQL_CONFLICTS: Final = (1020, 1213)
+_CONFLICTS: Final = ("40001", "40P01", 1020, 1213)
+"""The SQLSTATE codes of a serialization failure and a deadlock, and MySQL's error numbers for
+"record has changed since last read" and for a deadlock.
+"""
 _RETRIES: Final = 10
 BATCH_BYTES: Final = 8 * 1024 * 1024
 """The limit on the total size of the payloads that the relay reads from one table at a time."""
@@ -57,12 +59,23 @@ class Subquery:
     where: Sequence[Condition] = ()
 
 
+class Trouble(NamedTuple):
+    """A problem that the relay has found in the database, with advice for the operator."""
+
+    summary: str
+    advice: str
+
+
 class Tables(Protocol):
     """Simple statements within one transaction. Each affects the rows that meet all conditions.
 
     Workflow ids are compared exactly. Except for the lease, ``update`` needs a condition on
     ``key``. No statement waits for a row with another key.
     """
+
+    @property
+    def sessions(self) -> Sessions:
+        """The sessions of the server, as seen from this transaction."""
 
     def has(self, table: Table) -> bool:
         """True if the table exists."""
@@ -95,7 +108,8 @@ class Tables(Protocol):
 
 class UseTables(Protocol):
     """Calls a function with the ``Tables`` of a new transaction, in a place where it may block,
-    such as a thread.
+    such as a thread. The transaction has the limits of ``Sessions.limit_transaction``, and its
+    statements have those of ``time_limits.limited_statements``.
     """
 
     async def __call__(self, function: Callable[[Tables], T], /) -> T: ...
@@ -110,15 +124,20 @@ def retrying(use_tables: UseTables) -> UseTables:
         for retry in range(_RETRIES):
             try:
                 return await use_tables(function)
-            except Exception as error:  # both libraries chain the driver's error
-                codes = (getattr(error.__cause__, name, None) for name in ("sqlstate", "pgcode"))
-                number = next(iter(getattr(error.__cause__, "args", ())), None)
-                if not any(code in _CONFLICTS for code in codes) and number not in _MYSQL_CONFLICTS:
+            except Exception as error:  # each library has its own errors
+                if not any(code in _CONFLICTS for code in error_codes(error)):
                     raise
             await anyio.sleep(retry / 100)
         return await use_tables(function)
 
     return use
+
+
+def error_codes(error: Exception) -> list[object]:
+    """The values that may be the SQLSTATE or MySQL's number of a library's error."""
+    cause = error.__cause__  # both libraries chain the driver's error
+    number = next(iter(getattr(cause, "args", ())), None)
+    return [getattr(cause, "sqlstate", None), getattr(cause, "pgcode", None), number]
 
 
 def load(

@@ -13,8 +13,12 @@ from typing import Any, Final
 
 import anyio
 
+from flowactor.ext import time_limits
+
 _CHANNEL: Final = "flowactor_outbox"
 NOTIFY: Final = f"NOTIFY {_CHANNEL}"
+_IDLE_SECONDS: Final = 60
+"""A round of the relay, and therefore its connection, never lasts longer."""
 
 Wait = Callable[[], Awaitable[object]]
 """Returns once a row may have been committed since the previous call."""
@@ -29,10 +33,17 @@ def subscribe(cursor: Any, process: int) -> bool:
         process: the id of the server's process, as the connection was told when it was opened.
     """
     # A pooler announces a made-up process id, which differs from the id of the real backend.
-    cursor.execute(f"SELECT 1 WHERE pg_catalog.pg_backend_pid() = {process:d}")
-    if is_direct := bool(cursor.fetchall()):
-        cursor.execute(f"LISTEN {_CHANNEL}")
-    return is_direct
+    cursor.execute(
+        "SELECT current_setting('idle_session_timeout', true)"
+        f" WHERE pg_catalog.pg_backend_pid() = {process:d}"
+    )
+    if not (rows := cursor.fetchall()):
+        return False
+    # The server keeps all notifications until a listener has read them, even if it is lost.
+    if rows[0][0] == "0":  # the setting exists since PostgreSQL 14
+        cursor.execute(f"SET idle_session_timeout = '{_IDLE_SECONDS}s'")
+    cursor.execute(f"LISTEN {_CHANNEL}")
+    return True
 
 
 @asynccontextmanager
@@ -50,7 +61,8 @@ async def hearing(driver: Any) -> AsyncIterator[Wait]:
             await event.wait()
             event.clear()
 
-        await driver.add_listener(_CHANNEL, lambda *_: event.set())
+        with time_limits.limited_statements(driver, subscribe):
+            await driver.add_listener(_CHANNEL, lambda *_: event.set())
         yield wait_for_event
         return
     # Only psycopg 3 has ``pgconn``. psycopg2 collects notifications in its own list, ``notifies``.

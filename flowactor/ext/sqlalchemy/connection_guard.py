@@ -13,6 +13,7 @@ from typing import Any, Final
 import sqlalchemy as sql
 
 from flowactor.ext import databases
+from flowactor.ext.server_sessions import Sessions
 from flowactor.ext.sqlalchemy.engines import name_of
 
 
@@ -28,15 +29,24 @@ class ConnectionGuard:
         self._must_compare = False
         # Closing this restores SQLite's ``synchronous`` setting.
         self._syncing: Final = ExitStack()
+        self._undo: Callable[[], None] = lambda: None
 
-    def begin(self) -> None:
-        """Prepare the connection for a transaction whose commit must be durable."""
+    def begin(self) -> Sessions:
+        """Prepare the connection for a transaction whose commit must be durable. Return the
+        server's sessions, as seen through it.
+        """
         connection = self._connection
         if connection.dialect.name == "sqlite":
             driver = connection.connection.dbapi_connection
             self._syncing.enter_context(databases.syncing_sqlite(driver))
         self._leave_autocommit()
-        databases.check_server(connection.dialect.name, name_of(connection.engine), self._query)
+        name = name_of(connection.engine)
+        server = databases.check_server(connection.dialect.name, name, self._query)
+        return Sessions(server, self._query)
+
+    def before_return(self, undo: Callable[[], None]) -> None:
+        """Let ``end`` call ``undo`` after the transaction, to restore the session."""
+        self._undo = undo
 
     def _leave_autocommit(self) -> None:
         """Turn off autocommit, wherever it was turned on. This bypasses SQLAlchemy's execution
@@ -83,7 +93,8 @@ class ConnectionGuard:
                 is_changed = self._settings.is_changed
                 if self._must_compare and not is_changed:  # the step may have sent a COMMIT
                     is_changed = self._settings.have_changed()
-                    connection.rollback()
+                self._undo()
+                connection.rollback()
                 if self._restore_autocommit is not None:
                     self._restore_autocommit()
                 is_restored = not is_changed
@@ -93,7 +104,8 @@ class ConnectionGuard:
                 connection.invalidate()
 
     def _query(self, statement: str) -> Sequence[Sequence[Any]]:
-        return self._connection.exec_driver_sql(statement).all()
+        result = self._connection.exec_driver_sql(statement)
+        return result.all() if result.returns_rows else []
 
     def _notice(self, _connection: object, _cursor: object, statement: str, *rest: object) -> None:
         """Listen to ``before_cursor_execute``, and note the settings that a statement changes."""

@@ -5,7 +5,6 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar, overload
 
-import anyio.to_thread
 import attrs
 import sqlalchemy as sql
 from sqlalchemy.orm import Session, scoped_session
@@ -13,8 +12,8 @@ from sqlalchemy.orm import Session, scoped_session
 import flowactor as fa
 from flowactor.ext import databases, outbox
 from flowactor.ext.sqlalchemy import engines, sessions, tables, waking
-from flowactor.ext.sqlalchemy.connection_guard import ConnectionGuard
 from flowactor.ext.sqlalchemy.once import Transactions
+from flowactor.ext.sqlalchemy.table_access import TableAccess
 
 if TYPE_CHECKING:  # importing these needs greenlet
     from sqlalchemy.ext.asyncio import (
@@ -66,7 +65,9 @@ class Database:
         self.steps: Final = self._tables["steps"]
         self.starts: Final = self._tables["starts"]
         self.messages: Final = self._tables["messages"]
-        self._transactions: Final = Transactions(engine, self.steps, session_factory)
+        access = TableAccess(engine, self._tables)
+        self._use_tables: Final = access.use
+        self._transactions: Final = Transactions(engine, self.steps, session_factory, access)
         loop: Any = "asyncio" if self._is_async else None
         listen = partial(waking.listen, engine)
         self.relay, self.schedule = outbox.relay_of(name, self._use_tables, keep, loop, listen)
@@ -161,38 +162,6 @@ class Database:
         """
         values = outbox.Message.values_of(message)
         return sessions.insert("send", session, self._engine, self.messages, values)
-
-    async def _use_tables(self, function: Callable[[outbox.Tables], R], /) -> R:
-        """Run one of the relay's synchronous functions in a transaction of its own, and commit."""
-
-        def use(connection: sql.Connection) -> R:
-            engine = getattr(self._engine, "sync_engine", self._engine)
-            connection_guard = ConnectionGuard(connection)
-            try:
-                connection_guard.begin()
-                if connection.dialect.name in databases.MYSQL:
-                    connection.exec_driver_sql(databases.READ_COMMITTED)
-                    sql.event.listen(
-                        connection, "before_cursor_execute", tables.force_index, retval=True
-                    )
-                options = engines.home_options(engine, self.starts, connection)
-                result = function(
-                    tables.Tables(connection.execution_options(**options), self._tables)
-                )
-                connection.commit()
-                return result
-            finally:
-                connection_guard.end()
-
-        def use_in_thread() -> R:
-            with self._engine.connect() as connection:
-                return use(connection)
-
-        if not self._is_async:
-            return await anyio.to_thread.run_sync(use_in_thread)
-        async with self._engine.connect() as connection:
-            result: R = await connection.run_sync(use)
-            return result
 
 
 def _check_arguments(engine: object, metadata: object) -> None:

@@ -6,6 +6,7 @@ Each answer is looked up once for each pool, so ``engine.dispose()`` makes it lo
 import asyncio
 import os
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -65,7 +66,7 @@ def _find_home(engine: sql.Engine, table: str, connection: sql.Connection) -> st
         return None  # the caller's statement will say that the table is missing
     if schemas == [getattr(engine.dialect, "default_schema_name", None)]:
         return schemas[0]
-    if found := _on_new_connection(engine, visible):
+    if found := on_new_connection(engine, visible):
         return str(found)
     raise fa.ConfigurationError(
         f"the table {table} exists in the schema {schemas[0]!r}, but the engine of the Database"
@@ -94,7 +95,7 @@ def _match(ours: sql.Engine, other: sql.Engine) -> tuple[bool, bool]:
     if other.pool not in known:
         if ours.dialect.name == other.dialect.name == "postgresql":
             first, second = (
-                _on_new_connection(each, lambda fresh: fresh.exec_driver_sql(_IDENTITY).one())
+                on_new_connection(each, lambda fresh: fresh.exec_driver_sql(_IDENTITY).one())
                 for each in (ours, other)
             )
             is_same = first[:2] == second[:2]  # the database's name and the server's start time
@@ -118,15 +119,20 @@ def _address(engine: sql.Engine) -> object:
     return engine.pool if is_private else os.path.realpath(path)
 
 
-def _on_new_connection(engine: sql.Engine, function: Callable[[sql.Connection], Any]) -> Any:
+def on_new_connection(
+    engine: sql.Engine,
+    function: Callable[[sql.Connection], Any],
+    around: Callable[[], AbstractContextManager[None]] = nullcontext,
+) -> Any:
     """Use a connection with the engine's listeners, but from outside its pool. The pool may be
-    exhausted, and its connections may still have the settings of a tenant.
+    exhausted, and its connections may still have the settings of a tenant. The work happens in
+    another thread, inside ``around()``.
     """
 
     def use(_: object = None) -> Any:
         pool = engine.pool.recreate()
         try:
-            with sql.Connection(engine, pool.connect()) as connection:
+            with around(), sql.Connection(engine, pool.connect()) as connection:
                 return function(connection)
         except engine.dialect.loaded_dbapi.Error as error:
             raise sql.exc.OperationalError(None, None, error) from error

@@ -2,12 +2,14 @@
 
 One transaction inserts a row with the step's key (``claim``), calls the function, and writes the
 result to that row. If the key exists, an earlier attempt has committed, and its result is returned
-instead. ``JoinedSession`` keeps the function's session inside this transaction.
+instead. ``JoinedSession`` keeps the function's session inside this transaction, and
+``WatchedAttempt`` deals with lost processes and connections.
 """
 
 import functools
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -18,21 +20,31 @@ from sqlalchemy.orm import Session
 
 import flowactor as fa
 from flowactor._support.lazy_annotations import read_annotations, read_signature, set_annotations
+from flowactor._support.timed_queue import sleep
 from flowactor.ext import system
+from flowactor.ext.lost_attempts import WatchedAttempt
 from flowactor.ext.once import Once, OnceCall
 from flowactor.ext.sqlalchemy import engines
 from flowactor.ext.sqlalchemy.connection_guard import ConnectionGuard
 from flowactor.ext.sqlalchemy.joining import JoinedSession, prepare
+from flowactor.ext.sqlalchemy.table_access import TableAccess, connecting_in_time
 
 if TYPE_CHECKING:  # importing this needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine
+
+_BLOCKED: Final = object()
+"""The outcome of a try that has found an earlier attempt in its transaction."""
 
 
 class Transactions:
     """Wraps functions in a transaction that also writes their row to the table ``steps``."""
 
     def __init__(
-        self, engine: "sql.Engine | AsyncEngine", steps: sql.Table, session_factory: Any
+        self,
+        engine: "sql.Engine | AsyncEngine",
+        steps: sql.Table,
+        session_factory: Any,
+        access: TableAccess,
     ) -> None:
         if session_factory is not None and not callable(session_factory):
             raise fa.ConfigurationError(
@@ -42,6 +54,7 @@ class Transactions:
         self._is_async: Final = not isinstance(engine, sql.Engine)
         self._engine: Final[Any] = engine
         self._new_session: Final[Any] = session_factory or _session_class(self._is_async)
+        self._access: Final = access
         self.steps: Final = steps
         prepare(session_factory)
 
@@ -77,19 +90,35 @@ class Transactions:
 
     def _plain_step(self, function: Callable[..., Any]) -> Callable[..., Any]:
         def step(*args: Any, **kwargs: Any) -> Any:
-            with once.call(args, kwargs) as call, self._engine.connect() as connection:
-                transaction = _Transaction(connection, self.steps, call)
+            with once.call(args, kwargs) as call, self._watched(call) as attempt:
+                while (result := try_once(call, attempt, args, kwargs)) is _BLOCKED:
+                    with attempt.asking():
+                        self._access.call(attempt.ask)
+                    sleep(attempt.next_pause_seconds())
+                return result
+
+        def try_once(call: OnceCall, attempt: WatchedAttempt, args: Any, kwargs: Any) -> Any:
+            with self._connecting(attempt):
+                connection = self._engine.connect()
+            with connection:
+                transaction = _Transaction(connection, self.steps, call, attempt)
                 try:
+                    if not transaction.begin():
+                        return _BLOCKED
                     if (earlier := transaction.claim()) is not None:
                         return call.load(earlier.result)
                     joined = JoinedSession(self._new_session, connection, call.step)
                     # The session is entered second, so it is closed before ``joined`` exits.
                     with joined as session, session:
-                        result = function(session, *args, **kwargs)
+                        with attempt.running():
+                            result = function(session, *args, **kwargs)
                         transaction.commit(joined, result)
-                    return result
+                except Exception as error:
+                    transaction.fail(error)
+                    raise
                 finally:
                     transaction.clean_up()
+            return result
 
         once = Once(step)
         return step
@@ -97,52 +126,98 @@ class Transactions:
     def _async_step(self, function: Callable[..., Any]) -> Callable[..., Any]:
         async def step(*args: Any, **kwargs: Any) -> Any:
             _check_asyncio(function.__name__)
-            with once.call(args, kwargs) as call:
-                async with self._engine.connect() as connection:
-                    transaction = _Transaction(connection.sync_connection, self.steps, call)
-                    run = connection.run_sync
-                    try:
-                        if (earlier := await run(lambda _: transaction.claim())) is not None:
-                            return call.load(earlier.result)
-                        joined = JoinedSession(self._new_session, connection, call.step)
-                        with joined:
-                            async with joined.session as session:
+            with once.call(args, kwargs) as call, self._watched(call) as attempt:
+                while (result := await try_once(call, attempt, args, kwargs)) is _BLOCKED:
+                    with attempt.asking():
+                        await self._access.use(attempt.ask)
+                    await anyio.sleep(attempt.next_pause_seconds())
+                return result
+
+        async def try_once(call: OnceCall, attempt: WatchedAttempt, args: Any, kwargs: Any) -> Any:
+            async with AsyncExitStack() as stack:
+                with self._connecting(attempt):
+                    connection = await stack.enter_async_context(self._engine.connect())
+                transaction = _Transaction(connection.sync_connection, self.steps, call, attempt)
+                run = connection.run_sync
+                try:
+                    if not await run(lambda _: transaction.begin()):
+                        return _BLOCKED
+                    if (earlier := await run(lambda _: transaction.claim())) is not None:
+                        return call.load(earlier.result)
+                    joined = JoinedSession(self._new_session, connection, call.step)
+                    with joined:
+                        async with joined.session as session:
+                            with attempt.running():
                                 result = await function(session, *args, **kwargs)
-                                await run(lambda _: transaction.commit(joined, result))
-                        return result
-                    finally:
-                        with anyio.CancelScope(shield=True):
-                            await run(lambda _: transaction.clean_up())
+                            await run(lambda _: transaction.commit(joined, result))
+                except Exception as error:
+                    transaction.fail(error)
+                    raise
+                finally:
+                    with anyio.CancelScope(shield=True):
+                        await run(lambda _: transaction.clean_up())
+            return result
 
         once = Once(step)
         return step
 
+    def _watched(self, call: OnceCall) -> WatchedAttempt:
+        return WatchedAttempt(call, self._engine.url, self._access.call_on_new_connection)
+
+    @contextmanager
+    def _connecting(self, attempt: WatchedAttempt) -> Iterator[None]:
+        """Around taking a connection: give the attempt back if the database cannot be reached."""
+        try:
+            with connecting_in_time():
+                yield
+        except Exception as error:
+            # SQLAlchemy does not wrap all errors that asyncpg raises while it connects.
+            is_of_driver = type(error).__module__.startswith("asyncpg.")
+            is_unreachable = isinstance(error, sql.exc.DBAPIError | sql.exc.TimeoutError | OSError)
+            if self._engine.dialect.name != "sqlite" and (is_of_driver or is_unreachable):
+                attempt.give_back(error)
+            raise
+
 
 class _Transaction:
-    """The transaction of one call. Call ``claim``, perhaps ``commit``, and always ``clean_up``."""
+    """One try at the transaction of a call. Call ``begin``, then perhaps ``claim`` and ``commit``,
+    ``fail`` after an error, and always ``clean_up``.
+    """
 
-    def __init__(self, connection: sql.Connection, steps: sql.Table, call: OnceCall) -> None:
+    def __init__(
+        self, connection: sql.Connection, steps: sql.Table, call: OnceCall, attempt: WatchedAttempt
+    ) -> None:
         self._connection: Final = connection
         self._steps: Final = steps
         self._call: Final = call
+        self._attempt: Final = attempt
         self._is_postgres: Final = connection.dialect.name == "postgresql"
         self._ids: Final = {"workflow_id": call.workflow_id, "run_id": call.run_id}
         self._row: Final = {**self._ids, "key": call.key, "step": call.step, "at": system.now()}
         # It turns autocommit off, and keeps the step's settings from reaching the next user.
         self._connection_guard: Final = ConnectionGuard(connection)
-        # Set by ``claim``. They select flowactor's schema, whichever tenant the step selects.
+        # Set by ``begin``. They select flowactor's schema, whichever tenant the step selects.
         self._options: dict[str, Any] = {}
 
+    def begin(self) -> bool:
+        """Begin the transaction. Returns False if an earlier attempt is still in its own."""
+        connection = self._connection
+        table = self._steps
+        self._attempt.begin(connection.connection.driver_connection)
+        sessions = self._connection_guard.begin()
+        self._connection_guard.before_return(lambda: self._attempt.release_mark(sessions))
+        self._options = engines.home_options(connection.engine, table, connection)
+        home = self._options["schema_translate_map"].get(table.schema, table.schema)
+        return self._attempt.take_mark(sessions, home or "")
+
     def claim(self) -> sql.Row[Any] | None:
-        """Begin the transaction with the step's row, or return the row that already exists."""
+        """Insert the step's row, or return the row that already exists."""
         connection = self._connection
         table = self._steps
         call = self._call
-        self._connection_guard.begin()
-        self._options = engines.home_options(connection.engine, table, connection)
         is_ours = table.c.key == call.key
         try:
-            # This must precede the function: a concurrent attempt waits here for the key's lock.
+            # This must precede the function: the key's lock admits only one attempt at a time.
             self._execute(table.insert().values(self._row))
         except sql.exc.IntegrityError:
             connection.rollback()
@@ -153,12 +228,21 @@ class _Transaction:
                 connection.commit()
             return earlier
         self._connection_guard.watch()
+        self._attempt.stop_expecting()  # the application's session factory follows
         return None
 
     def commit(self, joined: JoinedSession, result: object) -> None:
         """Commit the session's writes together with the result, and call its listeners."""
         data = self._call.dump(result)
         is_committed = False
+        # The session's flush calls listeners of the application between its statements.
+        attempt = self._attempt
+        sql.event.listen(
+            self._connection, "before_cursor_execute", lambda *_: attempt.expect_answer()
+        )
+        sql.event.listen(
+            self._connection, "after_cursor_execute", lambda *_: attempt.stop_expecting()
+        )
 
         def store_and_commit() -> None:
             nonlocal is_committed
@@ -168,7 +252,9 @@ class _Transaction:
                     " committed. Call session.rollback() instead"
                 )
             self._connection_guard.prepare_commit()
+            attempt.expect_answer()
             self._connection.commit()
+            attempt.stop_expecting()
             is_committed = True
 
         try:
@@ -179,8 +265,21 @@ class _Transaction:
                 raise self._call.callback_error(error) from error
             raise
 
+    def fail(self, error: Exception) -> None:
+        """Give the attempt back if ``error`` means that the connection is lost."""
+        dialect = self._connection.dialect
+        if isinstance(error, dialect.loaded_dbapi.Error):  # from a call that bypasses SQLAlchemy
+            is_lost = self._connection.invalidated or dialect.is_disconnect(
+                error, self._connection.connection.dbapi_connection, None
+            )
+        else:
+            is_lost = isinstance(error, sql.exc.SQLAlchemyError) and self._connection.invalidated
+        if is_lost:
+            self._attempt.give_back(error)
+
     def clean_up(self) -> None:
         """Roll back whatever is left, and restore the connection's settings."""
+        self._attempt.limit_cleanup()
         self._connection_guard.end()
 
     def _store(self, result: bytes) -> bool:

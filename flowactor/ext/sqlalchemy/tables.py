@@ -11,6 +11,7 @@ from sqlalchemy.dialects import mysql
 from flowactor.ext import databases, outbox
 from flowactor.ext.outbox.keys import LINE_LENGTH
 from flowactor.ext.outbox.tables import LINE
+from flowactor.ext.server_sessions import NO_SESSIONS, Sessions
 
 _PAYLOAD: Final = sql.LargeBinary(2**24)
 """The length matters only to MySQL, whose default is 64 KiB."""
@@ -31,6 +32,7 @@ class Tables:
 
     _connection: sql.Connection
     _tables: Mapping[outbox.Table, sql.Table]
+    sessions: Sessions = NO_SESSIONS
 
     def has(self, table: outbox.Table) -> bool:
         """True if the table exists. "starts" is assumed to, so the relay fails without it."""

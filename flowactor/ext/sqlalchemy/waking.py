@@ -12,7 +12,9 @@ import anyio
 import anyio.to_thread
 import sqlalchemy as sql
 
+from flowactor.ext import time_limits
 from flowactor.ext.outbox import waking
+from flowactor.ext.sqlalchemy.table_access import connecting_in_time
 
 _HAS_ROWS: Final = "flowactor_has_rows"
 
@@ -58,16 +60,19 @@ async def listen(engine: Any) -> AsyncIterator[waking.Wait]:
     opened = list[Any]()
 
     def connect() -> Any:
-        pooled = pool.connect()
+        with connecting_in_time():
+            pooled = pool.connect()
         opened.append(pooled)
-        pooled.rollback()
+        with time_limits.limited_statements(pooled.driver_connection, connect):
+            pooled.rollback()
         pooled.dbapi_connection.autocommit = True
         return pooled.driver_connection
 
     def subscribe() -> bool:
         is_asyncpg = sync_engine.dialect.driver == "asyncpg"
         process = connection.get_server_pid() if is_asyncpg else connection.info.backend_pid
-        return waking.subscribe(opened[0].cursor(), process)
+        with time_limits.limited_statements(connection, waking.subscribe):
+            return waking.subscribe(opened[0].cursor(), process)
 
     try:
         with suppress(Exception):  # each driver has its own errors, and the relay also polls

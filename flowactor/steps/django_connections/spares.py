@@ -24,6 +24,7 @@ from copy import copy
 from threading import Lock, Thread
 from typing import Any, Final
 
+from flowactor._support.silent_sockets import DriverSocket
 from flowactor._support.timed_queue import sleep
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_IDLE_SECONDS, CONNECTIONS_MIN
@@ -41,6 +42,10 @@ _DRIVER_STATE: Final = (
     *("readonly", "notices", "notifies", "string_types", "binary_types"),  # psycopg 2
 )
 """The attributes of the driver's connection that a step can change."""
+_ANSWER_SECONDS: Final = 10
+"""A connection that does not answer a check or a reset within this time has died silently."""
+_UNCHECKED_SECONDS: Final = 0.1
+"""A session that has answered its reset this recently is not checked again."""
 _RUNNING: Final = 1  # PQTRANS_ACTIVE
 _SUCCEEDED: Final = (1, 2)  # PGRES_COMMAND_OK and PGRES_TUPLES_OK
 """These are libpq's numbers for the status of a transaction and of a result."""
@@ -80,7 +85,7 @@ class Session:
         is_in_use = connection.in_atomic_block or getattr(connection, "_named_cursor_idx", True)
         if is_in_use or driver is not connection.connection or monotonic() >= self.expires:
             return False
-        with suppress(connection.Database.Error):
+        with suppress(connection.Database.Error), DriverSocket(driver, _ANSWER_SECONDS):
             # A session that has been idle before has already passed the check for a pooler.
             if _end_transaction(driver) and (self.idle_since is not None or is_direct(driver)):
                 self._restore()
@@ -111,8 +116,9 @@ class Session:
         """
         now = monotonic()
         with suppress(self.driver.Error):
-            if now > (self.idle_since or 0) + CONNECTIONS_IDLE_SECONDS:
-                return now < self.expires and _execute(self.driver, "SELECT")
+            if now > (self.idle_since or 0) + _UNCHECKED_SECONDS:
+                with DriverSocket(self.driver, _ANSWER_SECONDS):
+                    return now < self.expires and _execute(self.driver, "SELECT")
             # Save a round trip after recent use: the socket is readable if the server has closed
             # it.
             poll = select.poll()
@@ -165,7 +171,11 @@ class Spares:
                 session = self.idle.pop()
             if session.settings == settings and session.is_usable():
                 return session
+            # Whatever has broken this connection may have left the others silent.
+            is_broken = session.driver.closed
             session.driver.close()
+            if is_broken:
+                self.close()
 
     def add(self, session: Session) -> None:
         """Keep a session that has been reset."""
@@ -205,7 +215,7 @@ def reset_for_the_pool(connection: Any) -> None:
     options = connection.settings_dict["OPTIONS"]
     # Django sets these only when the pool opens a connection.
     initial = {"TimeZone": connection.timezone_name, "role": options.get("assume_role")}
-    with suppress(connection.Database.Error):
+    with suppress(connection.Database.Error), DriverSocket(driver, _ANSWER_SECONDS):
         if _end_transaction(driver):
             statements = _RESET_SESSION if is_direct(driver) else _RESET_SETTINGS
             if _reset(driver, statements, **initial):

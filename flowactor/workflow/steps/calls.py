@@ -32,6 +32,7 @@ from flowactor.workflow.engine.errors.failures import encode_failure
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.guards.awaits import StepBody
 from flowactor.workflow.steps.hooks import Hook, Invocation, await_in_hooks, call_in_hooks
+from flowactor.workflow.steps.retry_advice import RetryAdvice
 from flowactor.workflow.steps.thread_state import own_thread_state
 
 if TYPE_CHECKING:
@@ -231,7 +232,8 @@ class StepInfo:
     which opens its tracing span. ``client()`` returns the client for ``step_client``; it is None in
     a worker process. ``cluster`` is the origin and the id of the cluster, if a node runs the step.
     ``task`` names the run's Django task in the node's metrics and spans.
-    ``retry_decision`` has the arguments of ``extending.decide_retry``, if the body has called it.
+    ``retry_decision`` has the arguments of ``extending.decide_retry``, if the body has called it,
+    and ``retry_advice`` has those of each call of ``extending.advise_retry``.
     ``is_last_attempt`` means that a failure now would exhaust the policy's ``maximum_attempts``.
     """
 
@@ -255,6 +257,7 @@ class StepInfo:
     cluster: tuple[str, str] | None = field(default=None, repr=False, eq=False, kw_only=True)
     task: str = field(default="", repr=False, eq=False, kw_only=True)
     retry_decision: list[bool] = field(factory=list, repr=False, eq=False, kw_only=True)
+    retry_advice: list[RetryAdvice] = field(factory=list, repr=False, eq=False, kw_only=True)
     is_last_attempt: bool = field(default=False, repr=False, eq=False, kw_only=True)
 
     @property

@@ -58,7 +58,6 @@ from flowactor.workflow.steps import checkpoint_positions as positions
 from flowactor.workflow.steps.call_data import data_digest, has_old_digest, inputs_of
 from flowactor.workflow.steps.calls import StepInfo, current_step, described_by, outside_a_step
 from flowactor.workflow.steps.graph_tasks import GraphTask, announce_compute, graph_task
-from flowactor.workflow.steps.retry_advice import RetryAdvice
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _ESCAPES: Final = str.maketrans({"%": "%25", "/": "%2F", "#": "%23"})
@@ -164,7 +163,6 @@ class _Attempt:
 
         self.running: Final = RunningCalls()
         self.skipped: Final[set[str]] = set()
-        self.advice: Final[list[RetryAdvice]] = []
         # The position and the details of the latest heartbeat, which may be an earlier attempt's.
         self._position: positions.Position | None = None
         self._details = b""
@@ -413,11 +411,6 @@ class Checkpoints:
     async def finish(self) -> None:
         """The body has failed. Wait for the calls that it has left running, and begin no others."""
         await self._attempt.running.finish()
-
-    @property
-    def advice(self) -> list[RetryAdvice]:
-        """How integrations want the errors of this attempt to be retried."""
-        return self._attempt.advice
 
     @property
     def has_resumed(self) -> bool:

@@ -2,6 +2,7 @@
 
 from flowactor.ext.outbox.keys import LINE_LENGTH
 from flowactor.ext.outbox.tables import LINE, PAYLOADS, SIZE, Subquery
+from flowactor.ext.server_sessions import NO_SESSIONS
 
 SIGNS = {"exact": "=", "gt": ">", "lt": "<", "lte": "<=", "like": "LIKE"}
 DEFAULTS = {"starts": {"due": 0}, "messages": {"due": 0}}
@@ -23,6 +24,8 @@ def clause(where, values):
 
 
 class PlainTables:
+    sessions = NO_SESSIONS
+
     def __init__(self, connection):
         self.execute = connection.execute
 

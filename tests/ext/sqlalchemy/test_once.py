@@ -92,7 +92,10 @@ def test_an_overlapping_attempt_waits_for_the_first(shop, first_commits):
         return receipt
 
     def notice_second_insert(connection, cursor, statement, *_):
-        if statement.startswith("INSERT") and "flowactor_steps" in statement and writing.is_set():
+        """On a server, the second attempt already waits for the step's mark."""
+        is_insert = statement.startswith("INSERT") and "flowactor_steps" in statement
+        is_mark = "pg_try_advisory_xact_lock(" in statement or "GET_LOCK(" in statement
+        if (is_insert or is_mark) and writing.is_set():
             waiting.set()
 
     sql.event.listen(sql.Engine, "before_cursor_execute", notice_second_insert)

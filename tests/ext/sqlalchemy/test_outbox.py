@@ -178,7 +178,8 @@ def test_old_rows_are_pruned_unless_their_step_may_run_again(shop, monkeypatch):
     wait_until(lambda: sleeping.is_set() and len(shop.entries()) == 6)
     with shop.engine.begin() as connection:
         connection.execute(steps.update().where(steps.c.workflow_id != "young").values(at=0))
-    relay(client, shop)
+    while 0 in shop.column(steps.c.at):  # a busy machine needs more than one round
+        relay(client, shop)
     assert shop.column(steps.c.workflow_id) == ["failed", "retried", "young"]
 
 

@@ -1,0 +1,108 @@
+"""Runs flowactor's own transactions on the application's engine, within ``ext.time_limits``."""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, Final, TypeVar
+
+import anyio.to_thread
+import sqlalchemy as sql
+
+from flowactor._support.silent_sockets import DriverSocket
+from flowactor.ext import databases, outbox, time_limits
+from flowactor.ext.sqlalchemy import engines, tables
+from flowactor.ext.sqlalchemy.connection_guard import ConnectionGuard
+
+R = TypeVar("R")
+
+_IS_CONNECTING: Final = ContextVar("flowactor_is_connecting", default=False)
+
+
+class TableAccess:
+    """Calls functions with the bookkeeping tables, each in a transaction of its own."""
+
+    def __init__(self, engine: Any, definitions: Mapping[outbox.Table, sql.Table]) -> None:
+        self._engine: Final = engine
+        self._sync_engine: Final[sql.Engine] = getattr(engine, "sync_engine", engine)
+        self._definitions: Final = definitions
+        _prepare_time_limits(self._sync_engine.dialect)
+
+    async def use(self, function: Callable[[outbox.Tables], R], /) -> R:
+        """Implements ``outbox.UseTables``, for both kinds of engine."""
+        if self._engine is self._sync_engine:
+            return await anyio.to_thread.run_sync(self.call, function)
+        with connecting_in_time():
+            async with self._engine.connect() as connection:
+                result: R = await connection.run_sync(self._transact, function)
+                return result
+
+    def call(self, function: Callable[[outbox.Tables], R]) -> R:
+        """Like ``use``, but it blocks, and needs a sync engine."""
+        with connecting_in_time(), self._sync_engine.connect() as connection:
+            return self._transact(connection, function)
+
+    def call_on_new_connection(self, function: Callable[[outbox.Tables], R]) -> R:
+        """Like ``call``, for both kinds of engine. This bypasses the engine's pool."""
+        transact = partial(self._transact, function=function)
+        result: R = engines.on_new_connection(self._sync_engine, transact, connecting_in_time)
+        return result
+
+    def _transact(self, connection: sql.Connection, function: Callable[[outbox.Tables], R]) -> R:
+        driver = connection.connection.driver_connection
+        connection_guard = ConnectionGuard(connection)
+        with time_limits.limited_statements(driver, function) as restart_limit:
+            sql.event.listen(connection, "before_cursor_execute", lambda *_: restart_limit())
+            try:
+                sessions = connection_guard.begin()
+                sessions.limit_transaction()
+                connection_guard.before_return(sessions.remove_limits)
+                if connection.dialect.name in databases.MYSQL:
+                    connection.exec_driver_sql(databases.READ_COMMITTED)
+                    sql.event.listen(
+                        connection, "before_cursor_execute", tables.force_index, retval=True
+                    )
+                starts = self._definitions["starts"]
+                options = engines.home_options(self._sync_engine, starts, connection)
+                at_home = connection.execution_options(**options)
+                result = function(tables.Tables(at_home, self._definitions, sessions))
+                connection.commit()
+                return result
+            finally:
+                connection_guard.end()
+                connection.close()  # the pool sends a rollback, which needs the time limit too
+
+
+@contextmanager
+def connecting_in_time() -> Iterator[None]:
+    """Limit the wait for the server when this block takes a connection from a pool."""
+    token = _IS_CONNECTING.set(True)
+    try:
+        yield
+    finally:
+        _IS_CONNECTING.reset(token)
+
+
+def _prepare_time_limits(dialect: sql.Dialect) -> None:
+    """Make an engine's dialect respect ``connecting_in_time``. SQLAlchemy has no event around the
+    check of ``pool_pre_ping``, and its event for connecting shares the parameters between threads.
+    """
+    connect = dialect.connect
+    ping = dialect.do_ping
+
+    def connect_in_time(*arguments: Any, **parameters: Any) -> Any:
+        if not _IS_CONNECTING.get():
+            return connect(*arguments, **parameters)
+        return time_limits.connect_in_time(
+            lambda given: connect(*arguments, **given), dialect.driver, parameters
+        )
+
+    def ping_in_time(dbapi_connection: Any) -> bool:
+        if not _IS_CONNECTING.get():
+            return ping(dbapi_connection)
+        driver = dialect.get_driver_connection(dbapi_connection)
+        with DriverSocket(driver, time_limits.ANSWER_SECONDS):
+            return ping(dbapi_connection)
+
+    if dialect.name != "sqlite" and "do_ping" not in vars(dialect):
+        vars(dialect).update(connect=connect_in_time, do_ping=ping_in_time)

@@ -1,0 +1,60 @@
+"""Limits how long flowactor's own code waits for a database, so that a silent one costs seconds.
+
+The statements of the application have no such limit, because any of them may be slow on purpose.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final
+
+from flowactor._support.silent_sockets import DriverSocket
+
+ANSWER_SECONDS: Final = 10
+"""How long a database has to accept a connection, or to answer a statement that is always quick."""
+
+_LONGER_SECONDS: Final[dict[object, float]] = {}
+"""The limit for each function whose statements have been slow, by the function's code."""
+
+
+@contextmanager
+def limited_statements(driver: Any, function: Callable[..., Any]) -> Iterator[Callable[[], None]]:
+    """Limit the wait for each statement that ``function`` sends to a driver's connection. The block
+    gets a function to call before each statement.
+
+    A statement that searches a huge backlog may need longer than the limit, and must not fail
+    forever. So the next call of the same function gets twice the time of its slowest statement.
+
+    Raises:
+        ConnectionError: a statement got no answer in time. The connection is unusable.
+    """
+    code = getattr(function, "func", function).__code__  # a ``partial`` has ``func``
+    seconds = max(ANSWER_SECONDS, _LONGER_SECONDS.get(code, 0))
+    with DriverSocket(driver, seconds) as socket:
+        try:
+            yield lambda: socket.limit(seconds)
+        except Exception as error:
+            if socket.is_shut_down:
+                raise ConnectionError(
+                    f"the database did not answer within {seconds:.0f} s"
+                ) from error
+            raise
+        finally:
+            _LONGER_SECONDS[code] = min(2 * socket.longest_seconds, 6 * ANSWER_SECONDS)
+
+
+def connect_in_time(
+    connect: Callable[[dict[str, Any]], Any], driver_name: str, parameters: Mapping[str, Any]
+) -> Any:
+    """Call ``connect`` with a driver's parameters, and add a timeout unless they have one."""
+    limits = {}
+    if driver_name == "asyncpg":
+        limits = {"timeout": ANSWER_SECONDS}
+    elif driver_name in ("psycopg", "psycopg2", "mysqldb", "asyncmy", "aiomysql"):
+        limits = {"connect_timeout": ANSWER_SECONDS}
+    elif driver_name == "pymysql" and "read_timeout" not in parameters:
+        # Its ``connect_timeout`` does not cover the server's greeting. ``read_timeout`` does, but
+        # it must not apply to the application's statements.
+        driver = connect({**parameters, "read_timeout": ANSWER_SECONDS})
+        driver._read_timeout = None  # noqa: SLF001  # there is no public way to change it
+        return driver
+    return connect({**limits, **parameters})
