@@ -12,7 +12,8 @@ from flowactor.client.calls.start_policy import start_fields
 from flowactor.client.connection.options import parse_addresses
 from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.client.connection.request_sender import RequestSender, expect
-from flowactor.client.impatient import without_waiting
+from flowactor.client.forks.planning import era_of
+from flowactor.client.impatient import SlotFrozenError, without_waiting
 from flowactor.client.messages import Message, send_message
 from flowactor.codec.deltas import apply_delta, base_number, make_delta
 from flowactor.codec.payloads import api as payloads
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
 
     from flowactor import sync
     from flowactor.client import Client
+    from flowactor.client.handle import WorkflowHandle
     from flowactor.sync.connecting import Connection
 
 __all__ = [
@@ -58,6 +60,7 @@ __all__ = [
     "FinishingCalls",
     "OutboxReport",
     "RunView",
+    "SlotFrozenError",
     "adapt_calls",
     "advise_retry",
     "apply_delta",
@@ -73,6 +76,7 @@ __all__ = [
     "finishing_calls",
     "handler_identity",
     "has_stopped",
+    "history_position",
     "is_cut_off",
     "is_retryable",
     "is_tracing",
@@ -306,6 +310,11 @@ async def lineage(client: "Client") -> tuple[str, str, tuple[float, ...]]:
         view = await client.cluster.view()
         sender.lineage = view.origin, view.cluster, tuple(x.time_ns / 1e9 for x in view.restores)
     return sender.lineage
+
+
+async def history_position(handle: "WorkflowHandle[Any]") -> int:
+    """The position at which a run's current history begins: 0, unless it has continued as new."""
+    return era_of(await handle.export())
 
 
 def on_change(client: "sync.Client", function: Callable[[], None]) -> None:

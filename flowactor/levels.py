@@ -688,6 +688,8 @@ ORDERED_BURSTS: Final = 11
 UNRESOLVED_FAILURES: Final = 11
 """From this level on, a search can select the failed runs that nobody has retried or replaced."""
 
+# -- level 12 --------------------------------------------------------------------------------------
+
 KEPT_TASKS: Final = 12
 """From this level on, a node that waits for its tasks can hand over all its other runs."""
 
@@ -702,3 +704,22 @@ CLOCK_LEADS: Final = 12
 
 NEWEST_TIME_ONLY: Final = 12
 """From this level on, a schedule with the policy ``skip`` starts only its newest due time."""
+
+DEPARTED_NODES: Final = 12
+"""From this level on, groups forget the nodes that have left the cluster for good."""
+
+NEW_MACHINES_WAIT: Final = 12
+"""From this level on, a machine that joins gets a group of its own only after a wait."""
+
+SIZED_MOVES: Final = 12
+"""From this level on, the source of a move first limits it to the hash slots that it can freeze at
+once. Nodes report frozen runs, and can refuse a request for a frozen slot instead of waiting.
+"""
+
+EXPIRING_DEBOUNCES: Final = 12
+"""From this level on, the actor of a debounce is deleted once all its runs have ended."""
+
+RESTORED_QUEUES: Final = 12
+"""From this level on, runs keep their queue slots while no voter has announced itself, as after a
+restore.
+"""

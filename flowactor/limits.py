@@ -525,6 +525,10 @@ SLOTS: Final = 1024
 """The number of slots; it can never change. With ten groups, 1 % of a group's runs is the least
 that can be moved. A table of all slots takes a few kilobytes.
 """
+MOVE_RUNS_MAX: Final = 500
+"""Runs and variables that a move freezes at once, unless a single hash slot has more. Finished runs
+count too, because they are copied as well. Copying this many takes well under a second.
+"""
 MOVE_PAGE_BYTES_MAX: Final = 512 * 1024
 """Rows in one page of a slot migration, which is one log entry of the target. A single larger row
 still fits.

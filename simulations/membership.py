@@ -181,6 +181,8 @@ def draw_orders(rng: Random, plan: MembershipPlan, seconds: float) -> tuple[Orde
         seconds: period in which all orders are given.
     """
     orders: list[Order] = []
+    if plan.joining:  # the usual wait of a new machine is longer than any run
+        orders.append(Tune((("new_group_after_seconds", 1),), 0.4))
     if rng.random() < 0.6:
         orders.append(
             Tune(rng.choice(SETTINGS_PRESETS), _milliseconds(rng.uniform(0, seconds / 2)))

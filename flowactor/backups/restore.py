@@ -55,6 +55,7 @@ def restore_backup(
     entropy: Entropy,
     now_ns: int,
     progress: Progress | None = None,
+    is_inspection: bool = False,
 ) -> RestoredCluster:
     """Write all groups of a backup to an empty directory. Blocks.
 
@@ -69,6 +70,7 @@ def restore_backup(
         entropy: draws the ids of the cluster and the directory.
         now_ns: the wall clock.
         progress: is called after each part.
+        is_inspection: the node will only answer reads, and its runs stay as they are.
 
     Raises:
         ConfigurationError: the directory is not empty, the address is invalid, or the backup needs
@@ -93,7 +95,12 @@ def restore_backup(
             add_group(disk, copy.group, copy.start, reader.entries(copy))
         source = (backup.cluster, backup.time_ns)
         node = finish_directory(
-            disk, cluster=cluster, disk_id=disk_id, address=address, source=source
+            disk,
+            cluster=cluster,
+            disk_id=disk_id,
+            address=address,
+            source=source,
+            is_inspection=is_inspection,
         )
     except BaseException:
         with suppress(StorageError):

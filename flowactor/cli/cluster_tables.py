@@ -6,6 +6,7 @@ from typing import Final
 from flowactor.cli.output import Output
 from flowactor.protocol.group_health import (
     GroupHealth,
+    describe_placement,
     describe_tolerance,
     describe_unchecked,
     health_of_groups,
@@ -54,6 +55,8 @@ def print_cluster(output: Output, view: ClusterView) -> None:
         output.text(unchecked)
     if tolerance := describe_tolerance(view):
         output.text(tolerance)
+    for line in describe_placement(view):
+        output.text(line)
     if view.level_held:
         output.text(
             f"held at level {view.level}, all nodes support level {view.level_supported};"

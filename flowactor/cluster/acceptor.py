@@ -20,7 +20,7 @@ import trio
 from flowactor.cluster.api.access import Access
 from flowactor.cluster.api.client_connection import refuse_unanswered, serve_client
 from flowactor.cluster.api.token_connection import REVOKED, TokenConnections
-from flowactor.cluster.peers.connections import PeerConnections
+from flowactor.cluster.peers.connections import TWO_CLUSTERS, PeerConnections
 from flowactor.cluster.peers.directory_versions import VersionTracker
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.errors import Refused
@@ -215,8 +215,7 @@ class ConnectionAcceptor:
         self._reported_cluster = theirs.cluster
         reason = (
             f"its node {theirs.node} takes this node, which is in cluster {mine.cluster}, for a"
-            " member: was the data directory of this node lost, or not mounted? Stop this node, and"
-            " let it join as a new node (--join)"
+            f" member. {TWO_CLUSTERS}"
         )
         self._observer(ForeignCluster(address, theirs.cluster, reason))
 

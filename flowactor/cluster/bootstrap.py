@@ -64,6 +64,7 @@ class NodeIdentity:
         cores: if its machine has several processes, the position of each.
         greetings: the level and the zone that each founder had when they met; empty if this node
             did not meet all of them.
+        is_inspection: the directory is a copy of a backup in which nothing may change.
     """
 
     cluster: ClusterId
@@ -74,6 +75,7 @@ class NodeIdentity:
     disks: Mapping[NodeId, str] = Factory(dict)
     cores: Mapping[NodeId, int] = Factory(dict)
     greetings: tuple[tuple[int, str], ...] = ()
+    is_inspection: bool = False
 
 
 def new_cluster_identity(own_address: str, peers: tuple[str, ...], disk: str) -> NodeIdentity:
@@ -119,6 +121,7 @@ def identity_facts(membership: NodeIdentity) -> dict[str, str]:
         "nodes": json.dumps(nodes),
         "cores": json.dumps(sorted(membership.cores.items())),
         "greetings": json.dumps(membership.greetings),
+        **({"inspection": "true"} if membership.is_inspection else {}),
     }
 
 
@@ -149,6 +152,7 @@ def stored_identity(identity: Identity, where: str) -> NodeIdentity:
         {node: disk for node, _, disk in nodes if disk},
         cores,
         greetings,
+        is_inspection="inspection" in facts,
     )
 
 
@@ -306,6 +310,13 @@ class Bootstrap:
         """Add the data directories of nodes that the management group knows."""
         for node, disk in disks.items():
             self._disks.setdefault(node, disk)
+
+    def forget(self, has_departed: Callable[[NodeId], bool]) -> None:
+        """Forget the nodes that have joined and left again. The topology now refuses them."""
+        for node in self._disks.keys() - {self._membership.node, *self._membership.founders}:
+            if has_departed(node):
+                del self._disks[node]
+                self._greeted.discard(node)
 
     def try_to_finish(self) -> None:
         """Found the cluster if all founders were greeted and none has recorded other directories.

@@ -25,8 +25,9 @@ from flowactor.cluster.leader_balance import LeaderBalance
 from flowactor.cluster.slot_migration import SlotMigrator
 from flowactor.codec.records import encode
 from flowactor.identity import GroupId, NodeId
+from flowactor.levels import DEPARTED_NODES
 from flowactor.limits import NANOSECONDS, RESEND_SECONDS, SETTLED_SECONDS, TICK_SECONDS
-from flowactor.machine import Machine, MigrationPhase
+from flowactor.machine import Machine
 from flowactor.placement.level_hold import to_announce
 from flowactor.placement.nodes import peers_to_reach
 from flowactor.placement.operations import AnnounceMember, FoundCluster, ReportGroup
@@ -39,6 +40,7 @@ from flowactor.placement.reconciler import (
     LocalGroup,
     OpenReplica,
     ProposeOperation,
+    ProposeToGroup,
     steps_for_group_leader,
     steps_for_management_leader,
     steps_for_node,
@@ -52,12 +54,8 @@ from flowactor.placement.state import (
     Topology,
 )
 from flowactor.placement.state import GroupMembers as Members
-from flowactor.placement.terms import MoveId
 from flowactor.ports import Clock
 from flowactor.raft import Configuration, Status
-
-_PROPOSALS_REMEMBERED_MAX: Final = 1000
-"""Proposals that are remembered, so that none is repeated too soon."""
 
 
 class LocalReplicas(Protocol):
@@ -148,6 +146,8 @@ class NodeController:
         """React to a change that the management group has applied."""
         self.leaders.topology_changed()
         self._on_topology(self.topology)
+        for node in list(filter(self.topology.has_departed, self._disconnected_ns)):
+            del self._disconnected_ns[node]
         self.reconcile()
         if self.topology.feature_level != self._feature_level:
             self._feature_level = self.topology.feature_level
@@ -304,7 +304,7 @@ class NodeController:
         )
         non_members = set(self.topology.nodes).difference(configuration.members)
         runs = group.machine.open_by_type.total() if isinstance(group.machine, Machine) else 0
-        return LocalGroup(
+        local = LocalGroup(
             node=self._node,
             group=group.group,
             term=status.term,
@@ -316,10 +316,10 @@ class NodeController:
             changing=changing,
             reachable=frozenset({self._node, *heard, *filter(self._connected, non_members)}),
             caught_up=frozenset(_caught_up(self._node, status)),
-            stages=self._migration_phases(group),
             runs=runs,
             settled=self._is_run_count_stable(group.group, runs),
         )
+        return self._with_contents(local, group.machine)
 
     def _is_run_count_stable(self, group: GroupId, runs: int) -> bool:
         """True if the group has had this number of runs for ``SETTLED_SECONDS``."""
@@ -330,16 +330,16 @@ class NodeController:
             return False
         return now_ns - since_ns >= SETTLED_SECONDS * NANOSECONDS
 
-    def _migration_phases(
-        self, group: ExecutionGroup | ManagementGroup
-    ) -> dict[MoveId, MigrationPhase]:
-        machine = group.machine
+    def _with_contents(self, local: LocalGroup, machine: object) -> LocalGroup:
+        """Add what only an execution group has: its moves, and the nodes that it knows."""
         if not isinstance(machine, Machine):
-            return {}
-        return {
+            return local
+        stages = {
             move.id: machine.migration_phase(move.id, move.slots)
-            for move in self.topology.moves_of(group.group)
+            for move in self.topology.moves_of(local.group)
         }
+        former = machine.former_nodes() if machine.level >= DEPARTED_NODES else frozenset()
+        return evolve(local, stages=stages, freezable=machine.freezable, former_nodes=former)
 
     def _silent_nodes(self) -> list[NodeId]:
         """Return the nodes that this leader of the management group has not heard from for a lease.
@@ -374,6 +374,9 @@ class NodeController:
                     group.transfer_leadership(to)
                 case ProposeOperation(operation=operation):
                     self._propose(operation)
+                case ProposeToGroup(operation=own):
+                    if self._is_due((group.group, own)):
+                        group.propose(encode(own))
                 case AdvanceMigration():
                     self._migrator.carry_out(cast("ExecutionGroup", group), step)
                 case _:
@@ -381,16 +384,22 @@ class NodeController:
 
     def _propose(self, operation: object) -> None:
         """Propose an operation to the management group, at most once per ``RESEND_SECONDS``."""
-        now = self._clock.monotonic_ns()
         key = operation
         if isinstance(operation, ReportGroup):  # its sizes change with every run
             key = evolve(operation, index=0, runs=0, bytes=0)
-        proposed_ns = self._proposed_ns.get(key)
-        if proposed_ns is None or now - proposed_ns >= RESEND_SECONDS * NANOSECONDS:
-            if len(self._proposed_ns) > _PROPOSALS_REMEMBERED_MAX:
-                self._proposed_ns.clear()
-            self._proposed_ns[key] = now
+        if self._is_due(key):
             self._management.propose(encode(operation))
+
+    def _is_due(self, proposal: object) -> bool:
+        """Return True, and note the time, unless this was proposed within ``RESEND_SECONDS``."""
+        now = self._clock.monotonic_ns()
+        for earlier, proposed_ns in list(self._proposed_ns.items()):
+            if now - proposed_ns >= RESEND_SECONDS * NANOSECONDS:
+                del self._proposed_ns[earlier]
+        if proposal in self._proposed_ns:
+            return False
+        self._proposed_ns[proposal] = now
+        return True
 
 
 def _caught_up(node: NodeId, status: Status) -> list[NodeId]:

@@ -14,6 +14,7 @@ from flowactor.cluster.runs.background_check import BackgroundCheck
 from flowactor.cluster.runs.disk_reports import DiskReports
 from flowactor.cluster.runs.large_sealing import LargeSealing
 from flowactor.cluster.runs.message_delivery import Courier, RoutedGroups
+from flowactor.cluster.runs.old_debounces import OldDebounces
 from flowactor.cluster.runs.old_events import OldEventFilter
 from flowactor.cluster.runs.owner_leases import CommonLevel, OwnerLeases
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
@@ -173,6 +174,7 @@ class GroupRuntime:
     def _connect(self, callbacks: GroupCallbacks, others: RoutedGroups) -> None:
         """Subscribe to the group's changes, start delivering messages, and adopt the open runs."""
         self._courier = Courier(self.group, self.incarnation, others.watch, others)
+        self._old_debounces = OldDebounces(self.group)
         callbacks.notices = self._notify
         callbacks.progressed = self.leases.progressed
         callbacks.tick = self._tick
@@ -181,6 +183,7 @@ class GroupRuntime:
             or self.disk_reports.is_busy
             or self.run_actors.is_busy
             or self._courier.is_busy
+            or self._old_debounces.is_busy
         )
         callbacks.rest_ns = self.run_actors.rest_ns
         callbacks.leader = self._leader_changed
@@ -204,6 +207,7 @@ class GroupRuntime:
         self.leases.tick()
         self.run_actors.tick()
         self._courier.tick()
+        self._old_debounces.tick()
 
     def _leader_changed(self) -> None:
         self.leases.leader_changed()

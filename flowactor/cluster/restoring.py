@@ -39,6 +39,7 @@ from flowactor.cluster.bootstrap import (
     identity_facts,
     stored_identity,
 )
+from flowactor.cluster.restoring_queues import release_lost_runs
 from flowactor.cluster.restoring_slots import settle_slots
 from flowactor.cluster.stored_group import StoredGroup, end_of, make_only_member, open_log
 from flowactor.errors import ConfigurationError, StorageCorrupt
@@ -381,13 +382,14 @@ def _change_groups(disks: Mapping[NodeId, Disk], plan: Plan, nodes: Sequence[Nod
         for group, node in plan.sources.items():
             make_only_member(logs[node], group, node, plan.term)
             groups[group] = stack.enter_context(
-                closing(StoredGroup(disks[node], logs[node], group))
+                closing(StoredGroup(disks[node], logs[node], group, plan.term))
             )
         management = groups.pop(MANAGEMENT_GROUP)
         topology: Topology = management.machine.topology
         # The directories may end at different times, and the earliest one counts.
         time_ns = min((each.machine.clock_ns for each in groups.values()), default=0)
         lost_slots = settle_slots(topology, groups)
+        release_lost_runs(groups.values())
         old_cluster = _identity_of(disks[plan.sources[MANAGEMENT_GROUP]]).cluster
         # If slots were lost, data of any age may be missing, so the restore point is the time 0.
         note_restore(topology, old_cluster, 0 if lost_slots else time_ns)

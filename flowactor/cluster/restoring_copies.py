@@ -5,10 +5,11 @@ Call ``begin_directory``. For each group, write its state to the file ``copy_nam
 """
 
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from typing import Final
 
 from flowactor.cluster.bootstrap import FROM_BACKUP, NodeIdentity, identity_facts
+from flowactor.cluster.restoring_slots import settle_slots
 from flowactor.cluster.stored_group import (
     NOBODY,
     StoredGroup,
@@ -25,6 +26,7 @@ from flowactor.raft import Entry, HardState, LogWrite, Snapshot
 from flowactor.raft.log import size_bytes
 from flowactor.storage import (
     RESTORING,
+    LogStore,
     change_cluster,
     open_identity,
     read_identity,
@@ -90,7 +92,13 @@ def _slices(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
 
 
 def finish_directory(
-    disk: Disk, *, cluster: ClusterId, disk_id: str, address: str, source: tuple[ClusterId, int]
+    disk: Disk,
+    *,
+    cluster: ClusterId,
+    disk_id: str,
+    address: str,
+    source: tuple[ClusterId, int],
+    is_inspection: bool = False,
 ) -> NodeId:
     """Make a new node the only member of all groups, and return its id.
 
@@ -100,6 +108,7 @@ def finish_directory(
         disk_id: a new random id for the directory.
         address: the ``HOST:PORT`` of the new node.
         source: the cluster that the backup was taken from, and the backup's time.
+        is_inspection: the node will only answer reads, and its runs stay as they are.
 
     Raises:
         ConfigurationError: the address is invalid, or a group with data was not added.
@@ -123,16 +132,33 @@ def finish_directory(
                 log.drop(group)
                 continue
             make_only_member(log, group, node, term)
-            with closing(StoredGroup(disk, log, group)) as stored:
+            with closing(StoredGroup(disk, log, group, term, keeps_owners=is_inspection)) as stored:
                 if group == MANAGEMENT_GROUP:
                     note_restore(stored.machine.topology, *source)
                     stored.replace_members([NodeRecord(node, disk_id, address)], sources, term)
                 stored.save()
-    identity = NodeIdentity(cluster, node, disk_id, {node: address}, disks={node: disk_id})
+        if is_inspection and topology.moves:
+            _end_moves(disk, log, sources)
+    identity = NodeIdentity(
+        cluster, node, disk_id, {node: address}, disks={node: disk_id}, is_inspection=is_inspection
+    )
     remember(disk, identity_facts(identity))
     # This atomically removes the ``RESTORING`` flag, so it must be the last write.
     change_cluster(disk, cluster, node, (RESTORING,))
     return node
+
+
+def _end_moves(disk: Disk, log: LogStore, groups: Iterable[GroupId]) -> None:
+    """End the moves in progress, because an inspection could never read their frozen runs."""
+    with ExitStack() as stack:
+        stored = {
+            each: stack.enter_context(closing(StoredGroup(disk, log, each))) for each in groups
+        }
+        management = stored.pop(MANAGEMENT_GROUP)
+        settle_slots(management.machine.topology, stored)
+        management.append([])  # marks it as changed
+        for each in (*stored.values(), management):
+            each.save()
 
 
 def _check_added(needed: set[GroupId], added: Iterable[GroupId]) -> None:

@@ -10,6 +10,7 @@ has the target's leader propose it. The target ignores a page that does not foll
 received. Lost, late and duplicate pages are therefore harmless, and a new leader can take over.
 """
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Protocol
@@ -23,7 +24,7 @@ from flowactor.codec.records import encode
 from flowactor.errors import FlowactorError
 from flowactor.identity import GroupId, NodeId
 from flowactor.levels import PLANNED_HANDOVERS
-from flowactor.limits import DRAIN_SECONDS, LOOK_SECONDS, NANOSECONDS, RESEND_SECONDS
+from flowactor.limits import DRAIN_SECONDS, LOOK_SECONDS, NANOSECONDS, RESEND_SECONDS, TICK_SECONDS
 from flowactor.machine import MigrationPhase
 from flowactor.machine.migration.operations import (
     CopyProgress,
@@ -39,6 +40,8 @@ from flowactor.protocol.requests import Answer, DescribeMove, MoveProgress, Requ
 
 _PROPOSALS_REMEMBERED_MAX: Final = 1000
 """How many proposals are remembered in order not to repeat them too soon."""
+_SLOW_BATCH_SECONDS: Final = 1.5 * TICK_SECONDS
+"""A deletion that takes this long has delayed a tick, or competes with other work."""
 
 
 class MigrationPeers(Protocol):
@@ -81,6 +84,8 @@ class SlotMigrator:
         self._proposed: Final[
             dict[tuple[GroupId, MoveId, type[MoveOperation]], tuple[int, float]]
         ] = {}
+        # For each group that deletes moved rows: its progress, and when its next batch is due.
+        self._deleting: Final[dict[tuple[GroupId, MoveId], tuple[object, float]]] = {}
 
     def carry_out(self, group: ExecutionGroup, step: AdvanceMigration) -> None:
         """Carry out the next stage of a move in a group that this node leads."""
@@ -92,16 +97,18 @@ class SlotMigrator:
             self._tasks.start_soon(self._send, group, step.move, name=f"{step.move.id}")
 
     def _propose(self, group: ExecutionGroup, move: MoveId, operation: MoveOperation) -> None:
-        """Propose an operation, unless it was proposed recently. ``ForgetSlots`` deletes rows in
-        batches, so it is proposed again as soon as the group has applied more entries. So is
-        ``FreezeSlots``, once the workflow steps that are executing in the slots have finished.
+        """Propose an operation, unless it was proposed recently. ``ForgetSlots`` is proposed again
+        when the next batch of rows is due, and ``FreezeSlots`` once the workflow steps that are
+        executing in the slots have finished.
         """
         key = (group.group, move, type(operation))
         now = trio.current_time()
         # The default makes a first proposal due at once.
         applied_then, proposed_at = self._proposed.get(key, (-1, -RESEND_SECONDS))
         has_applied_more = group.applied > applied_then
-        progressed = isinstance(operation, ForgetSlots) and has_applied_more
+        progressed = isinstance(operation, ForgetSlots) and self._is_batch_due(
+            group, move, proposed_at
+        )
         if isinstance(operation, FreezeSlots) and group.machine.level >= PLANNED_HANDOVERS:
             operation = evolve(operation, patience_ns=round(DRAIN_SECONDS * NANOSECONDS))
             # Once the group knows the move, an earlier ``FreezeSlots`` has begun the wait for
@@ -111,8 +118,25 @@ class SlotMigrator:
         if progressed or now - proposed_at >= RESEND_SECONDS:
             if len(self._proposed) > _PROPOSALS_REMEMBERED_MAX:
                 self._proposed.clear()
+                self._deleting.clear()
             self._proposed[key] = (group.applied, now)
             group.propose(encode(operation))
+
+    def _is_batch_due(self, group: ExecutionGroup, move: MoveId, proposed_at: float) -> bool:
+        """True once the last batch of a deletion is applied. Batches normally follow each tick.
+
+        Nobody waits for the deletion, so a slower batch is followed by a rest of the same length.
+        """
+        key = (group.group, move)
+        now = trio.current_time()
+        progress = group.machine.moves.get(move)
+        seen, due_at = self._deleting.setdefault(key, (progress, math.inf))
+        if progress != seen:
+            seconds = now - proposed_at
+            due_at = now + (seconds if seconds > _SLOW_BATCH_SECONDS else 0)
+        is_due = now >= due_at
+        self._deleting[key] = (progress, math.inf if is_due else due_at)
+        return is_due
 
     # -- pages ------------------------------------------------------------------------------------
 

@@ -6,17 +6,18 @@ that is ever used again.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from attrs import evolve
 
 from flowactor.cluster.group.replicas import machine_factory
 from flowactor.cluster.group.state_machine import apply_entry
-from flowactor.codec.records import encode
+from flowactor.codec.records import decode, encode
 from flowactor.errors import StorageError
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import LEVEL
 from flowactor.machine import TABLES as EXECUTION_TABLES
+from flowactor.machine import Machine
 from flowactor.machine.entries import encode_batch
 from flowactor.placement.machine import ManagementMachine
 from flowactor.placement.restoring import replace_members
@@ -81,6 +82,10 @@ class StoredGroup:
     """The state of a group after its whole log. The state file changes only in ``extend`` and
     ``save``.
 
+    Args:
+        restore_term: the term that was given to ``make_only_member``, if it has been called.
+        keeps_owners: do not take the runs from their owners, so that they look as in the backup.
+
     Attributes:
         machine: a ``ManagementMachine`` for the management group, otherwise a ``Machine``.
 
@@ -88,7 +93,15 @@ class StoredGroup:
         StorageError: the directory cannot be read.
     """
 
-    def __init__(self, disk: Disk, log: LogStore, group: GroupId) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        log: LogStore,
+        group: GroupId,
+        restore_term: int = 0,
+        *,
+        keeps_owners: bool = False,
+    ) -> None:
         self._log: Final = log
         self._group: Final = group
         is_management = group == MANAGEMENT_GROUP
@@ -105,7 +118,11 @@ class StoredGroup:
             create = ManagementMachine if is_management else machine_factory(unapplied, LEVEL)
             self.machine: Final[Any] = create(self._state)
             for entry in unapplied.entries:
-                apply_entry(self.machine, entry, {})
+                is_restore = entry.term == restore_term and entry.kind is EntryKind.CONFIGURATION
+                if is_management or not is_restore:
+                    apply_entry(self.machine, entry, {})
+                elif not keeps_owners:
+                    cast("Machine", self.machine).restored(entry.index, *decode(entry.data).voters)
         except BaseException:
             self._state.close()
             raise

@@ -13,7 +13,8 @@ from flowactor.workflow import Call, actor, built_in, postpone, start_child, tim
 class DebounceActor:
     """The actor that debounces the starts of one workflow id.
 
-    Its key is ``TYPE/ID``. It starts only that type, because rights are checked by the key.
+    Its key is ``TYPE/ID``. It starts only that type, because rights are checked by the key. The
+    state machine deletes it once its runs have ended (``machine.actors.lifecycle``).
 
     Attributes:
         last: workflow id and run id of the latest run.

@@ -33,9 +33,11 @@ from flowactor.machine.operations import (
     Advance,
     AnnounceNode,
     CheckProgress,
+    DeleteDebounces,
     DrainNode,
     FailAttempt,
     FinishSteps,
+    ForgetNodes,
     KeepResult,
     OpenSession,
     ParkRun,
@@ -80,6 +82,8 @@ OtherOperation = (
     | AnnounceNode
     | ReassignRuns
     | DrainNode
+    | ForgetNodes
+    | DeleteDebounces
     | FinishSteps
     | ReleaseRun
     | UnloadRuns

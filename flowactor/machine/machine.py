@@ -69,9 +69,11 @@ from flowactor.machine.operations import (
     Advance,
     AnnounceNode,
     CheckProgress,
+    DeleteDebounces,
     DrainNode,
     FailAttempt,
     FinishSteps,
+    ForgetNodes,
     KeepResult,
     OpenSession,
     ParkRun,
@@ -252,13 +254,16 @@ class Machine:
         self.is_handover_planned = self._handovers.is_planned
         self.movable_runs = self._handovers.movable
         self.may_be_executing = self._live.steps.may_be_executing
+        self.served = self._slots.served
+        self.freezable = self._migrations.freezable
+        self.frozen_runs = self._migrations.frozen_runs
         self.may_freeze = self._migrations.may_freeze
         self.hold_of = self._live.hold_of
         self.inbox_event = self._live.inbox.event
         self.history = self._live.history
         """The rows of histories, read-only."""
         self.nodes: Mapping[NodeId, RegisteredNode] = MappingProxyType(self._live.nodes)
-        """The announcement of each node, read-only. It includes nodes that have left the group."""
+        """The announcement of each node, read-only. It may include nodes that have left."""
         self.announced_voters = self._ownership.announced_voters
         self.outbox = self._live.outbox
         """Undelivered messages and the relations between runs, read-only."""
@@ -349,6 +354,13 @@ class Machine:
         self._journal.end()
         return Applied((), tuple(self._take_notices()))
 
+    def restored(self, index: int, voter: NodeId) -> None:
+        """Like ``configured``, for the last entry of a restore. No other node ever applies that
+        entry, so queues keep their order even if the data has an older level.
+        """
+        self._ownership.is_restoring = True
+        self.configured(index, (voter,))
+
     def _fire_due(self, batch: Batch) -> None:
         """Fire the timers, retries and timeouts that are due at the current log time."""
         if self.dormant.totals:
@@ -412,19 +424,12 @@ class Machine:
                 self._ownership.park(operation)
             case RecoverRun():
                 self._ownership.recover(operation)
-            case AnnounceNode():
-                self._ownership.announce(operation)
-                self.declarations.follow_apps()
-            case ReassignRuns():
-                self._ownership.reassign(operation, term)
-                self.declarations.follow_apps()
+            case AnnounceNode() | ReassignRuns() | DrainNode() | ForgetNodes():
+                self._change_nodes(operation, term)
             case FinishSteps() | ReleaseRun():
                 self._handovers.apply(operation)
             case UnloadRuns() | WakeRuns() | ReindexRuns() | CheckProgress():
                 self.dormancy.apply(operation)
-            case DrainNode():
-                self._ownership.drain(operation)
-                self.declarations.follow_apps()
             case (
                 FreezeSlots()
                 | ExpectSlots()
@@ -436,6 +441,8 @@ class Machine:
                 self._move_slots(operation)
             case Declare() | DeclareApp() | DeclareRetention() | DeclareHandler():
                 self._declare(operation)
+            case DeleteDebounces():
+                self.actors.delete_spent(operation)
             case ReportDisk():
                 self.disks.report(operation)
             case RaiseLevel():
@@ -444,6 +451,33 @@ class Machine:
                 self._ownership.level_raised()
             case _:
                 assert_never(operation)
+
+    def _change_nodes(
+        self, operation: AnnounceNode | ReassignRuns | DrainNode | ForgetNodes, term: int
+    ) -> None:
+        match operation:
+            case AnnounceNode():
+                self._ownership.announce(operation)
+            case ReassignRuns():
+                self._ownership.reassign(operation, term)
+            case DrainNode():
+                self._ownership.drain(operation)
+            case ForgetNodes(nodes):
+                for node in sorted(self.former_nodes().intersection(nodes)):
+                    self._forget_node(node)
+            case _:
+                assert_never(operation)
+        self.declarations.follow_apps()
+
+    def _forget_node(self, node: NodeId) -> None:
+        """Delete a node from every table that is keyed by node. ``former_nodes`` lists the same."""
+        self._live.nodes.forget(node)
+        self._live.load.busy.pop(node, None)
+        self.declarations.forget_app(node)
+        self.retention.declare(DeclareRetention(node, None))
+        self.disks.report(ReportDisk(node, is_full=False))
+        if node in self.alerts.declared:
+            self.alerts.declare(DeclareHandler(node, None))
 
     def _declare(self, operation: Declare | DeclareApp | DeclareRetention | DeclareHandler) -> None:
         match operation:
@@ -602,6 +636,13 @@ class Machine:
     def voters(self) -> tuple[NodeId, ...]:
         """The nodes that may own runs, sorted."""
         return self._ownership.voters
+
+    def former_nodes(self) -> frozenset[NodeId]:
+        """The nodes that have reported anything to this group, and are not among its voters."""
+        known = frozenset(self.nodes).union(
+            self.declarations.apps, self.retention.declared, self.disks.full, self.alerts.declared
+        )
+        return known.difference(self.voters)
 
     def page(self, move: int, after: CopyProgress) -> ImportRows | None:
         """The page that the target of a move must apply next. ``after`` is the target's own

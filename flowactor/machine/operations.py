@@ -255,6 +255,22 @@ class WakeRuns:
     run_ids: tuple[RunId, ...]
 
 
+@record(2433)
+@frozen
+class ForgetNodes:
+    """These nodes have left the cluster for good, so their reports can go. Since level 12."""
+
+    nodes: tuple[NodeId, ...]
+
+
+@record(2434)
+@frozen
+class DeleteDebounces:
+    """Delete these idle actors of debounces, if all their runs have ended. Since level 12."""
+
+    workflow_ids: tuple[str, ...]
+
+
 @record(2330)
 @frozen
 class ReindexRuns:

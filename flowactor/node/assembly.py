@@ -605,6 +605,7 @@ class Assembly:
             reachability=self._reachability,
             reach=links.check_reachable,
             report_order=partial(self._report_order, nursery),
+            is_inspection=membership.identity.is_inspection,
             has_keys=self.sealer.keys is not None,
             observer=self._observe,
         )
@@ -621,6 +622,7 @@ class Assembly:
     def _start_group(self, replica: Replica) -> None:
         """Start the runtime of an execution group that has a replica on this node."""
         replica.group.sealer = self.sealer
+        replica.group.is_read_only = self.membership.identity.is_inspection
         runtime = self.runtimes[replica.group.group] = GroupRuntime(
             replica,
             app=self._app,

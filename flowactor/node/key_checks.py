@@ -18,12 +18,14 @@ the key ids of the peers.
 
 import json
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from flowactor.codec.sealing import KEY_LACKING, Sealer
 from flowactor.errors import ConfigurationError
+from flowactor.identity import NodeId
 from flowactor.levels import SEALED_VALUES
 from flowactor.observability.connection_events import KeysProblem
 from flowactor.observability.events import Observer
@@ -116,8 +118,10 @@ class PeerKeys:
         self._keys: Final = self._usable(marker.load_peer_keys())
         # The same, as heard from other nodes, for members that have not greeted this node.
         self._relayed: Final[dict[int, str]] = {}
-        # Members that have greeted this node or are gone. What others say about them is ignored.
+        # Members that have greeted this node. What others say about them is ignored.
         self._known: Final[set[int]] = set()
+        # The same holds for departed nodes. Each new topology replaces this function.
+        self._has_departed: Callable[[NodeId], bool] = lambda _: False
         self._can_encrypt = True  # False while the cluster's level is known to be too low
         self._update()
 
@@ -139,9 +143,11 @@ class PeerKeys:
         facts = facts_of(theirs)
         ring = self._sealer.ring
         self._forget(theirs.node)
+        self._known.add(theirs.node)
         family, *seen = facts.get(_SEEN_FACT, "").split(":")
         for node, key in zip(seen[::2], seen[1::2], strict=False):
-            if node.isdecimal() and int(node) not in (own_id, *self._known):
+            is_news = node.isdecimal() and int(node) not in (own_id, *self._known)
+            if is_news and not self._has_departed(NodeId(int(node))):
                 self._relayed[int(node)] = key if ring and family == _family(ring) else ""
         if _FACT in facts:
             is_copy = ring is not None and facts[_FACT] == _family(ring)
@@ -151,14 +157,15 @@ class PeerKeys:
     def on_topology(self, topology: Topology) -> None:
         """Forget the nodes that have left. Below the level of sealing, no node can encrypt."""
         self._can_encrypt = topology.feature_level >= SEALED_VALUES
-        for node in topology.nodes.values():
-            if node.state.is_gone:
-                self._forget(node.id)
+        self._has_departed = topology.has_departed
+        for node in self._known.union(self._keys, self._relayed):
+            if topology.has_departed(NodeId(node)):
+                self._forget(node)
         self._update()
 
     def _forget(self, node: int) -> None:
-        """Drop what is known about a node's key, and ignore second-hand reports from now on."""
-        self._known.add(node)
+        """Drop what is known about a node's key."""
+        self._known.discard(node)
         self._keys.pop(node, None)
         self._relayed.pop(node, None)
 

@@ -114,6 +114,7 @@ class Membership:
             node=self.identity.node,
             disk=self.disk,
             word=self._incarnation[:VERSION_WORD_DIGITS],
+            is_member=lambda node: node in self.identity.addresses,
             send=self._send_versions,
             on_outdated=self._on_outdated,
             on_failure=self.on_storage_error,
@@ -255,7 +256,7 @@ class Membership:
                 process: shifted(self._own_address, core - this_node.core)
                 for process, core in cores.items()
             }
-        self._peer_keys.on_topology(topology)
+        self._forget_departed(topology)
         # A machine with a single process stores no indexes of processes.
         learned = evolve(
             self.identity, addresses=addresses, disks=disks, cores=cores if len(cores) > 1 else {}
@@ -265,6 +266,16 @@ class Membership:
             self._links.set_members(addresses)
             if self._store(learned):  # otherwise the next change tries again
                 self.identity = learned
+
+    def _forget_departed(self, topology: Topology) -> None:
+        """Drop what this process remembers about nodes that have left the cluster."""
+        self._peer_keys.on_topology(topology)
+        self.directory_versions.forget(topology.has_departed)
+        self._bootstrap.forget(topology.has_departed)
+        self._links.forget(topology.has_departed)
+        for node in list(filter(topology.has_departed, self._greetings)):
+            if node not in self.identity.founders:
+                del self._greetings[node]
 
     def on_removed(self, how: str) -> None:
         """Handle the news that this node was removed, or that its directory may be an old copy.

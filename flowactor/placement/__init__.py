@@ -10,6 +10,7 @@ The reconciler returns the steps that bring the running cluster to that state.
   apply reports to its node.
 - ``nodes``, ``groups``, ``slots``: the rules for each; ``layout``: which nodes belong to which
   groups; ``planner``: the same below level 8, and with sizes that an operator has chosen.
+- ``newcomers``: the wait of a new machine; ``node_records``: how departed nodes leave memory.
 - ``tolerance``: how many machines and which zones the cluster can lose.
 - ``voter_selection``: the voters of group 0, and the next step from one membership to another.
 - ``reconciler``: the next steps of a node, and of the leader of a group.

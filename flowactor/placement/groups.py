@@ -11,11 +11,12 @@ from attrs import evolve
 
 from flowactor.codec.old_wording import worded
 from flowactor.identity import GroupId, NodeId, Slot
-from flowactor.levels import MOVES_AFTER_A_SPLIT
+from flowactor.levels import DEPARTED_NODES, MOVES_AFTER_A_SPLIT
 from flowactor.limits import NAME_BYTES_MAX, SLOTS, TEXT_BYTES_MAX
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement import planner
 from flowactor.placement.layout import MemberLayout
+from flowactor.placement.newcomers import waiting_nodes
 from flowactor.placement.operations import (
     AbortMove,
     AddMember,
@@ -30,14 +31,17 @@ from flowactor.placement.operations import (
     ReportGroup,
     SetMetadata,
     SetPlacement,
+    SizeMove,
     SplitGroup,
 )
 from flowactor.placement.replies import Created
 from flowactor.placement.slots import (
     abort_move,
+    abort_with_followers,
     advance_move,
     assign_slots,
     ready_groups,
+    size_move,
     start_move,
 )
 from flowactor.placement.state import (
@@ -53,6 +57,7 @@ from flowactor.placement.state import (
     NodeState,
     Topology,
 )
+from flowactor.placement.terms import MovePhase
 from flowactor.placement.tolerance import plans_by_machines, replicas_of
 
 METADATA_MAX: Final = 1000
@@ -84,11 +89,13 @@ def set_members(topology: Topology, group: GroupRecord, members: Iterable[NodeId
     group's initial voters.
     """
     chosen = tuple(sorted(members))
-    gone = set(group.members) - set(chosen)
+    dismissed = set(group.members).difference(chosen).union(group.dismissed)
+    if topology.feature_level >= DEPARTED_NODES:
+        dismissed = {node for node in dismissed if not topology.has_departed(node)}
     changed = evolve(
         group,
         members=chosen,
-        dismissed=tuple(sorted(gone.union(group.dismissed))),
+        dismissed=tuple(sorted(dismissed)),
         version=group.version + 1,
     )
     topology.groups[group.id] = changed
@@ -186,6 +193,7 @@ def planner_input(topology: Topology) -> planner.PlannerInput:
         topology.settings,
         leaving=select(lambda node: node.state is NodeState.LEAVING),
         dead=select(lambda node: node.liveness is Liveness.DEAD),
+        waiting=waiting_nodes(topology),
     )
 
 
@@ -290,6 +298,17 @@ def advance(topology: Topology, operation: AdvanceMove) -> str:
     if move.phase is not operation.phase:
         return f"move {move.id} is in phase {move.phase.value}, not {operation.phase.value}"
     advance_move(topology, move)
+    return ""
+
+
+def size(topology: Topology, operation: SizeMove, clock_ns: int) -> str:
+    """Record how many slots of a move may be frozen. Return why the report was ignored, or an empty
+    string.
+    """
+    move = topology.moves.get(operation.move)
+    if move is None or move.phase is not MovePhase.SIZE:
+        return f"move {operation.move} already has its size, or is over"
+    size_move(topology, move, max(operation.slots, 1), clock_ns)
     return ""
 
 
@@ -495,5 +514,5 @@ def _abort(topology: Topology, body: AbortMove) -> Done | Rejected:
     if not move.can_abort:
         message = f"the slots of move {move.id} are in group {move.target} already: move them back"
         return Rejected("AlreadyClosed", message)
-    abort_move(topology, move)
+    abort_with_followers(topology, move)
     return Done()

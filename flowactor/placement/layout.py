@@ -6,7 +6,8 @@ The layout has these properties, as far as the machines allow:
 
 1. Each group has ``replicas_of`` voters, each on another machine.
 2. With three zones or more, a group keeps its majority without any one of them.
-3. Every process has a group, and the processes have about equally many.
+3. Every process has a group, and the processes have about equally many. No group is created for a
+   new machine during its wait (``newcomers``).
 
 ``lay_out`` starts from the planned members and changes only what breaks one of these rules, so few
 replicas are copied, and an upgrade moves nothing. It takes each of its steps once, in a fixed
@@ -29,6 +30,7 @@ from math import ceil
 from typing import Final
 
 from flowactor.identity import GroupId, NodeId
+from flowactor.placement.newcomers import waiting_nodes
 from flowactor.placement.state import GroupRecord, Liveness, NodeState, Topology
 from flowactor.placement.tolerance import machines_of, replicas_of, zone_limit
 
@@ -185,7 +187,7 @@ class MemberLayout:
         """Create a group for each node that has none, and could not take over a seat."""
         groups = self._topology.groups.values()
         draining = {node for group in groups if not group.is_active for node in group.members}
-        for node in sorted(self._available - draining):
+        for node in sorted(self._available - draining - waiting_nodes(self._topology)):
             if not self._load[node] and (members := self.new_group(node)):
                 self.created.append(members)
                 self._load.update(members)

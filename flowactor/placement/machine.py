@@ -8,7 +8,7 @@ rows.
 """
 
 from hashlib import blake2b
-from typing import Any, TypeVar, assert_never, cast
+from typing import Any, Final, TypeVar, assert_never, cast
 
 from attrs import evolve
 
@@ -26,7 +26,10 @@ from flowactor.placement.groups import (
     follow_plan,
     found_cluster,
     report,
+    size,
 )
+from flowactor.placement.newcomers import end_waits, next_wait_end_ns
+from flowactor.placement.node_records import NodeRecords
 from flowactor.placement.nodes import (
     admit,
     announce,
@@ -61,6 +64,7 @@ from flowactor.placement.operations import (
     PinNode,
     RemoveNode,
     ReportGroup,
+    SizeMove,
 )
 from flowactor.placement.replies import ManagementReply
 from flowactor.placement.settings import change_settings
@@ -73,13 +77,16 @@ from flowactor.placement.state import (
     NodeRecord,
     SlotMove,
 )
-from flowactor.placement.tables import read_clock_ns, read_topology, rows_of
+from flowactor.placement.tables import NodeRows, read_clock_ns, read_topology, rows_of, rows_of_node
 from flowactor.placement.terms import MoveId
 from flowactor.placement.tolerance import plans_by_machines
 from flowactor.ports import RowReader, RowWrite
 
 K = TypeVar("K", bound=int)
 V = TypeVar("V")
+
+DEPARTED_IN_MEMORY_MAX: Final = 32
+"""How many of the latest departed nodes stay in memory, because others may still refer to them."""
 
 
 @frozen
@@ -93,7 +100,7 @@ class _EarlierState:
     reports: dict[GroupId, GroupReport]
     moves: dict[MoveId, SlotMove]
     slots_version: int
-    others: tuple[Any, ...]  # the settings and the feature level
+    others: tuple[Any, ...]  # the settings, the feature level and the machines that wait
 
 
 class ManagementMachine:
@@ -118,6 +125,9 @@ class ManagementMachine:
         is_new_cluster = rows.scan("settings") == []
         # The rows as of the last ``take_writes``, by (table, key).
         self._written = {} if is_new_cluster else self._rows()
+        self._stored_nodes: Final = NodeRows(rows)
+        self._departed: dict[NodeId, None] = {}  # those in memory, in the order of their departure
+        self._archive_departed()
         self._changed = False  # an entry has been applied since then
         self._replies: list[tuple[SessionId, int, ManagementReply]] = []
         self._notices: list[ManagementNotice] = []
@@ -139,6 +149,7 @@ class ManagementMachine:
         remove_dead_nodes(self.topology, self._clock_ns)
         for operation in cast("tuple[ManagementOperation, ...]", batch.operations):
             self._perform(operation, term)
+        end_waits(self.topology, self._clock_ns)
         # Balancing works around overdue moves, so the mere passing of time can change the plan.
         overdue_changed = overdue_moves(self.topology, self._clock_ns) != overdue_before
         if self._current_state() != before or overdue_changed:
@@ -172,7 +183,7 @@ class ManagementMachine:
                 opened = self._sessions.open(operation, self._clock_ns)
                 self._replies.append((session, 0, cast("ManagementReply", opened)))
             case AnnounceMember():
-                self._note_ignored(operation, announce(topology, operation))
+                self._note_ignored(operation, announce(topology, operation, self._clock_ns))
             case DeclareLiveness():
                 reason = set_liveness(topology, operation, term, self._clock_ns)
                 self._note_ignored(operation, reason)
@@ -180,6 +191,8 @@ class ManagementMachine:
                 self._note_ignored(operation, report(topology, operation))
             case AdvanceMove():
                 self._note_ignored(operation, advance(topology, operation))
+            case SizeMove():
+                self._note_ignored(operation, size(topology, operation, self._clock_ns))
             case FoundCluster():
                 self._note_ignored(operation, found_cluster(topology, operation))
             case _:
@@ -246,7 +259,7 @@ class ManagementMachine:
             dict(topology.reports),
             dict(topology.moves),
             topology.slots_version,
-            (topology.settings, topology.feature_level),
+            (topology.settings, topology.feature_level, dict(topology.newcomers)),
         )
 
     def _note_changes(self, before: _EarlierState) -> None:
@@ -279,10 +292,14 @@ class ManagementMachine:
 
     @property
     def next_due_ns(self) -> int | None:
-        """The log time at which a suspect node is declared dead or a move becomes overdue. Stays in
-        the past until the next entry is applied.
+        """The log time at which a suspect node is declared dead, a move becomes overdue, or a new
+        machine has waited long enough. Stays in the past until the next entry is applied.
         """
-        dues = next_removal_ns(self.topology), next_overdue_ns(self.topology, self._clock_ns)
+        dues = (
+            next_removal_ns(self.topology),
+            next_overdue_ns(self.topology, self._clock_ns),
+            next_wait_end_ns(self.topology),
+        )
         return min((due for due in dues if due is not None), default=None)
 
     # -- rows and digest --------------------------------------------------------------------------
@@ -294,6 +311,7 @@ class ManagementMachine:
         if not self._changed:
             return []
         self._changed = False
+        self._archive_departed()
         before = self._written
         self._written = self._rows()
         writes = [RowWrite(*key, None) for key in before if key not in self._written]
@@ -304,13 +322,32 @@ class ManagementMachine:
         ]
         return [*writes, *self._sessions.take_writes()]
 
+    def _archive_departed(self) -> None:
+        """Drop all but the latest departed nodes from memory, if their final rows are stored. The
+        first node stays, because it gives the cluster its ``origin``.
+        """
+        nodes = self.topology.nodes
+        first = min(nodes, default=0)
+        for node in nodes.values():
+            if node.state.is_gone and node.id != first and node.id not in self._departed:
+                rows = rows_of_node(node)
+                if all(self._written.get((table, key)) == values for table, key, values in rows):
+                    self._departed[node.id] = None
+        for oldest in list(self._departed)[:-DEPARTED_IN_MEMORY_MAX]:
+            del self._departed[oldest]
+            for table, key, _ in rows_of_node(nodes[oldest]):
+                del self._written[table, key]  # or the next ``take_writes`` would delete the row
+            nodes.archive(oldest, self._stored_nodes)
+
     def _rows(self) -> dict[tuple[str, tuple[Any, ...]], tuple[Any, ...]]:
         rows = rows_of(self.topology, self._clock_ns)
         return {(table, key): values for table, key, values in rows}
 
     def digest(self) -> bytes:
         """Return 32 bytes that are equal exactly if the states are."""
-        state = (list(rows_of(self.topology, self._clock_ns)), self._sessions.digestible())
+        everyone = NodeRecords((node.id, node) for node in self.topology.nodes.with_archived())
+        rows = rows_of(evolve(self.topology, nodes=everyone), self._clock_ns)
+        state = (list(rows), self._sessions.digestible())
         return blake2b(records.encode_plain(state), digest_size=32).digest()
 
 

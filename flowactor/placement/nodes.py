@@ -16,6 +16,7 @@ from flowactor.levels import MACHINES
 from flowactor.limits import NAME_BYTES_MAX, NANOSECONDS
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement.groups import set_members
+from flowactor.placement.newcomers import note_announcement
 from flowactor.placement.operations import (
     AdmitNode,
     AnnounceMember,
@@ -186,7 +187,7 @@ def peers_to_reach(topology: Topology, node: NodeRecord) -> list[NodeId]:
     ]
 
 
-def announce(topology: Topology, operation: AnnounceMember) -> str:
+def announce(topology: Topology, operation: AnnounceMember, clock_ns: int) -> str:
     """Record that a node is up, with its properties. Return why that was ignored, or an empty
     string.
     """
@@ -218,6 +219,7 @@ def announce(topology: Topology, operation: AnnounceMember) -> str:
         if node.announcements:
             _pin_failures(topology)
         abort_unsafe_moves(topology)
+    note_announcement(topology, node, clock_ns)
     return ""
 
 

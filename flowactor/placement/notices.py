@@ -38,7 +38,7 @@ class SlotsChanged:
 
 @frozen
 class SettingsChanged:
-    """The settings or the feature level of the cluster changed."""
+    """The settings or the feature level of the cluster changed, or the machines that wait."""
 
 
 @frozen

@@ -273,6 +273,17 @@ class AdvanceMove:
     phase: MovePhase
 
 
+@record(2432)
+@frozen
+class SizeMove:
+    """The source of a move can freeze its first ``slots`` slots at once. The other slots become a
+    later move. Valid only in the phase ``SIZE``. Since level 12.
+    """
+
+    move: MoveId
+    slots: int
+
+
 @record(406)
 @frozen
 class FoundCluster:
@@ -297,5 +308,6 @@ ManagementOperation = (
     | DeclareLiveness
     | ReportGroup
     | AdvanceMove
+    | SizeMove
     | FoundCluster
 )

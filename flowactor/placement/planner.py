@@ -122,6 +122,7 @@ class PlannerInput:
         available: nodes that may get a seat: members that are alive.
         leaving: nodes that must lose all their seats.
         dead: nodes to replace where a substitute exists.
+        waiting: nodes of new machines, for which no group is created yet.
     """
 
     groups: Mapping[GroupId, GroupShape] = field(converter=_by_id)
@@ -129,6 +130,7 @@ class PlannerInput:
     settings: Settings = field(factory=Settings)
     leaving: frozenset[NodeId] = frozenset()
     dead: frozenset[NodeId] = frozenset()
+    waiting: frozenset[NodeId] = frozenset()
     _loads: Mapping[NodeId, int] = field(init=False, eq=False)
 
     @_loads.default
@@ -203,8 +205,7 @@ def least_busy(view: PlannerInput, nodes: Iterable[NodeId]) -> NodeId | None:
 
 
 def _assign_first(view: PlannerInput) -> tuple[Action, ...]:
-    unassigned = view.unassigned()
-    return assign(view, unassigned[0]) if unassigned else ()
+    return next(filter(None, (assign(view, node) for node in view.unassigned())), ())
 
 
 def assign(view: PlannerInput, node: NodeId) -> tuple[Action, ...]:
@@ -216,7 +217,7 @@ def assign(view: PlannerInput, node: NodeId) -> tuple[Action, ...]:
             return (AddReplica(smallest, node),)
     if view.settings.shared and (actions := _take_over(view, node)):
         return actions
-    return (CreateReplicas((node,)),)
+    return () if node in view.waiting else (CreateReplicas((node,)),)
 
 
 def _take_over(view: PlannerInput, node: NodeId) -> tuple[Action, ...]:

@@ -26,7 +26,7 @@ from typing import Final
 from attrs import field
 
 from flowactor._support.lazy_classes import frozen
-from flowactor.identity import GroupId, NodeId
+from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.levels import MACHINES
 from flowactor.machine.migration.moves import MigrationPhase
 from flowactor.machine.migration.operations import (
@@ -37,12 +37,15 @@ from flowactor.machine.migration.operations import (
     MoveOperation,
     ReleaseMove,
 )
+from flowactor.machine.operations import ForgetNodes
 from flowactor.placement.operations import (
     AdvanceMove,
     DeclareLiveness,
     ManagementOperation,
     ReportGroup,
+    SizeMove,
 )
+from flowactor.placement.slots import has_its_turn
 from flowactor.placement.state import (
     MANAGEMENT_GROUP,
     GroupMembers,
@@ -77,6 +80,8 @@ class LocalGroup:
             the group.
         runs, bytes: the size of the group's contents.
         settled: these sizes have been stable for a while.
+        freezable: returns how many of these slots, from the first on, may be frozen together.
+        former_nodes: the nodes that the group knows, that do not vote, and that it could forget.
     """
 
     node: NodeId
@@ -92,6 +97,8 @@ class LocalGroup:
     runs: int = 0
     bytes: int = 0
     settled: bool = False
+    freezable: Callable[[tuple[Slot, ...]], int] = len
+    former_nodes: frozenset[NodeId] = frozenset()
 
 
 # -- steps ----------------------------------------------------------------------------------------
@@ -157,8 +164,17 @@ class ProposeOperation:
     operation: ManagementOperation
 
 
+@frozen
+class ProposeToGroup:
+    """Propose this to the group's own log. If it is lost, a later call returns it again."""
+
+    operation: ForgetNodes
+
+
 NodeStep = OpenReplica | CloseReplica
-GroupStep = ChangeMembership | HandOverLeadership | AdvanceMigration | ProposeOperation
+GroupStep = (
+    ChangeMembership | HandOverLeadership | AdvanceMigration | ProposeOperation | ProposeToGroup
+)
 
 
 # -- a node ---------------------------------------------------------------------------------------
@@ -237,8 +253,8 @@ def _may_close(topology: Topology, node: NodeId, key: GroupId, configured: Confi
 
 
 def steps_for_group_leader(topology: Topology, local: LocalGroup) -> tuple[GroupStep, ...]:
-    """Return at most one membership step, one step for each move, and one report. All are
-    independent.
+    """Return at most one membership step, one step for each move, one for departed nodes, and one
+    report. All are independent.
     """
     group = topology.groups.get(local.group)
     if group is None:
@@ -254,6 +270,10 @@ def steps_for_group_leader(topology: Topology, local: LocalGroup) -> tuple[Group
             steps.append(AdvanceMigration(move, next_operation(move)))
         elif (move.phase, stage) in _COMPLETED[is_source]:
             steps.append(ProposeOperation(AdvanceMove(move.id, move.phase)))
+        elif move.phase is MovePhase.SIZE and is_source and has_its_turn(topology, move):
+            steps.append(ProposeOperation(SizeMove(move.id, local.freezable(move.slots))))
+    if departed := sorted(filter(topology.has_departed, local.former_nodes)):
+        steps.append(ProposeToGroup(ForgetNodes(tuple(departed))))
     return (*steps, *_report_steps(topology, local, group))
 
 

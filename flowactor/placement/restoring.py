@@ -56,6 +56,7 @@ def replace_members(
             suspected_ns=0,
             voter=node.id == sources[MANAGEMENT_GROUP],
         )
+    topology.newcomers.clear()
     topology.last_node = max(topology.last_node, *present)
     topology.last_group = max(topology.last_group, *sources)
     topology.groups = {

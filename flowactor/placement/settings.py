@@ -7,7 +7,7 @@ import attrs
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
-from flowactor.levels import MACHINES
+from flowactor.levels import MACHINES, NEW_MACHINES_WAIT
 
 VALUE_MAX: Final = 1_000_000
 """No setting needs more. It keeps sums of settings within the integers of SQLite."""
@@ -43,6 +43,7 @@ class Settings:
         replace_after_seconds: a node that was silent for this long is replaced; 0 means never.
         management_voters_max: the most voters of the management group.
         failures: how many machines the cluster should be able to lose, or ``AUTOMATIC``.
+        new_group_after_seconds: how long a new machine waits before a group is created for it.
     """
 
     group_size_target: int = 3
@@ -58,6 +59,7 @@ class Settings:
     replace_after_seconds: int = 300
     management_voters_max: int = 5
     failures: int = since(MACHINES, default=AUTOMATIC)
+    new_group_after_seconds: int = since(NEW_MACHINES_WAIT, default=600)
 
     @property
     def has_own_sizes(self) -> bool:
@@ -98,6 +100,8 @@ def change_settings(
     kinds = {field.name: type(getattr(settings, field.name)) for field in attrs.fields(Settings)}
     if level < MACHINES:
         del kinds["failures"]
+    if level < NEW_MACHINES_WAIT:
+        del kinds["new_group_after_seconds"]
     changed: dict[str, Any] = {}
     for name, value in changes:
         if name not in kinds:

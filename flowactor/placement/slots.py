@@ -5,6 +5,10 @@ A move has four phases: the source stops serving the slots (``FREEZE``), their r
 (``FORGET``). Every node applies these functions to its own ``Topology``, so they must be
 deterministic. ``clock_ns`` is the time in the replicated log.
 
+Only the source knows how many runs a slot holds. So since level 12, a move begins with ``SIZE``, in
+which the source says how many of its slots may be frozen together. The other slots become a new
+move, which waits in ``SIZE`` until the first one is over.
+
 A slot belongs to exactly one group at every version of the table. A move advances when a group
 reports that a phase is complete. The report states something that is committed in that group's log,
 so it is true whoever sends it. It counts only in its own phase, so a late or repeated one changes
@@ -21,6 +25,8 @@ target cannot activate the slots without group 0.
   abort could race with it.
 - *Deleting an aborted move immediately.* A delayed freeze could then block the slots forever, so
   both groups are told first.
+- *Sizing a move from the groups' reports.* Slots differ in size, reports are late, and counting all
+  stored runs for each report would stall a large group.
 """
 
 from collections.abc import Iterable, Sequence
@@ -29,6 +35,7 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.identity import GroupId, Slot
+from flowactor.levels import SIZED_MOVES
 from flowactor.limits import NANOSECONDS
 from flowactor.placement.state import SlotMove, Topology
 from flowactor.placement.terms import MoveId, MovePhase
@@ -38,6 +45,7 @@ FAULT_TOLERANT_VOTERS: Final = 3
 OVERDUE_SECONDS: Final = 10
 """Many times longer than a move takes without trouble."""
 NEXT_PHASE: Final = {
+    MovePhase.SIZE: MovePhase.FREEZE,
     MovePhase.FREEZE: MovePhase.COPY,
     MovePhase.COPY: MovePhase.ACTIVATE,
     MovePhase.ACTIVATE: MovePhase.FORGET,
@@ -60,10 +68,46 @@ def start_move(
     """Start a move. All slots must belong to the source, and none may be moving already."""
     topology.last_move += 1
     move = MoveId(topology.last_move)
-    topology.moves[move] = SlotMove(
-        move, source, target, tuple(sorted(slots)), MovePhase.FREEZE, clock_ns
-    )
+    phase = MovePhase.SIZE if topology.feature_level >= SIZED_MOVES else MovePhase.FREEZE
+    topology.moves[move] = SlotMove(move, source, target, tuple(sorted(slots)), phase, clock_ns)
     return move
+
+
+def size_move(topology: Topology, move: SlotMove, count: int, clock_ns: int) -> None:
+    """Let the first ``count`` slots of a move be frozen, and leave the others to a new move."""
+    now, later = move.slots[:count], move.slots[count:]
+    topology.moves[move.id] = evolve(move, slots=now, phase=MovePhase.FREEZE, started_ns=clock_ns)
+    if later:
+        start_move(topology, later, move.source, move.target, clock_ns)
+
+
+def has_its_turn(topology: Topology, move: SlotMove) -> bool:
+    """Return True unless an earlier move between the same groups is still in progress."""
+    return not any(other.id < move.id for other in _on_the_same_route(topology, move))
+
+
+def _on_the_same_route(topology: Topology, move: SlotMove) -> list[SlotMove]:
+    route = (move.source, move.target)
+    return [other for other in topology.moves_in_order() if (other.source, other.target) == route]
+
+
+def abort_with_followers(topology: Topology, move: SlotMove) -> None:
+    """Abort a move, and the moves that wait for it, which may have been split off from it."""
+    for other in _on_the_same_route(topology, move):
+        if other.id == move.id or (other.id > move.id and other.phase is MovePhase.SIZE):
+            abort_move(topology, other)
+
+
+def slots_to_move(topology: Topology) -> int:
+    """Return how many slots have yet to reach their group, if the plan stays as it is."""
+    under_way = sum(len(move.slots) for move in topology.moves.values() if move.can_abort)
+    counts = _expected(topology)
+    active = [counts[group.id] for group in topology.groups.values() if group.is_active]
+    draining = sum(counts.values()) - sum(active)
+    if not (active and topology.settings.balanced):
+        return under_way + draining
+    share = sum(counts.values()) // len(active)
+    return under_way + max(draining, sum(max(0, share - count) for count in active))
 
 
 def advance_move(topology: Topology, move: SlotMove) -> None:

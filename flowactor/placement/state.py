@@ -16,6 +16,7 @@ from attrs import Factory, define
 from flowactor._support.lazy_classes import frozen
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.limits import SLOTS
+from flowactor.placement.node_records import NodeRecords
 from flowactor.placement.settings import Settings
 from flowactor.placement.terms import MoveId, MovePhase, Pin
 
@@ -141,7 +142,8 @@ class GroupRecord:
         founders: the voters of the founding configuration; never changes.
         dismissed: nodes that were removed from ``members`` at some time. They must not come back as
             founders, as they would vote without their memory. Until a leader reports that it knows
-            of the removal, they may still be in the group.
+            of the removal, they may still be in the group. Since level 12, nodes that have left the
+            cluster are dropped from the list.
         version: counts the changes of ``members``.
         kept: created or split off by an operator, so the planner does not drain it; an operator
             may.
@@ -194,8 +196,13 @@ class SlotMove:
     started_ns: int
 
     @property
+    def is_frozen(self) -> bool:
+        """True in the phases in which neither group serves the slots."""
+        return self.phase in (MovePhase.COPY, MovePhase.ACTIVATE)
+
+    @property
     def can_abort(self) -> bool:
-        return self.phase in (MovePhase.FREEZE, MovePhase.COPY)
+        return self.phase in (MovePhase.SIZE, MovePhase.FREEZE, MovePhase.COPY)
 
 
 @define
@@ -205,10 +212,11 @@ class Topology:
     ``last_node``, ``last_group`` and ``last_move`` are the highest ids ever assigned.
     ``slots_version`` counts the changes of the slot table; ``slot_versions`` holds the version at
     which each slot last changed. ``restores`` lists the clusters that this one descends from,
-    oldest first, each with the time of the data that was restored.
+    oldest first, each with the time of the data that was restored. ``newcomers`` has the log time
+    at which each machine joined, for as long as it waits for a group (see ``newcomers``).
     """
 
-    nodes: dict[NodeId, NodeRecord] = Factory(dict)
+    nodes: NodeRecords = Factory(NodeRecords)
     groups: dict[GroupId, GroupRecord] = Factory(dict)
     reports: dict[GroupId, GroupReport] = Factory(dict)
     moves: dict[MoveId, SlotMove] = Factory(dict)
@@ -221,11 +229,12 @@ class Topology:
     slots_version: int = 0
     feature_level: int = 1
     restores: tuple[tuple[str, int], ...] = ()
+    newcomers: dict[NodeId, int] = Factory(dict)
 
     @property
     def origin(self) -> str:
-        """The random id of the first node's data directory. A restore keeps it, because removed
-        nodes are never forgotten. Empty until the cluster is founded.
+        """The random id of the first node's data directory. A restore keeps it, because this
+        node's record is never deleted or archived. Empty until the cluster is founded.
         """
         return self.nodes[min(self.nodes)].disk if self.nodes else ""
 
@@ -235,6 +244,11 @@ class Topology:
         ``feature_level`` never falls: it is the highest common level at any announcement so far.
         """
         return min(node.feature_level for node in self.nodes.values() if not node.state.is_gone)
+
+    def has_departed(self, node: NodeId) -> bool:
+        """Return True if the node has left the cluster for good. False for a future node."""
+        known = self.nodes.get(node)
+        return known is not None and known.state.is_gone
 
     def nodes_in_order(self) -> list[NodeRecord]:
         return [self.nodes[node] for node in sorted(self.nodes)]
@@ -248,7 +262,7 @@ class Topology:
     def zone_of(self, node: NodeId) -> str:
         """Return the zone of a node's machine. Its first process decides."""
         known = self.nodes[node]
-        return self.nodes.get(known.machine, known).zone
+        return (self.nodes.get(known.machine) or known).zone
 
     def processes_of(self, node: NodeId) -> list[NodeRecord]:
         """Return the present processes of a node's machine, in order. The node is one of them."""
@@ -268,12 +282,13 @@ class Topology:
             for other in self.nodes.values()
             # The processes of this machine. For a first process, also all other first processes.
             if other.machine == own.machine or not (other.core or own.core)
+            if not other.state.is_gone
         )
         return frozenset(others).union(*(members for members in groups if node in members))
 
     def node_of_disk(self, disk: str) -> NodeRecord | None:
         """Return the node with this data directory, present or removed."""
-        return next((node for node in self.nodes_in_order() if node.disk == disk), None)
+        return next((node for node in self.nodes.with_archived() if node.disk == disk), None)
 
     def group_of(self, slot: Slot) -> GroupId:
         """Return the group that serves the slot, or is about to; ``NOBODY`` before any group

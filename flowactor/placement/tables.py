@@ -1,12 +1,13 @@
 """Converts the topology to and from rows, for the store and for SQL queries.
 
-The state is small, so all rows are generated each time, and those that differ from the last write
-are stored. Lists of ids are stored as text such as ``1-3 7``.
+The state in memory is small, so all its rows are generated each time, and those that differ from
+the last write are stored. Lists of ids are stored as text such as ``1-3 7``.
 
 The rows are a stored format, and their values are positional: ``TABLES``, each ``_..._values``
 function and its ``_..._from_row`` must agree on the order of the columns.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Any, Final
@@ -17,7 +18,7 @@ from flowactor.errors import StorageRefused
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.limits import SCHEMA_VERSION
 from flowactor.machine.clients.sessions import SESSION_REPLIES, SESSIONS
-from flowactor.placement.settings import AUTOMATIC, Settings
+from flowactor.placement.settings import Settings
 from flowactor.placement.state import (
     GroupMembers,
     GroupRecord,
@@ -33,6 +34,8 @@ from flowactor.placement.terms import MoveId, MovePhase, Pin
 from flowactor.ports import RowReader, Table
 
 META_KEY: Final = ("management",)
+_LATER_SETTINGS: Final = ("failures", "new_group_after_seconds")
+"""Older versions do not know these settings, so they have no row while they have their default."""
 
 Row = tuple[str, tuple[Any, ...], tuple[Any, ...]]
 """Table, key columns, value columns."""
@@ -116,13 +119,14 @@ TABLES: Final[tuple[Table, ...]] = (
         ),
     ),
     Table("restores", (("number", "INTEGER"),), (("cluster", "TEXT"), ("time_ns", "INTEGER"))),
+    Table("newcomers", (("machine", "INTEGER"),), (("joined_ns", "INTEGER"),)),
     SESSIONS,
     SESSION_REPLIES,
 )
 
 
 def rows_of(topology: Topology, clock_ns: int) -> Iterator[Row]:
-    """Yield all rows of the state except session rows, with tables and keys in order."""
+    """Yield all rows of the state, except those of sessions and of archived nodes."""
     yield (
         "meta",
         META_KEY,
@@ -137,13 +141,10 @@ def rows_of(topology: Topology, clock_ns: int) -> Iterator[Row]:
         ),
     )
     for name, value in sorted(attrs.asdict(topology.settings).items()):
-        if value != AUTOMATIC:  # older versions do not know ``failures``
+        if name not in _LATER_SETTINGS or value != getattr(Settings(), name):
             yield ("settings", (name,), (int(value),))
     for node in topology.nodes_in_order():
-        yield ("nodes", (node.id,), _node_values(node))
-    for node in topology.nodes_in_order():
-        for name, value in node.labels:
-            yield ("node_labels", (node.id, name), (value,))
+        yield from rows_of_node(node)
     for group in topology.groups_in_order():
         yield ("execution_groups", (group.id,), _group_values(group))
     for group in topology.groups_in_order():
@@ -157,6 +158,36 @@ def rows_of(topology: Topology, clock_ns: int) -> Iterator[Row]:
         yield ("moves", (move.id,), _move_values(move))
     for number, restore in enumerate(topology.restores):
         yield ("restores", (number,), restore)
+    for machine, joined_ns in sorted(topology.newcomers.items()):
+        yield ("newcomers", (machine,), (joined_ns,))
+
+
+def rows_of_node(node: NodeRecord) -> Iterator[Row]:
+    """Yield the rows of one node."""
+    yield ("nodes", (node.id,), _node_values(node))
+    for name, value in node.labels:
+        yield ("node_labels", (node.id, name), (value,))
+
+
+class NodeRows:
+    """Reads the records of nodes from the store (``node_records.StoredNodes``)."""
+
+    def __init__(self, rows: RowReader) -> None:
+        self._rows: Final = rows
+
+    def get(self, node: NodeId) -> NodeRecord | None:
+        # The id may come from a peer's hello, and SQLite's integers have 64 bits.
+        values = self._rows.get("nodes", (node,)) if 0 < node < 2**63 else None
+        if values is None:
+            return None
+        return _node_from_row((node, *values), _read_pairs(self._rows, "node_labels", node))
+
+    def __iter__(self) -> Iterator[NodeRecord]:
+        labels = defaultdict[int, list[tuple[str, str]]](list)
+        for node, name, value in self._rows.scan("node_labels"):
+            labels[node].append((name, value))
+        for row in self._rows.scan("nodes"):
+            yield _node_from_row(row, tuple(labels.get(row[0], ())))
 
 
 def read_clock_ns(rows: RowReader) -> int:
@@ -191,9 +222,9 @@ def read_topology(rows: RowReader) -> Topology:
         slots_version=slots_version,
         feature_level=feature_level,
         restores=tuple((cluster, time_ns) for _, cluster, time_ns in rows.scan("restores")),
+        newcomers={NodeId(machine): joined_ns for machine, joined_ns in rows.scan("newcomers")},
     )
-    for row in rows.scan("nodes"):
-        node = _node_from_row(row, _read_pairs(rows, "node_labels", row[0]))
+    for node in NodeRows(rows):
         topology.nodes[node.id] = node
     for row in rows.scan("execution_groups"):
         group = _group_from_row(row, _read_pairs(rows, "group_metadata", row[0]))

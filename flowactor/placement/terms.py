@@ -27,11 +27,13 @@ class MovePhase(enum.Enum):
 
     ::
 
-        FREEZE -> COPY -> ACTIVATE -> FORGET -> done
-             \    |
-              `---+--> THAW -> DISCARD -> done
+        SIZE -> FREEZE -> COPY -> ACTIVATE -> FORGET -> done
+          |        |        |
+          `--------+--------+--> THAW -> DISCARD -> done
     """
 
+    SIZE = "size"
+    """The source must say how many of the slots it can freeze at once. Since level 12."""
     FREEZE = "freeze"
     """The source must freeze the slots, and serves them no more."""
     COPY = "copy"

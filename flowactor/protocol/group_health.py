@@ -175,6 +175,22 @@ def describe_unchecked(view: ClusterView) -> str:
     return f"{runs} still unchecked against the deployed code"
 
 
+def describe_placement(view: ClusterView) -> Iterator[str]:
+    """One line for the progress of the moves, and one for each new machine that has no group."""
+    if view.slots_to_move:
+        slots = "1 hash slot" if view.slots_to_move == 1 else f"{view.slots_to_move:,} hash slots"
+        runs = "1 run is" if view.frozen_runs == 1 else f"{view.frozen_runs:,} runs are"
+        yield f"{slots} left to move between groups; {runs} frozen"
+    waits = {
+        each.machine or each.node: each.waits_seconds for each in view.nodes if each.waits_seconds
+    }
+    for machine, seconds in waits.items():
+        yield (
+            f"node {machine} is new, and gets a group in {seconds} s unless it replaces another"
+            " machine; `flowactor groups settings new_group_after_seconds=0` ends the wait"
+        )
+
+
 def undelivered(view: ClusterView, least_seconds: float = 0) -> Iterator[str]:
     """One line for each group with a message that has waited at least ``least_seconds``."""
     for each in view.groups:

@@ -9,7 +9,7 @@ JSON, which the node validates and converts.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from attrs import evolve
 
@@ -34,6 +34,7 @@ from flowactor.levels import (
     REPEATABLE_SIGNALS,
     RETENTION,
     SEALED_VALUES,
+    SIZED_MOVES,
     TRACES,
     UPDATE_TURNS,
     WAITING_STARTS,
@@ -418,6 +419,10 @@ def name_of(body: Body) -> str:
     return name
 
 
+SLOT_FROZEN: Final = "SlotFrozen"
+"""The code with which an impatient request is refused while its hash slot moves."""
+
+
 @record(220)
 @fast_frozen
 class Request:
@@ -434,6 +439,7 @@ class Request:
         trace: the context of the caller's span (``machine.execution.traces``).
         hides_values: the caller must not see encrypted values. The client's node sets this.
         wait_ms: for a start: if the run ends within this time, the node may answer with ``Ended``.
+        is_impatient: refuse the request with ``SLOT_FROZEN`` instead of waiting for a move.
     """
 
     number: int
@@ -448,6 +454,7 @@ class Request:
     trace: str = since(TRACES, default="")
     hides_values: bool = since(SEALED_VALUES, default=False)
     wait_ms: int = since(WAITING_STARTS, default=0)
+    is_impatient: bool = since(SIZED_MOVES, default=False)
 
     @staticmethod
     def without_session(body: Body, *, timeout_ms: int, group: int = 0) -> "Request":
@@ -464,6 +471,8 @@ class Request:
 
     def for_level(self, level: int) -> "Request":
         """The request for a node that knows ``level``: without fields that it could not decode."""
+        if self.is_impatient and level < SIZED_MOVES:
+            return evolve(self, is_impatient=False).for_level(level)
         if self.wait_ms and level < WAITING_STARTS:
             return evolve(self, wait_ms=0).for_level(level)
         request = with_payloads(self, without_descriptions) if level < DESCRIBED_VALUES else self

@@ -13,9 +13,11 @@ from flowactor.levels import (
     HEALTH_REPORTS,
     MACHINES,
     MESSAGES,
+    NEW_MACHINES_WAIT,
     OUTBOX_REPORTS,
     RESTORE_REPORTS,
     SEALED_VALUES,
+    SIZED_MOVES,
     WORKERS,
 )
 from flowactor.placement.terms import Tolerance
@@ -48,6 +50,7 @@ class NodeView:
         machine: for a further process of ``--cores``, the node that is its first process. Otherwise
             it is 0.
         zone: the zone of its machine, if it has named one.
+        waits_seconds: for how much longer this process of a new machine waits for a group.
         disk_trouble, missing, low_space: as in ``ReplicasView``; empty if the node was not asked.
 
     The fields from ``state`` to ``zone`` come from the management group, and are empty while that
@@ -70,6 +73,7 @@ class NodeView:
     disk_trouble: str = since(HEALTH_REPORTS, default="")
     missing: tuple[tuple[int, str], ...] = since(HEALTH_REPORTS, default=())
     low_space: DiskSpace | None = since(FULL_DISKS, default=None)
+    waits_seconds: int = since(NEW_MACHINES_WAIT, default=0)
 
 
 @record(239)
@@ -92,6 +96,7 @@ class GroupView:
             ``STALLED_SECONDS``.
         failing: its runs that are retrying a step, by error.
         unchecked: its dormant runs that have not been replayed since the latest deploy.
+        frozen: its open and closed runs that are frozen, because they are moving to another group.
 
     A view of the whole cluster combines several replicas. Only ``role`` and the indexes are then
     taken from the answering node; the rest comes from the best informed replica. If the answering
@@ -118,6 +123,7 @@ class GroupView:
     stalled_seconds: int = since(HEALTH_REPORTS, default=0)
     failing: tuple[FailingRuns, ...] = since(FAILING_STEPS, default=())
     unchecked: int = since(BACKGROUND_CHECKS, default=0)
+    frozen: int = since(SIZED_MOVES, default=0)
 
 
 @record(245)
@@ -215,6 +221,7 @@ class ClusterView:
         restores: the restores that have led to this cluster, oldest first.
         tolerance: how many machines and which zones it can lose. None if the node is too old to
             report that.
+        slots_to_move: how many hash slots have yet to reach their planned group.
     """
 
     cluster: str
@@ -235,6 +242,7 @@ class ClusterView:
     origin: str = since(RESTORE_REPORTS, default="")
     restores: tuple[RestoreView, ...] = since(RESTORE_REPORTS, default=())
     tolerance: Tolerance | None = since(MACHINES, default=None)
+    slots_to_move: int = since(SIZED_MOVES, default=0)
 
     @property
     def outboxes(self) -> tuple[OutboxView, ...]:
@@ -254,6 +262,11 @@ class ClusterView:
         if self.level < BACKGROUND_CHECKS:
             return None
         return sum(group.unchecked for group in (*self.groups, *self.remote_groups))
+
+    @property
+    def frozen_runs(self) -> int:
+        """How many open and closed runs are frozen, because they are moving to another group."""
+        return sum(group.frozen for group in (*self.groups, *self.remote_groups))
 
     @property
     def problems(self) -> tuple["Problem", ...]:

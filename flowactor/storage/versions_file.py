@@ -24,7 +24,7 @@ from flowactor.storage.faults import KEEP
 
 VERSIONS_FILE: Final = "marks"
 BLOCK_BYTES: Final = 1 << 15
-"""Enough for 1000 nodes."""
+"""Enough for 1000 nodes at a time. Departed nodes are dropped."""
 _CHECKSUM_DIGITS: Final = 8
 _END: Final = b"\n"
 

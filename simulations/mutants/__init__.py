@@ -8,6 +8,7 @@ from types import ModuleType
 from typing import Final
 
 from simulations.mutants import (
+    aging,
     alerts,
     at_most_once,
     backups,
@@ -92,6 +93,7 @@ MUTANTS: Final = tuple(
         retry_after,
         step_cleanup,
         variables,
+        aging,
         alerts,
         backups,
         workers,
@@ -305,6 +307,11 @@ RULES: Final = (
     "two_joiners",
     "only_members_decide",
     "groups_know_the_same_queues",
+    "departed_nodes_are_forgotten",
+    "moves_are_bounded",
+    "replacing_moves_no_slot",
+    "restore_keeps_queue_order",
+    "debounces_expire",
     "voter_is_its_disk",
     "groups_rise_with_those_present",
     "later_requests_stay_among_later_nodes",

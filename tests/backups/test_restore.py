@@ -21,7 +21,7 @@ from flowactor.limits import LEVEL
 from flowactor.machine.entries import ClientOperation, encode_batch
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.requests import WriteVariable
-from flowactor.placement.operations import ChangeSettings
+from flowactor.placement.operations import ChangeSettings, MoveSlots
 from flowactor.raft import Entry, EntryKind
 from flowactor.simulation.disk.device import Device
 from flowactor.storage import read_identity
@@ -95,7 +95,9 @@ async def test_a_restored_cluster_continues_and_grows(store, backup, tmp_path, a
 
 
 @pytest.mark.long
-async def test_an_empty_app_only_inspects(store, backup, tmp_path, autojump_clock):
+async def test_a_restored_node_without_the_code_parks_the_runs(
+    store, backup, tmp_path, autojump_clock
+):
     """A node without the code parks the open runs."""
     restore(store, backup, InlineDisk(tmp_path / "1"))
     async with new_node(MemoryNetwork(), tmp_path, 1, fa.App([])) as node:
@@ -253,3 +255,42 @@ def test_many_entries_need_little_memory(store, backup, tmp_path):
     finally:
         tracemalloc.stop()
     assert (tmp_path / "data" / "state-1-1.db").stat().st_size > 9e6 > peak
+
+
+@pytest.mark.long
+async def test_an_inspection_shows_the_backup_and_changes_nothing(tmp_path, autojump_clock):
+    """Days later, no timeout has fired and nothing has expired, and every change is refused. The
+    runs of a move in progress can be read too.
+    """
+
+    async def contents(client):
+        runs = sorted((await client.list()).runs, key=lambda run: run.workflow_id)
+        handles = [client.get_handle(run.workflow_id) for run in runs]
+        return [(each.id, (await each.describe()).status) for each in handles]
+
+    store = MemoryStore()
+    app = fa.App([Waiter], retention=fa.Retention(completed=3600))
+    async with cluster(tmp_path / "old", app, 1) as c:
+        client = c.client(1)
+        await add_group(c)
+        runs = [await client.start(Waiter.run, "", id=f"w{n}", timeout=3600) for n in range(RUNS)]
+        await runs[0].signal(Waiter.say, "done")
+        await runs[0].result()
+        await client.variable("x", int).set(7)
+        before = await contents(client)
+        c.node(1).groups[2].pause_writes(0.2)
+        await client.manage(MoveSlots(c.node(1).controller.topology.slots_of(1), 2))
+        await c.until(c.node(1).groups[1].machine.frozen_runs)
+        backup = await client.backup(store)
+    autojump_clock.jump(7 * 86_400)
+    restore(store, backup, InlineDisk(tmp_path / "1"), is_inspection=True)
+    async with new_node(MemoryNetwork(), tmp_path, 1, fa.App([])) as node:
+        digests = [group.machine.digest() for group in node.groups.values()]
+        await trio.sleep(30)
+        assert await contents(node.client) == before
+        assert await node.client.get_handle("w0").result() == "done"
+        assert await node.client.get_handle("w1").history()
+        assert (await node.client.variable("x", int).read()).value == 7
+        with pytest.raises(fa.Refused, match="only shows a backup"):
+            await node.client.get_handle("w1").cancel()
+        assert [group.machine.digest() for group in node.groups.values()] == digests

@@ -1,5 +1,6 @@
 """``flowactor backup``, and every command of the page about backups."""
 
+import json
 import os
 import pty
 import re
@@ -9,6 +10,7 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack, suppress
+from pathlib import Path
 
 import pytest
 import trio
@@ -186,3 +188,23 @@ def test_the_commands_of_the_page_work(command, starter, s3, tmp_path, monkeypat
                 shown = shape(output.replace(", 2 open", ""))
                 assert shape(result.stdout) == shown, line
         assert "shipped tea" in command("result", "order", "--connect", addresses[-1]).stdout
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_inspect_serves_a_temporary_copy(names, tmp_path):
+    """The command answers reads, refuses changes, and deletes its copy when it is stopped."""
+    [address] = free_addresses(1)
+    words = [sys.executable, "-m", "flowactor", "backup", "inspect", "store", "--listen", address]
+    with subprocess.Popen([*words, "--json"], stdout=subprocess.PIPE, text=True) as process:
+        try:
+            copy = Path(json.loads(process.stdout.readline())["data"])
+            with fa.sync.connect(address) as client:
+                assert client.list().total == 0
+                assert client.status().restores
+                with pytest.raises(fa.Refused, match="only shows a backup"):
+                    client.variable("x", int).set(1)
+            assert copy.exists()
+        finally:
+            process.terminate()
+    assert (process.returncode, copy.exists()) == (0, False)

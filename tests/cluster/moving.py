@@ -6,6 +6,7 @@ import trio
 
 import flowactor as fa
 from flowactor.placement.operations import (
+    ChangeSettings,
     CreateGroup,
 )
 
@@ -54,3 +55,10 @@ async def two_groups(c):
     """Create a second group on all three nodes. Returns once it has half of the slots."""
     await c.client(1).manage(CreateGroup((1, 2, 3)))
     await c.until(lambda: Counter(topology(c).slots) == {1: 512, 2: 512} and not topology(c).moves)
+
+
+async def add_empty_group(c):
+    """Create a second group on node 1, which gets slots only when the test moves them."""
+    await c.client(1).manage(ChangeSettings((("automatic", 0), ("balanced", 0))))
+    await c.client(1).manage(CreateGroup((1,)))
+    await c.until(lambda: 2 in c.node(1).controller.topology.reports)

@@ -359,7 +359,7 @@ def name_in_half(is_lower, prefix=""):
 @pytest.mark.long
 @pytest.mark.parametrize("keeps_queue", [True, False])
 async def test_a_queue_works_again_after_a_partial_restore(tmp_path, autojump_clock, keeps_queue):
-    """The manual's remedies work for a slot that a lost run holds, and for a lost queue."""
+    """The slot of a lost run is free again, and the manual's remedy works for a lost queue."""
     queue = fa.Queue(name_in_half(keeps_queue, prefix=f"{QUEUE_TYPE}/"), concurrency=1)
     lost, kept = name_in_half(is_lower=False), name_in_half(is_lower=True)
     async with cluster(tmp_path, fa.App([Waits], queues=[queue]), 3) as c:
@@ -375,13 +375,10 @@ async def test_a_queue_works_again_after_a_partial_restore(tmp_path, autojump_cl
         client = c.client(1)
         survivor = client.get_handle(kept)
         await survivor.signal(Waits.go_on, 1)
-        with trio.move_on_after(60):
-            await survivor.result()
-            pytest.fail("the queue has recovered by itself, so the manual needs no remedy")
-
-        if keeps_queue:
-            await client.queues.change(queue.name, concurrency=2)
-        else:
+        if not keeps_queue:
+            with trio.move_on_after(60):
+                await survivor.result()
+                pytest.fail("the queue has recovered by itself, so the manual needs no remedy")
             await survivor.terminate()
             survivor = await client.start(Waits.run, id=f"{kept}-again", queue=queue)
             await survivor.signal(Waits.go_on, 1)

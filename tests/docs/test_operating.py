@@ -144,6 +144,7 @@ def test_the_life_of_a_cluster(operator):
     assert "held at level" in operator.run("flowactor status")
     operator.run("level release")
 
+    operator.run("new_group_after_seconds")
     operator.run("groups settings")
     operator.type("flowactor groups settings balanced=0").wait()  # moving slots takes too long
     operator.run("groups split")

@@ -5,6 +5,8 @@ Before every apply, the second machine is discarded and restored from its rows. 
 first in every reply, notice and digest, so each test also covers restarts.
 """
 
+from attrs import evolve
+
 from flowactor.codec import records
 from flowactor.limits import SLOTS
 from flowactor.machine.entries import decode_batch, encode_batch
@@ -65,7 +67,7 @@ class Cluster:
         assert self.twin.apply(len(self.log), term, decode_batch(data)) == applied
         assert self.twin.next_due_ns == self.machine.next_due_ns
         assert self.twin.digest() == self.machine.digest()
-        assert self.twin.topology == self.machine.topology
+        assert with_archived(self.twin.topology) == with_archived(self.topology)
         check(self.topology)
         return applied
 
@@ -174,6 +176,11 @@ class Cluster:
         """Return the number of slots of each group."""
         topology = self.topology
         return {group: len(topology.slots_of(group)) for group in sorted(topology.groups)}
+
+
+def with_archived(topology):
+    """Replicas archive departed nodes at different moments."""
+    return evolve(topology, nodes=topology.nodes.with_archived())
 
 
 def check(topology):

@@ -43,7 +43,7 @@ from tests.placement.cluster import SECOND, Cluster
 
 REACHED = {
     *(f"node {state.value}" for state in NodeState),
-    *(f"phase {phase.value}" for phase in MovePhase),
+    *(f"phase {phase.value}" for phase in MovePhase if phase is not MovePhase.SIZE),  # level 12
     "group ended",
     "ignored AdvanceMove",
     "ignored DeclareLiveness",

@@ -1,8 +1,9 @@
-"""``backup``: creates, lists, verifies and restores backups."""
+"""``backup``: creates, lists, verifies, inspects and restores backups."""
 
+import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -67,7 +68,7 @@ name_argument = click.argument("name", required=False)
 
 @click.group()
 def backup() -> None:
-    """Create, list, verify and restore backups of a running cluster.
+    """Create, list, verify, inspect and restore backups of a running cluster.
 
     URL is a directory or s3://BUCKET/PREFIX. For S3, install 'flowactor[objects]' and set
     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and AWS_ENDPOINT_URL for other
@@ -326,6 +327,69 @@ def restore(store: Store, name: str | None, data: Path, address: str, as_json: b
         return Exit.OK
 
     call_to_exit(body, output)
+
+
+@backup.command()
+@store_argument
+@name_argument
+@click.option(
+    "--listen",
+    required=True,
+    callback=check_address,
+    metavar="HOST:PORT",
+    help="Loopback address at which other commands can --connect to the backup.",
+)
+@click.option("--web", metavar="HOST:PORT", help="Also serve the dashboard at this address.")
+@keys_option("The key file, if the backup has encrypted values.")
+@json_option
+def inspect(
+    *,
+    store: Store,
+    name: str | None,
+    listen: str,
+    web: str | None,
+    keys: Path | None,
+    as_json: bool,
+) -> None:
+    """Serve the backup NAME, or the newest one, for reading, until you stop this command.
+
+    Use list and show to look at it. No code runs, no timer fires and nothing expires, so
+    it is safe while the cluster is running. TMPDIR needs room for a temporary copy.
+    """
+    # These modules are slow to import, and only this subcommand needs them.
+    from flowactor.cli.commands.node import ready_lines, run_node
+    from flowactor.node import Node
+    from flowactor.node_config import NodeConfig
+    from flowactor.workflow import App
+
+    output = Output(as_json)
+
+    def prepare() -> tuple[App, NodeConfig]:
+        found = find_backup(store, name)
+        if found.keys and keys is None:
+            raise ConfigurationError(f"the backup {found.name} has encrypted values: add --keys")
+        folder = Path(cleanup.enter_context(TemporaryDirectory(prefix="flowactor-inspect-")))
+        config = NodeConfig(data=folder, listen=listen, web=web, keys=keys)
+        with closing(DirectoryDisk(folder)) as disk, _progress_bar(output, "copying") as progress:
+            restore_backup(
+                store,
+                found,
+                disk,
+                address=listen,
+                entropy=SystemEntropy(),
+                now_ns=SystemClock().now_ns(),
+                progress=progress,
+                is_inspection=True,
+            )
+        if not as_json:
+            output.text(f"showing cluster {found.cluster} as of {time_text(found.time)}")
+        return App([]), config
+
+    def on_ready(node: Node) -> None:
+        output.block("\n".join(ready_lines(node, os.getpid(), as_json=as_json)))
+
+    with ExitStack() as cleanup:
+        run_node(prepare, on_ready, output, "error")
 
 
 def _check_empty(data: Path) -> None:

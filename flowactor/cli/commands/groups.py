@@ -32,6 +32,7 @@ MEANINGS: Final[Mapping[str, str]] = {
     "replace_after_seconds": "seconds after which a silent node is replaced; 0: never",
     "management_voters_max": "maximum number of voters in the management group",
     "failures": "machines that the cluster can lose; auto: 1 with three machines, 2 with five",
+    "new_group_after_seconds": "seconds that a new machine waits for a group of its own",
 }
 """The unit and the meaning of each setting."""
 

@@ -107,9 +107,9 @@ def restore(
                 if lost_slots := carry_out(by_node, plan, done):
                     output.complain(
                         f"warning: no directory had the data of {lost_slots} of the {SLOTS} hash"
-                        " slots. Their runs and variables are lost. A queue never gets back the"
-                        " slot of a lost run, so check `flowactor queues list`, and raise the"
-                        " limits of a queue that has stopped."
+                        " slots. Their runs and variables are lost. A lost queue never admits"
+                        " the runs that were waiting in it, so check `flowactor queues list`, and"
+                        " start such runs again."
                     )
         if as_json:
             document = _document(directories, plan, missing, restored=not dry_run)

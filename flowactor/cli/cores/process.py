@@ -47,6 +47,7 @@ from flowactor.node.directories import (
 )
 from flowactor.node_config import Core, NodeConfig
 from flowactor.observability.events import JoinDelayed, NodeStarted, ObservedEvent
+from flowactor.placement.newcomers import idle_until_ns
 from flowactor.storage import IDENTITY_FILE
 from flowactor.transport.addresses import format_address, parse_address, shifted
 
@@ -260,7 +261,11 @@ class Supervised:
 
 
 def _has_slots(node: Node) -> bool:
-    """True if one of the node's groups has hash slots, and no hash slots are being moved."""
+    """True if one of the node's groups has hash slots, and no hash slots are being moved. Also true
+    if the node belongs to a new machine that will get a group only later.
+    """
     topology = node.controller.topology
+    if (own := topology.nodes.get(node.node_id)) and idle_until_ns(topology, own):
+        return True
     group_ids = {group.id for group in topology.groups.values() if node.node_id in group.members}
     return not topology.moves and not group_ids.isdisjoint(topology.slots)

@@ -45,6 +45,7 @@ import trio
 from flowactor.client.connection.channel import Channel
 from flowactor.client.connection.session import ClientSession
 from flowactor.client.connection.system import SystemEntropy
+from flowactor.client.impatient import SlotFrozenError
 from flowactor.codec.escaping import escaped
 from flowactor.concurrency.bridge import LoopPortal, PortalCall
 from flowactor.concurrency.window import Window
@@ -76,6 +77,7 @@ from flowactor.observability.tracing import client_span, is_tracing
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
 from flowactor.protocol.requests import (
+    SLOT_FROZEN,
     Answer,
     BeginVariableUpdate,
     Body,
@@ -242,6 +244,7 @@ class RequestSender:
                 sequence=0,
                 acknowledged=0,
                 body=body,
+                is_impatient=not self.waits_for_groups,
             )
             return await self._send_until_answered(request, deadline)
         except FlowactorError as error:
@@ -458,6 +461,7 @@ class RequestSender:
             opened_ns=session.opened_ns,
             trace=trace,
             wait_ms=wait_ms,
+            is_impatient=not self.waits_for_groups,
         )
 
     async def _open_session(self, deadline: float) -> ClientSession:
@@ -545,7 +549,7 @@ class RequestSender:
                 if is_stopped and window_slot:  # make room for changes to other groups
                     window, key = window_slot
                     window.leave(key)
-                if is_stopped and not self.waits_for_groups:
+                if (is_stopped or answer.code == SLOT_FROZEN) and not self.waits_for_groups:
                     deadline = -math.inf  # leaves no time for another attempt
                 raise _to_error(answer)  # caught just below
             except FlowactorError as error:
@@ -702,6 +706,8 @@ def request_span(body: Body, entropy: Entropy) -> AbstractContextManager[str]:
 
 def _to_error(answer: Rejected) -> FlowactorError:
     error = by_code(answer.code, answer.message)
+    if answer.code == SLOT_FROZEN:
+        error = SlotFrozenError(answer.message)
     if answer.cause is not None:
         error = ValidatorRefused(answer.message, answer.cause)
     error.outcome_unknown = answer.outcome_unknown

@@ -25,6 +25,8 @@ def cluster(view: ClusterView) -> Json:
         "level_held": view.level_held if view.level else None,
         "runs_open": view.runs_open,
         "runs_unchecked": view.unchecked_runs,
+        "runs_frozen": view.frozen_runs,
+        "slots_to_move": view.slots_to_move,
         "tolerance": view.tolerance and shape(view.tolerance),
         "nodes": [node(each) for each in view.nodes],
         "groups": list(all_groups(view)),

@@ -5,6 +5,7 @@ some groups, so totals need the reports of other nodes. A total is None, rather 
 group is in no report.
 """
 
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final
 
@@ -20,10 +21,13 @@ from flowactor.cluster.api.replica_reports import (
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.cluster.group.findings import clock_findings, failing_of, findings_of, outboxes_of
 from flowactor.identity import BUILT_IN_TYPES, ClusterId, GroupId, NodeId, describe_version
-from flowactor.limits import STALLED_SECONDS, TICK_SECONDS
+from flowactor.levels import NEW_MACHINES_WAIT
+from flowactor.limits import NANOSECONDS, STALLED_SECONDS, TICK_SECONDS
 from flowactor.machine import Machine
 from flowactor.machine.state import RegisteredNode
 from flowactor.placement.level_hold import is_level_held, supported_level
+from flowactor.placement.newcomers import idle_until_ns
+from flowactor.placement.slots import slots_to_move
 from flowactor.placement.state import MANAGEMENT_GROUP, GroupRecord, SlotMove, Topology
 from flowactor.placement.terms import Pin
 from flowactor.placement.tolerance import tolerance_of
@@ -116,6 +120,8 @@ class ClusterStatus:
         addresses, disks = self._nodes()
         tolerance = tolerance_of(topology)
         settings = attrs.asdict(topology.settings) | {"failures": tolerance.wanted}
+        if topology.feature_level < NEW_MACHINES_WAIT:
+            del settings["new_group_after_seconds"]
         report_of = {each.node: each for each in reports}
         nodes = tuple(
             _with_topology(
@@ -135,6 +141,7 @@ class ClusterStatus:
                 ),
                 topology,
                 roles,
+                management.clock.now_ns(),
             )
             for node, address in sorted(addresses.items())
         )
@@ -157,6 +164,7 @@ class ClusterStatus:
             origin=topology.origin,
             restores=tuple(RestoreView(*each) for each in topology.restores),
             tolerance=tolerance,
+            slots_to_move=slots_to_move(topology),
         )
 
 
@@ -193,7 +201,9 @@ def _roles(configuration: Configuration) -> Mapping[NodeId, str]:
     return {**dict.fromkeys(configuration.learners, "learner"), **voters}
 
 
-def _with_topology(view: NodeView, topology: Topology, roles: Mapping[NodeId, str]) -> NodeView:
+def _with_topology(
+    view: NodeView, topology: Topology, roles: Mapping[NodeId, str], now_ns: int
+) -> NodeView:
     known = topology.nodes.get(view.node)
     if known is None:
         return view
@@ -206,6 +216,7 @@ def _with_topology(view: NodeView, topology: Topology, roles: Mapping[NodeId, st
         groups=tuple(g.id for g in topology.groups_in_order() if view.node in g.members),
         machine=known.machine if known.core else NodeId(0),
         zone=topology.zone_of(view.node),
+        waits_seconds=max(0, math.ceil((idle_until_ns(topology, known) - now_ns) / NANOSECONDS)),
     )
 
 
@@ -242,6 +253,7 @@ def _group_view(group: GroupActor[Any], hidden: Collection[str]) -> GroupView:
         stalled_seconds=_stalled_seconds(group.stalled_ticks),
         failing=failing_of(group.machine) if outbox else (),
         unchecked=group.machine.checks.count_unchecked() if outbox else 0,
+        frozen=group.machine.frozen_runs() if outbox else 0,
     )
 
 

@@ -85,7 +85,10 @@ class Reachability:
         """Note that a node has not answered. Its connection may stay open for long while it is
         frozen, or cut off from its group.
         """
-        self._avoided_until[node] = trio.current_time() + _AVOIDED_SECONDS
+        now = trio.current_time()
+        for other in [other for other, until in self._avoided_until.items() if until <= now]:
+            del self._avoided_until[other]
+        self._avoided_until[node] = now + _AVOIDED_SECONDS
 
     def seems_stopped(self, group: GroupId) -> bool:
         """True if this node cannot reach a majority of the group, and there are other groups."""

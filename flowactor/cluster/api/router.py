@@ -7,6 +7,8 @@ about the cluster go to the management group, which has a replica on every node.
 A request is relayed at most twice: to a node that has a replica of the group, and from there to a
 node that has the workflow's code. When a hash slot has moved, the old group answers ``WrongGroup``.
 The router then repeats the request at the new group, with the same session and sequence number.
+While the slot is frozen, the request waits. But the relay of an outbox must not let one row hold up
+the others, so an *impatient* request is refused at once.
 
 A global table of runs would also tell where a run is. But it would grow with the number of runs, on
 a single leader, whereas the slot table has a fixed size.
@@ -101,6 +103,10 @@ _REPORTS_MS: Final = int(_REPORTS_SECONDS * 1000)
 _FREQUENT: Final = (WriteVariable, CompareAndSetVariable, StartRun, SignalRun, requests.GetResult)
 """These go straight to their group, which keeps their timeout."""
 _STARTS: Final = (StartRun, requests.StartJson)
+_NOT_IN_INSPECTIONS: Final = requests.Mutation | requests.Query | requests.QueryJson | BackupRequest
+_FROZEN: Final = Rejected(
+    requests.SLOT_FROZEN, "this request needs a hash slot that is moving to another group"
+)
 _TRANSFER_SHARE: Final = 0.9
 """Share of the timeout spent on the transfer. The rest leaves time to return a useful error."""
 
@@ -121,6 +127,7 @@ class Router:
         report_order: called after a burst of queued starts.
         observer: told when the node is overloaded.
         has_keys: this node can decrypt values.
+        is_inspection: this node shows a backup, and refuses whatever would change or execute it.
 
     Attributes:
         admission: limits the changes that are in progress.
@@ -144,7 +151,9 @@ class Router:
         report_order: ReportOrder,
         observer: Observer = ignore,
         has_keys: bool = False,
+        is_inspection: bool = False,
     ) -> None:
+        self._is_inspection: Final = is_inspection
         self._has_keys: Final = has_keys
         self.admission: Final = Admission(observer, self._why_stuck)
         self._bursts: Final = QueuedBursts(report_order, management.clock.now_ns)
@@ -168,6 +177,11 @@ class Router:
         """
         try:
             validation.check_limits(request)
+            if self._is_inspection and isinstance(request.body, _NOT_IN_INSPECTIONS):
+                raise Refused(
+                    "this node only shows a backup (`flowactor backup inspect`), so it changes"
+                    " nothing and runs no code. To work with the data, restore the backup"
+                )
             # The client's node sets this flag if the caller must not see encrypted values.
             if request.hides_values and self._has_keys:
                 check_reader(request.body)
@@ -187,7 +201,7 @@ class Router:
         after all.
         """
         body = request.body
-        if not isinstance(body, VariableChange) or not self._founded.done:
+        if not isinstance(body, VariableChange) or not self._founded.done or self._is_inspection:
             return None
         try:
             validation.check_limits(request)
@@ -276,6 +290,8 @@ class Router:
         retry there: the first group has not applied the request.
         """
         deadline = trio.current_time() + request.timeout_ms / 1000
+        if request.is_impatient and self._needs_frozen_queue(request.body):
+            return _FROZEN
         while True:
             service = self._service(group)
             if service is None or not service.group.leader:
@@ -290,6 +306,8 @@ class Router:
                 return await service.answer(request)
             except WrongGroup as error:
                 moved = error.moved
+            if request.is_impatient and moved.under_way:
+                return _FROZEN
             if trio.current_time() >= deadline:
                 raise Unavailable(
                     f"the slot of this workflow id or variable is moving to group {moved.group}:"
@@ -303,6 +321,15 @@ class Router:
                 group = moved.group
             else:
                 group = by_topology
+
+    def _needs_frozen_queue(self, body: requests.Body) -> bool:
+        """True for a start that would have to wait until its queue has arrived in another group."""
+        if not (isinstance(body, _STARTS) and body.policy and body.policy.place):
+            return False
+        slot = slot_of(f"{QUEUE_TYPE}/{body.policy.place.queue}")
+        return any(
+            move.is_frozen and slot in move.slots for move in self._topology().moves.values()
+        )
 
     def _groups(self) -> list[GroupId]:
         return sorted(self._topology().groups) or [FIRST_GROUP]

@@ -160,7 +160,10 @@ class GroupActor(Generic[M]):
             so that they need not be decoded when they are applied.
         kept_logs: for each backup in progress, the index above which it needs the log.
         stalled_ticks: for how long this replica has had no leader, or has waited for a commit.
+        is_read_only: nothing is proposed and no timer fires, because a backup is being inspected.
     """
+
+    is_read_only = False
 
     def __init__(
         self,
@@ -544,6 +547,8 @@ class GroupActor(Generic[M]):
         Without a known leader they are dropped: the pending requests propose them again once there
         is one. A node that does not lead drops operations of other nodes, which will retry.
         """
+        if self.is_read_only:
+            return
         # A node that lacks the cluster's encryption key must not add values to the log.
         if self.sealer.peer_keys and self.sealer.lacks_key:
             batch.operations = [each for each in batch.operations if not has_new_values(each)]
@@ -747,7 +752,7 @@ class GroupActor(Generic[M]):
         left_ns = None
         if self.is_leader and self._next.paused_until_ns:
             left_ns = self._next.paused_until_ns - self._clock.monotonic_ns()
-        elif self.is_leader:
+        elif self.is_leader and not self.is_read_only:
             due_ns = self._stamps.next_due_ns(self.machine, self.applied)
             left_ns = self._stamps.left_ns(due_ns, rests=rests)
             if self._next.is_holding:

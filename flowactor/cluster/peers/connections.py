@@ -76,6 +76,12 @@ _BARE_REQUESTING: Final = join([_REQUESTING])
 _BARE_ANSWERING: Final = join([_ANSWERING])
 """The frames of heartbeats without other messages, encoded once."""
 _FAREWELL_HEARTBEATS: Final = round(KNOCK_SECONDS / BEAT_SECONDS)
+TWO_CLUSTERS: Final = (
+    "Was a data directory lost, not mounted, or restored from a backup? Find out with `flowactor"
+    " list` which of the two nodes has your runs, and keep that one running. Start the other with"
+    " its real directory, or with an empty one and --join"
+)
+"""Neither node knows which of them has the data, so the advice must be right for both."""
 _UNREACHED: Final = "but cannot connect to this node: check --advertise on both, and firewalls"
 
 
@@ -312,6 +318,13 @@ class PeerConnections:
                 link = self._links[peer] = PeerConnection(peer, address)
                 self._start_dialling(link)
 
+    def forget(self, has_departed: Callable[[NodeId], bool]) -> None:
+        """Drop the last heartbeats and clock readings of departed nodes without a connection."""
+        for node in self._failure_detector.known_nodes() | self._clocks.known_nodes():
+            if node not in self._links and has_departed(node):
+                self._failure_detector.forget(node)
+                self._clocks.forget(node)
+
     def reconnect(self) -> None:
         """Close all connections, so that both sides exchange new hellos."""
         for link in self._links.values():
@@ -416,11 +429,7 @@ class PeerConnections:
         except OtherCluster as error:
             if error.theirs.cluster != link.other_cluster:
                 link.other_cluster = error.theirs.cluster
-                reason = (
-                    f"it should be node {link.peer} of cluster {hello.cluster}: was its data"
-                    " directory lost, or not mounted? Stop it, and let it join as a new"
-                    " node (--join)"
-                )
+                reason = f"it should be node {link.peer} of cluster {hello.cluster}. {TWO_CLUSTERS}"
                 self._observer(ForeignCluster(link.address, link.other_cluster, reason))
             raise
         self.greeted(theirs)

@@ -25,6 +25,10 @@ each new version is sent together with the known versions of the sender's other 
 A node that finds a version of its own there which it has never had stops too. Nodes of level 1 have
 no versions and are always accepted.
 
+A node keeps the version of a member however long that member is silent. It drops the version of a
+node that has left the cluster, because such a node is refused whatever its version. So the file and
+the messages grow with the size of the cluster, and not with its age.
+
 **Why versions.** A copy has the same directory id as the original. Terms and commit indexes cannot
 reveal it either, because a follower that was merely down also has lower ones. The random word
 distinguishes two copies that have both continued from the same point. A copy that is refused must
@@ -82,6 +86,7 @@ class VersionTracker:
         node: the id of this node.
         disk: stores the versions.
         word: a random word for this process.
+        is_member: returns whether a node is known to be a member of the cluster.
         send: sends versions to the connected peers that may vote with this node or share its
             machine.
         on_outdated: called with the expected version if this node's own directory is an old copy.
@@ -98,6 +103,7 @@ class VersionTracker:
         node: NodeId,
         disk: Disk,
         word: str,
+        is_member: Callable[[NodeId], bool],
         send: Callable[[Marked], None],
         on_outdated: Callable[[DirectoryVersion], None],
         on_failure: Callable[[StorageError], None],
@@ -109,7 +115,9 @@ class VersionTracker:
         self._send: Final = send
         self._on_outdated: Final = on_outdated
         self._on_failure: Final = on_failure
-        self._versions = self._file.versions
+        self._is_member: Final = is_member
+        # Releases up to 0.8.0 kept departed nodes, so the file may be too full for another write.
+        self._versions = _without(self._file.versions, lambda other: not is_member(other))
         """All known versions. For this node, the durable one."""
         # This node's next version, until it is durable. Peers must not learn of it earlier, or a
         # crash would make this directory look like an old copy.
@@ -162,15 +170,24 @@ class VersionTracker:
         """Record the version of an accepted peer."""
         version = _version_of(theirs)
         if version is not None:
-            self.on_versions(Marked(((NodeId(theirs.node), str(version)),)))
+            heard = Marked(((NodeId(theirs.node), str(version)),))
+            self._keep(latest(self._versions, heard, self._node))
 
     def on_versions(self, heard: Marked) -> None:
-        """Handle versions that a peer has sent."""
+        """Handle versions that a peer has sent. An older peer also sends departed nodes."""
         for node, text in heard.marks:
             version = DirectoryVersion.parse(text)
             if node == self._node and version is not None:
                 self.on_own_version(version)
-        versions = latest(self._versions, heard, self._node)
+        known = self._versions.others
+        wanted = (mark for mark in heard.marks if mark[0] in known or self._is_member(mark[0]))
+        self._keep(latest(self._versions, Marked(tuple(wanted)), self._node))
+
+    def forget(self, has_departed: Callable[[NodeId], bool]) -> None:
+        """Drop the versions of the nodes that have left the cluster."""
+        self._keep(_without(self._versions, has_departed))
+
+    def _keep(self, versions: KnownVersions) -> None:
         if versions != self._versions:
             self._versions = versions
             self._write()
@@ -210,6 +227,11 @@ class VersionTracker:
             )
         if self._next is not None or versions != self._versions:
             self._write()
+
+
+def _without(versions: KnownVersions, is_dropped: Callable[[NodeId], bool]) -> KnownVersions:
+    others = {node: each for node, each in versions.others.items() if not is_dropped(node)}
+    return evolve(versions, others=others)
 
 
 def _version_of(hello: Hello) -> DirectoryVersion | None:

@@ -121,6 +121,16 @@ class FailureDetector:
         if self.is_alive(node):
             self._report_lost(node)
 
+    def known_nodes(self) -> set[NodeId]:
+        """The nodes that were ever heard from, and have not been forgotten."""
+        return set(self._last_heard_ns)
+
+    def forget(self, node: NodeId) -> None:
+        """Forget a node that has left the cluster."""
+        self._last_heard_ns.pop(node, None)
+        self._last_asked_ns.pop(node, None)
+        self._lost.discard(node)
+
     async def run(self, beat: Callable[[], None]) -> NoReturn:
         """Check for silent nodes and send heartbeats, every ``BEAT_SECONDS``."""
         while True:

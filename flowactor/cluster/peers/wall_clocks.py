@@ -75,6 +75,17 @@ class WallClocks:
             self._different.add(node)
             self._observer(ClocksDiffer(node, wall_ns, own_ns))
 
+    def known_nodes(self) -> set[NodeId]:
+        """The nodes that have ever sent a hello, and have not been forgotten."""
+        return self._readings.keys() | self._without_clock
+
+    def forget(self, node: NodeId) -> None:
+        """Forget a node that has left the cluster."""
+        self._readings.pop(node, None)
+        self._stated.pop(node, None)
+        self._without_clock.discard(node)
+        self._different.discard(node)
+
     def with_reading(self, heartbeat: Heartbeat, node: NodeId) -> Heartbeat:
         """Add this node's clock to a heartbeat if needed: the last reading is old, the clock was
         set since, or the machine was suspended. Nodes of the first release get none, because they

@@ -181,6 +181,9 @@ class OwnerLeases:
         """
         if not self._group.leader:
             return
+        if self._group.is_read_only:
+            self._registered.set(None)
+            return
         if self._group.sealer.lacks_key:
             self._registered.set(None)  # it serves reads, and refuses changes with a reason
             # Without the encryption key, this node cannot execute runs, so it gives them away.

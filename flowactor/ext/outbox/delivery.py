@@ -45,7 +45,7 @@ from flowactor.ext.outbox.ordering import Chain, DeliveryBatch, RowTurn
 from flowactor.ext.outbox.reading import Pending, by_id
 from flowactor.ext.outbox.rows import CONFLICT, CleanupError, Message, Row, Start
 from flowactor.ext.outbox.tables import IS_WAITING, NEVER, Condition, Table, Tables
-from flowactor.extending import RunView, deliver, is_tracing, repeatable, start_all
+from flowactor.extending import RunView, SlotFrozenError, deliver, is_tracing, repeatable, start_all
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -62,6 +62,8 @@ nodes may be waiting for a deploy. Much later, it could reach a new run with the
 """
 CLEANUP_SECONDS: Final = 10
 """For how long a start that replaces any run waits behind a start that waits for a cleanup."""
+_FROZEN_RETRY_SECONDS: Final = 0.1
+"""After this long, a row is tried again whose run was moving to another group."""
 _LOOK_UP_SECONDS: Final = 1
 """How long a batch waits for the limits of a queue, whose actor may have no owner."""
 _ERROR_LENGTH_MAX: Final = 4000
@@ -89,7 +91,7 @@ class TurnOutcome:
     """The outcome of a turn.
 
     Attributes:
-        is_sent: False if the row stays because of an earlier row.
+        is_sent: False if the row stays because of an earlier row, or because its run is frozen.
         error: why it was refused.
         due: when to try again, or 0 for the next batch.
         is_refused: it, or an earlier row of its id, was refused for a reason that may last.
@@ -261,6 +263,9 @@ class _Sending:
         if turn.row is None or is_late or line_chain in self._obstacles:
             return TurnOutcome(turn, is_sent=False)
         error = turn.error or await self._send_in_line(turn, turn.row, answer)
+        if isinstance(error, SlotFrozenError) and not error.outcome_unknown:
+            # This is routine, so the row gets no error, and nothing is logged.
+            return TurnOutcome(turn, is_sent=False, due=system.now() + _FROZEN_RETRY_SECONDS)
         return TurnOutcome(turn) if error is None else await self._refused(turn, turn.row, error)
 
     async def _send_in_line(

@@ -607,7 +607,10 @@ class Round:
         # A restored run may yet start the child that a row belongs to.
         if state.pruning_paused_at > before:
             return has_more
-        return await pruning.prune_batch(self._impatient, self._use, before) or has_more
+        return (
+            await pruning.prune_batch(self._impatient, self._use, before, state.pruning_paused_at)
+            or has_more
+        )
 
     # -- reports ----------------------------------------------------------------------------------
 

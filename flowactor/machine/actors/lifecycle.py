@@ -15,8 +15,9 @@ messages.
 
 An actor is a run because runs already have owners, inboxes, steps, children and a dashboard page.
 An idle actor keeps the status ``running``, which older clients understand. The day for which a
-deleted actor remains keeps retried updates from taking effect twice. The actors behind queues,
-schedules and debounces never expire.
+deleted actor remains keeps retried updates from taking effect twice. The actors behind queues and
+schedules never expire. Since level 12, the actor of a debounce counts as deleted once it is idle
+and all its runs have ended, because it then has nothing to remember.
 
 **What a change must preserve.** Only an actor without a current message may rest, because
 ``_may_idle`` does not check that. Rows are written through ``_write``, or a reminder would never
@@ -35,14 +36,18 @@ from flowactor.codec.record_layouts import record
 from flowactor.identity import (
     ACTOR_VERSION,
     BUILT_IN_TYPES,
+    DEBOUNCE_TYPE,
     QUEUE_TYPE,
     SCHEDULE_TYPE,
     NodeId,
     RunId,
+    Slot,
     actor_of,
+    slot_of,
 )
 from flowactor.levels import (
     DELTAS,
+    EXPIRING_DEBOUNCES,
     EXPIRING_UPDATE_IDS,
     FAILED_MESSAGES,
     KEYED_ACTORS,
@@ -80,7 +85,7 @@ from flowactor.machine.failures import Failure
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
-from flowactor.machine.operations import Advance, InboxRef
+from flowactor.machine.operations import Advance, DeleteDebounces, InboxRef
 from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.queues.counts import SCHEDULE_COUNTS, new_outcomes
 from flowactor.machine.queues.watch import ADMITTED, BuiltInWatch
@@ -89,7 +94,7 @@ from flowactor.machine.retention.attributes import Filing
 from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import StoredTable
-from flowactor.machine.rows.tables import INTEGER_MAX
+from flowactor.machine.rows.tables import INTEGER_MAX, WORKFLOWS
 from flowactor.machine.state import Parking, RunState, RunSummary
 from flowactor.machine.values.shared_values import block_start
 
@@ -143,6 +148,7 @@ class KeyedActors:
         self._answers: Final = live.records.table(ACTOR_ANSWERS)
         self.reminders: Final = Reminders(rows, slots)
         self._slots: Final = slots
+        self._overlay: Final = rows
         # For each hash slot, whether this group served it at the last ``load``.
         self._served: list[bool] = []
         self.load()
@@ -275,14 +281,41 @@ class KeyedActors:
         self._live.suspicion.set(run, 0)
         run.status, run.parking, run.reason = RunStatus.RUNNING, Parking.NOT, IDLE
         run.epoch += 1
+        if self.is_spent(run):
+            for key, _ in list(self.rows.between(run.run_id, b"", PAST_ALL)):
+                self._write(run, key, b"")
+            run.closed_ns = self._live.clock_ns
+            self._live.retention.remove(run.slot, run.run_id, self._live.level)
         if run.closed_ns and self._may_expire(run):
             self._live.retention.expire(run, Filing(), self._live.clock_ns + ANSWER_NS)
         self._live.unload_run(run)
         self._live.notices.append(ActorIdled(run.run_id, run.epoch))
 
-    def _may_expire(self, run: RunState) -> bool:
+    def is_spent(self, run: RunState | RunSummary) -> bool:
+        """True for the actor of a debounce whose runs have all ended, until it is deleted."""
+        is_debounce = run.workflow_type == DEBOUNCE_TYPE and self._live.level >= EXPIRING_DEBOUNCES
+        return is_debounce and not run.closed_ns and self._may_expire(run)
+
+    def debounces(self, slot: Slot, start: str, limit: int) -> list[str]:
+        """The ids of the first stored debounce actors in a hash slot, from the id ``start`` on."""
+        prefix = f"{DEBOUNCE_TYPE}/"
+        page = self._overlay.page(WORKFLOWS.name, (slot,), max(start, prefix), 1)
+        if page and page[0][1].startswith(prefix):  # most slots have none, and cost one row
+            page = self._overlay.page(WORKFLOWS.name, (slot,), page[0][1], limit)
+        return [workflow_id for _, workflow_id, _ in page if workflow_id.startswith(prefix)]
+
+    def delete_spent(self, operation: DeleteDebounces) -> None:
+        """Delete the actors of debounces that became idle below level 12."""
+        for workflow_id in operation.workflow_ids:
+            idle = None if self._slots.elsewhere(workflow_id) else self._live.find(workflow_id, "")
+            if isinstance(idle, RunSummary) and self.is_spent(idle):
+                run = self.wake(idle.run_id)
+                self._put(run, self.active[run.run_id], rests=False)
+                self._idle(run)
+
+    def _may_expire(self, run: RunState | RunSummary) -> bool:
         """True if a deleted actor has neither children nor failed messages left."""
-        children = self._live.outbox.relations.of((run.slot, run.run_id)).children
+        children = self._live.outbox.relations.of((slot_of(run.workflow_id), run.run_id)).children
         return not (children or self.failed.count(run.run_id))
 
     # -- messages ---------------------------------------------------------------------------------

@@ -45,8 +45,10 @@ def receive(
     state: MachineState, sender: Address, send: Send, *, late: bool
 ) -> Done | Rejected | None:
     """Handle a message and return its answer. None means that it has to wait, and nothing has
-    changed. A message that is ``late`` never waits, unless it starts an alert.
+    changed. A message that is ``late`` never waits, unless it starts an alert or admits a run.
     """
+    if isinstance(send.message, Admit) and state.ownership.awaits_first_voter:
+        return None  # the parked run would give the slot to a later one
     reply = _apply(state, sender, send)
     if isinstance(reply, Ending):
         reply = Rejected("Overloaded", f"{send.target!r} is about to end and accepts no messages")

@@ -72,7 +72,7 @@ from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.identity import GroupId, RunId, SessionId, Slot
 from flowactor.levels import MOVED_DECLARATIONS
-from flowactor.limits import MOVE_PAGE_BYTES_MAX, MOVE_PAGE_ROWS_MAX, SLOTS
+from flowactor.limits import MOVE_PAGE_BYTES_MAX, MOVE_PAGE_ROWS_MAX, MOVE_RUNS_MAX, SLOTS
 from flowactor.machine.clients.cluster_variables import Variables
 from flowactor.machine.clients.sessions import SESSIONS, Sessions
 from flowactor.machine.forks.imports import Imports
@@ -90,7 +90,13 @@ from flowactor.machine.migration.operations import (
     ReleaseMove,
     page_check,
 )
-from flowactor.machine.migration.rows import RowCursor, copies, deletions
+from flowactor.machine.migration.rows import (
+    RowCursor,
+    copies,
+    count_contents,
+    count_runs,
+    deletions,
+)
 from flowactor.machine.migration.slots import SlotPlacement, SlotPlacements, SlotState
 from flowactor.machine.notices import MoveWentOn, SlotsLeft
 from flowactor.machine.owners.ownership import Ownership
@@ -284,6 +290,23 @@ class SlotMigrations:
         return not any(
             run.steps and run.slot in moving and steps.may_be_executing(run) for run in runs
         )
+
+    def freezable(self, slots: Sequence[Slot]) -> int:
+        """How many of these slots, from the first on, one move may freeze. It is at least one."""
+        self._prepare()
+        room = MOVE_RUNS_MAX
+        for count, slot in enumerate(slots):
+            room -= count_contents(self._rows, slot, room + 1)
+            if room < 0:
+                return max(count, 1)
+        return len(slots)
+
+    def frozen_runs(self) -> int:
+        """How many open and closed runs this group has frozen for a move to another group."""
+        leaving = [move for move in self._moves.values() if move.phase is MigrationPhase.LEAVING]
+        if leaving:
+            self._prepare()
+        return sum(count_runs(self._rows, slot) for move in leaving for slot in move.slots)
 
     def page(self, number: int, after: CopyProgress) -> ImportRows | None:
         """The page that follows ``after``, with as many rows as fit. None if everything was copied,

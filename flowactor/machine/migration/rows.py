@@ -113,6 +113,20 @@ def _other_run_tables(*, is_open: bool) -> dict[str, object]:
     return lowest
 
 
+def count_contents(rows: RowReader, slot: Slot, limit: int) -> int:
+    """Count the runs and variables of a slot, or return ``limit`` if it has at least that many."""
+    count = 0
+    for table in (WORKFLOWS, PAST_RUNS, VARIABLES):
+        if count < limit:
+            count += len(rows.page(table.name, (slot,), "", limit - count))
+    return count
+
+
+def count_runs(rows: RowReader, slot: Slot) -> int:
+    """Count the open and closed runs of a slot."""
+    return sum(len(rows.scan(table.name, (slot,))) for table in (WORKFLOWS, PAST_RUNS))
+
+
 def copies(
     rows: RowReader, slots: Sequence[Slot], after: RowCursor
 ) -> Iterator[tuple[RowCursor, RowWrite]]:
@@ -230,8 +244,11 @@ def _run(
     # ``OPEN_RUNS`` lists loaded workflows and active actors, but not dormant workflows.
     is_loaded = rows.get(OPEN_RUNS.name, (slot, run_id)) is not None
     is_open = is_loaded or (run is not None and is_open_workflow(run))
+    others = _other_run_tables(is_open=is_open)
+    # Most runs have no row in most tables, so this one statement saves dozens.
+    used = rows.candidates(dict.fromkeys((*others, *(table for _, table in _SCANNED)), (run_id,)))
     for part, table in _SCANNED:
-        may_have_rows = is_open or part == _VARIABLES
+        may_have_rows = table in used and (is_open or part == _VARIABLES)
         is_done = (part,) < begun[:1]
         if may_have_rows and not is_done:
             for _, tail, *values in rows.scan(table, (run_id,)):
@@ -241,9 +258,10 @@ def _run(
         first = begun[1] if resumes_history else 1
         for number in _history_numbers(rows, run_id, first, history_length(run)):
             yield _HISTORY, number, HISTORY.name, (run_id, number), None
-    for table, lowest in _other_run_tables(is_open=is_open).items():
-        for _, key, *values in _records(rows, table, run_id, lowest, begun):
-            yield _RECORD, (table, key), table, (run_id, key), tuple(values)
+    for table, lowest in others.items():
+        if table in used:
+            for _, key, *values in _records(rows, table, run_id, lowest, begun):
+                yield _RECORD, (table, key), table, (run_id, key), tuple(values)
     if head == _HEAD_LAST:
         yield from heads
 

@@ -5,7 +5,8 @@ failure handler in their tables. So do not iterate over these nodes for a decisi
 ``Ownership.deciding_nodes`` in a replicated rule, and ``Machine.announced_voters`` elsewhere.
 
 Deleting the entries at a removal would not be enough, because a delayed announcement can be
-committed after it.
+committed after it. Since level 12, the leader proposes ``ForgetNodes`` whenever the group knows a
+node that has left the whole cluster, so the tables do not grow with the number of deploys.
 """
 
 from collections.abc import Iterator
@@ -55,6 +56,11 @@ class RegisteredNodes(dict[NodeId, RegisteredNode]):
         self[node.node] = node
         self._changed[node.node] = None
 
+    def forget(self, node: NodeId) -> None:
+        """Remove a node that owns no runs, if it is known."""
+        if self.pop(node, None) is not None:
+            self._changed[node] = None
+
     def set_owner(self, run: RunState, owner: NodeId) -> None:
         """Change the owner of a run; 0 means no owner. The caller must record the reason."""
         if run.owner:
@@ -65,7 +71,8 @@ class RegisteredNodes(dict[NodeId, RegisteredNode]):
 
     def take_writes(self) -> Iterator[RowWrite]:
         for node_id in self._changed:
-            yield RowWrite(NODES.name, (node_id,), _values(self[node_id]))
+            node = self.get(node_id)
+            yield RowWrite(NODES.name, (node_id,), None if node is None else _values(node))
         self._changed.clear()
 
     def digestible(self) -> list[object]:

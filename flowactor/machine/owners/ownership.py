@@ -24,6 +24,10 @@ fewest open runs is chosen, and ties go to the lowest id.
 A script that calls ``resume`` after a fix may find the run already recovered, so the first
 ``resume`` after a recovery succeeds anyway.
 
+A parked job gives its queue slot to the next one. But a restore parks every run until the new node
+has started, and the jobs of a serial queue would then change places. So runs keep their slots while
+no voter has announced itself (rule *restore_keeps_queue_order*).
+
 **Balance.** Work goes where there is capacity (rule *work_follows_capacity*). A run that starts
 stays on the node that took the request, which is fastest, unless another candidate has fewer busy
 runs (``load``). A run that wakes up leaves a busier owner too, which covers timers, signals,
@@ -48,6 +52,7 @@ from flowactor.levels import (
     PARKED_RUNS_RECOVER,
     PARKING_ADVICE,
     QUOTED_IDS,
+    RESTORED_QUEUES,
     SOLE_SUSPECTS,
     VOTERS_DECIDE,
 )
@@ -109,6 +114,13 @@ class Ownership:
         # The voters that the rows contain. ``take_writes`` writes the difference from ``voters``.
         self._stored = tuple(node for (node,) in rows.scan(VOTERS.name))
         self.voters = self._stored or tuple(sorted(voters))
+        self.is_restoring = False  # set only in a stopped node, whose log is never applied again
+
+    @property
+    def awaits_first_voter(self) -> bool:
+        """True while no run can execute, because a restore has replaced all voters."""
+        has_level = self._live.level >= RESTORED_QUEUES
+        return self.is_restoring or (has_level and not self.announced_voters())
 
     def announced_voters(self) -> list[RegisteredNode]:
         """The voters that have announced themselves, by id, whether or not they are alive."""
@@ -236,6 +248,7 @@ class Ownership:
             self._live.refuse("", "AnnounceNode", reason, stale=False)
             return
         restarted = previous is not None and previous.incarnation != operation.incarnation
+        was_restored = self.awaits_first_voter
         node = RegisteredNode(
             operation.node,
             operation.incarnation,
@@ -256,6 +269,11 @@ class Ownership:
             elif restarted:
                 self._assign(run, operation.node)
         self._continue_parked()
+        if was_restored and not self.awaits_first_voter:
+            # This node lacks the code of the runs that are still parked.
+            for _, run in sorted(self._live.parked.items()):
+                release_slots(self._live, run)
+                step_aside_if_parked(self._live, run)
 
     def drain(self, operation: DrainNode) -> None:
         """Start or stop draining a node. A run that no other node can take stays with it until its
@@ -388,10 +406,14 @@ class Ownership:
         """
         for run in self._in_order():
             hold = self._live.hold_of(run.run_id)
-            if run.status is RunStatus.PARKED or (hold and hold.has_new_owner):
+            keeps_slots = self.awaits_first_voter
+            if not keeps_slots and (
+                run.status is RunStatus.PARKED or (hold and hold.has_new_owner)
+            ):
                 release_slots(self._live, run)
             self._resume_at_its_level(run)
-            step_aside_if_parked(self._live, run)
+            if not keeps_slots:
+                step_aside_if_parked(self._live, run)
             report_delay(self._live, run)
 
     def _resume_at_its_level(self, run: RunState) -> None:
@@ -517,7 +539,8 @@ class Ownership:
         """Take a run from its owner, suspend its retries, and free the queue slots of its steps."""
         self._live.nodes.set_owner(run, NodeId(0))
         self._live.steps.unschedule_retries(run)
-        release_slots(self._live, run)
+        if not self.awaits_first_voter:
+            release_slots(self._live, run)
         run.status = RunStatus.PARKED
         self._live.parked[run.run_id] = run
         run.parking = parking
@@ -525,7 +548,8 @@ class Ownership:
         self._live.record(run, Parked(reason))
         task = self._live.retention.task_of(run)
         self._live.notices.append(RunParked(run.run_id, run.workflow_id, reason, task))
-        step_aside_if_parked(self._live, run)
+        if not self.awaits_first_voter:
+            step_aside_if_parked(self._live, run)
 
     def _try_to_continue(self, run: RunState, first: NodeId = NodeId(0)) -> bool:
         """Resume a parked run, preferably on the node ``first``. Return False, and change nothing,

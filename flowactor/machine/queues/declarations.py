@@ -163,6 +163,10 @@ class Declarations:
             self._set_app(node, None)
         self.follow_apps()
 
+    def forget_app(self, node: NodeId) -> None:
+        """Forget the app of a node that has left the cluster."""
+        self._set_app(node, None)
+
     def follow_apps(self) -> None:
         """Give each queue and schedule the highest release among the live nodes that declare it.
 

@@ -14,7 +14,7 @@ groups.
 - A query that overlaps the clearing of a large collection fails with ``Unavailable``, which clients
   retry.
 - Answers from a run's first history are kept, and reminders are deleted in one entry.
-- The actors behind queues, schedules and debounces never expire.
+- The actors behind queues and schedules never expire.
 """
 
 from collections.abc import Iterable

@@ -24,15 +24,18 @@ from attrs import Factory, define, evolve, frozen
 from flowactor.codec.records import decode
 from flowactor.errors import DeterminismViolation
 from flowactor.identity import (
+    DEBOUNCE_TYPE,
     NodeId,
     RunId,
     SessionId,
     StepKey,
     TimerKey,
     describe_key,
+    slot_of,
 )
 from flowactor.levels import FAILED_MESSAGES
 from flowactor.machine import Applied, Machine, notices
+from flowactor.machine.actors.rows import PAST_ALL
 from flowactor.machine.commands import (
     ArmTimer,
     CancelStep,
@@ -425,7 +428,18 @@ class RunsChecker:
         book.epoch, book.owner = epoch, notice.owner
 
     def _idled(self, book: RunBook, epoch: int, machine: Machine) -> None:
-        """Record that a keyed actor has become idle, and so has no owner."""
+        """Record that a keyed actor has become idle, and so has no owner.
+
+        I80: a debounce loses its state at that moment, but only if all its runs have ended.
+        """
+        run_id = book.info.run_id
+        if book.actor and book.info.workflow_type == DEBOUNCE_TYPE and book.actor.rows:
+            is_cleared = not any(machine.actors.rows.between(run_id, b"", PAST_ALL))
+            key = (slot_of(book.info.workflow_id), run_id)
+            if is_cleared and machine.outbox.relations.children(key):
+                raise CheckFailed("I80", f"debounce {run_id} is deleted before its run has ended")
+            if is_cleared:
+                book.actor.states.append({})
         book.epoch = epoch
         book.owner = 0
         book.status, book.idle_ns = RunStatus.RUNNING, machine.clock_ns

@@ -3,10 +3,11 @@
 The management state is small and changes rarely, so the whole state is compared at every entry. The
 rules are described in ``docs/internals/packages/placement.md``.
 
-A move of slots passes through FREEZE, COPY, ACTIVATE and FORGET, and the slot table changes on
+A move of slots passes through SIZE, FREEZE, COPY, ACTIVATE and FORGET. The slot table changes on
 entering ACTIVATE. An aborted move goes to THAW and DISCARD instead.
 
-A node is *gone* once it has left, was removed or was declared lost. It stays in ``topology.nodes``.
+A node is *gone* once it has left, was removed or was declared lost. It stays in ``topology.nodes``
+until many more have gone.
 """
 
 from collections.abc import Callable, Iterator

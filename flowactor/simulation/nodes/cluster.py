@@ -31,7 +31,7 @@ from flowactor.cluster.user_code import OpenCode, open_code
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.errors import StorageCorrupt, StorageError, StoragePoisoned, WorldError
 from flowactor.identity import GroupId, NodeId, RunId
-from flowactor.levels import SEALED_VALUES
+from flowactor.levels import DEPARTED_NODES, SEALED_VALUES
 from flowactor.limits import (
     IDLE_RUNS_MAX,
     IDLE_SECONDS_PER_ACTIVATION,
@@ -293,7 +293,21 @@ class NodeCluster(Machines[NodeHost]):
             return CheckFailed("plan", f"machine {', '.join(lingering)} was removed but still runs")
         if outside and self._is_able(MANAGEMENT_GROUP):
             return CheckFailed("plan", f"machine {', '.join(outside)} has not joined the cluster")
-        return unsettled(self._checkers, self._sound_nodes(), self.removed)
+        found = unsettled(self._checkers, self._sound_nodes(), self.removed)
+        return found or self._remembered_nodes()
+
+    def _remembered_nodes(self) -> CheckFailed | None:
+        """Find a group whose leader could forget a departed node, and has not done so."""
+        topology = self._checkers.topology.topology
+        if topology is None or not self._is_able(MANAGEMENT_GROUP):
+            return None
+        for key, replicas in self.replicas().items():
+            for number, group in replicas.items():
+                departed = sorted(filter(topology.has_departed, group.machine.former_nodes()))
+                is_responsible = group.is_leader and group.machine.level >= DEPARTED_NODES
+                if departed and is_responsible and number in self.sound and self.is_able(key):
+                    return CheckFailed("plan", f"group {key} still knows node {departed[0]}")
+        return None
 
     def _sound_nodes(self) -> list[NodeId]:
         """Return the ids of the nodes that must work now, whereas ``sound`` lists machines.

@@ -6,6 +6,7 @@ from starlette.responses import Response
 
 from flowactor.limits import DELIVER_SECONDS
 from flowactor.protocol.group_health import (
+    describe_placement,
     describe_tolerance,
     describe_unchecked,
     health_of_groups,
@@ -28,6 +29,7 @@ async def show(visit: Visit) -> Response:
         nodes=[(node, is_silent(node)) for node in view.nodes],
         groups=[(group, health[group.group]) for group in view.groups if group.group in health],
         tolerance=describe_tolerance(view),
+        placement=list(describe_placement(view)),
         unchecked=describe_unchecked(view),
         warnings=list(chain(warnings(view), undelivered(view, DELIVER_SECONDS))),
         placements={placement.group: placement for placement in view.placements},

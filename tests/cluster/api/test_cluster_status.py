@@ -26,6 +26,7 @@ async def test_view_of_all_groups_is_the_same_everywhere(tmp_path, autojump_cloc
     """
     async with cluster(tmp_path, APP) as c:
         await c.client(1).cluster.configure(failures=1)  # or else each node has all groups
+        await c.client(1).cluster.configure(new_group_after_seconds=0)
         for _ in range(2):
             await c.join(APP)
         topology = c.node(1).controller.topology

@@ -3,6 +3,8 @@ acknowledgements.
 """
 
 import shutil
+from contextlib import closing, suppress
+from itertools import count
 
 import pytest
 import trio
@@ -11,7 +13,8 @@ import flowactor as fa
 from flowactor.cluster.peers.directory_versions import VersionTracker
 from flowactor.errors import Refused
 from flowactor.limits import DIRECTORY_VERSION_SECONDS, LEVEL
-from tests.cluster.harness import cluster
+from flowactor.storage import DirectoryVersion, KnownVersions, VersionsFile
+from tests.cluster.harness import InlineDisk, cluster
 
 
 async def work(c, seconds=2 * DIRECTORY_VERSION_SECONDS):
@@ -140,3 +143,41 @@ async def test_a_late_hello_accuses_nobody(tmp_path, autojump_clock, monkeypatch
     assert "from before its disk mark" in said
     assert "old copy" not in said
     assert "taken out" not in said
+
+
+def pad_versions(folder):
+    """Fill the file with departed nodes, so that no further node fits."""
+    with closing(InlineDisk(folder)) as disk, closing(VersionsFile(disk)) as file:
+        others = dict(file.versions.others)
+        with suppress(AssertionError):
+            for node in count(1000):
+                others[node] = DirectoryVersion(1, "abcdef")
+                if len(others) > 1500:
+                    file.write(KnownVersions(file.versions.own, dict(others)))
+        return len(file.versions.others)
+
+
+def stored_versions(folder):
+    with closing(InlineDisk(folder)) as disk, closing(VersionsFile(disk)) as file:
+        return set(file.versions.others)
+
+
+@pytest.mark.long
+async def test_only_departed_nodes_lose_their_versions(tmp_path, autojump_clock):
+    """A cluster whose files are full of departed nodes starts and accepts new ones. The version of
+    a node that leaves is dropped, and the version of a silent member stays.
+    """
+    app = fa.App([])
+    async with cluster(tmp_path, app, 3) as c:
+        await c.stop()
+        assert all(pad_versions(member.data) > 1500 for member in c.members.values())
+        await c.start()
+        await c.settle()
+        await c.stop(3)
+        for _ in range(2):
+            await c.join(app)
+        await c.client(1).cluster.remove(5)
+        await c.members[5].ended.wait()
+        await work(c)
+        await c.stop()
+        assert stored_versions(c.members[1].data) == {2, 3, 4}

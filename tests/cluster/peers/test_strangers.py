@@ -76,7 +76,7 @@ async def test_founder_without_its_directory_is_reported(tmp_path, autojump_cloc
             [event] = c.seen(ForeignCluster, number)
             assert (event.address, event.cluster) == ("memory:1", twin)
             assert f"it should be node 1 of cluster {before}" in event.reason
-            assert "lost, or not mounted? Stop it, and let it join as a new node" in event.reason
+            assert "which of the two nodes has your runs, and keep that one running" in event.reason
         [event] = c.seen(ForeignCluster, 1)
         assert event.cluster == before
         assert f"takes this node, which is in cluster {twin}, for a member" in event.reason

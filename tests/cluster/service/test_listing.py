@@ -236,6 +236,7 @@ async def test_a_selection_spans_groups_and_keeps_its_place(tmp_path, autojump_c
     async with cluster(tmp_path, APP) as c:
         for number in range(110):
             await c.client(1).start(Sleeps.run, id=f"run {number:03}")
+        await c.client(1).cluster.configure(new_group_after_seconds=0)
         for _ in range(2):
             await c.join(APP)
         topology = c.node(1).controller.topology

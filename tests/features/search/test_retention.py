@@ -204,6 +204,7 @@ async def test_filings_move_with_their_slots(tmp_path, autojump_clock):
         for number in range(20):
             await client.execute(Parcel.run, attributes={"odd": number % 2}, retention=brief)
         odd, topology = client.select(attributes={"odd": 1}), c.node(1).controller.topology
+        await client.cluster.configure(new_group_after_seconds=0)
         for _ in range(2):
             await c.join(app)
         while {*topology.slots} != {1, 2} or topology.moves:
