@@ -61,14 +61,22 @@ def resolves(address: str) -> bool:
         return False
 
 
-def membership(pod: argparse.Namespace) -> list[str]:
-    """The options for a first start. A founder that lost its volume joins like any new node."""
-    if (pod.data / "identity.db").exists():
-        return []
+def membership(pod: argparse.Namespace) -> list[str] | None:
+    """The options for a first start, or None if it is too early to tell. A founder that lost its
+    volume joins like any new node.
+
+    Pod 0 may have a restored backup, so the other pods found a cluster only if pod 0 is doing so.
+    """
     may_found = pod.ordinal < pod.founders and not (pod.data / "joining").exists()
-    if may_found and not ask(pod.service, "health", "--ready"):
-        return ["--peers", ",".join(map(pod.address.format, range(pod.founders)))]
-    return ["--join", pod.service]
+    if not may_found or ask(pod.service, "health", "--ready"):
+        return ["--join", pod.service]
+    if pod.ordinal > 0:
+        first = pod.address.format(0)
+        if (known := ask(first, "members", "list")) is None:
+            return None
+        if any(node["state"] for node in known["nodes"]):  # it is empty until a cluster is founded
+            return ["--join", f"{first},{pod.service}"]
+    return ["--peers", ",".join(map(pod.address.format, range(pod.founders)))]
 
 
 def replicas(pod: argparse.Namespace) -> int:
@@ -139,13 +147,16 @@ def main() -> int:
     signals = []
     signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
     pod, others = parse_options()
-    # Without DNS, a new node would take a running cluster for a missing one, and try to found it.
-    is_new = not (pod.data / "identity.db").exists()
-    while is_new and not (resolves(pod.service) and resolves(pod.own)):
-        time.sleep(1)
+    options = [] if (pod.data / "identity.db").exists() else None
+    while options is None:
+        # Without DNS, a new node would take a running cluster for a missing one, and found it.
+        if resolves(pod.service) and resolves(pod.own):
+            options = membership(pod)
+        if options is None:
+            time.sleep(1)
         if signals:
             return 0
-    command = ["node", *others, "--data", str(pod.data), "--advertise", pod.own, *membership(pod)]
+    command = ["node", *others, "--data", str(pod.data), "--advertise", pod.own, *options]
     node = subprocess.Popen([*FLOWACTOR, *command])  # noqa: S603
     while node.poll() is None and not signals:
         reap_orphans(node)

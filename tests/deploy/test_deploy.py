@@ -83,7 +83,7 @@ def start_unit(hosts, host):
     hosts.processes[host] = hosts.spawn(host, command.split(), UNIT["WorkingDirectory"], variables)
 
 
-def start_pods(hosts, api, *ordinals):
+def spawn_pods(hosts, api, *ordinals):
     variables = {each["name"]: each["value"] for each in CONTAINER["env"] if "value" in each}
     variables["KUBERNETES_SERVICE_HOST"] = "127.0.0.1"
     variables["KUBERNETES_SERVICE_PORT"] = str(api.server_port)
@@ -93,6 +93,10 @@ def start_pods(hosts, api, *ordinals):
         name = f"{SET['metadata']['name']}-{ordinal}"
         arguments = [word.replace("$(POD_NAME)", name) for word in CONTAINER["args"]]
         start_container(hosts, ordinal, CONTAINER["command"] + arguments, variables)
+
+
+def start_pods(hosts, api, *ordinals):
+    spawn_pods(hosts, api, *ordinals)
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         hosts.wait_probe(CONTAINER[probe]["httpGet"]["path"])
 
@@ -203,6 +207,26 @@ def test_a_worker_pod_is_wanted_and_finishes_its_steps_when_stopped(hosts, admin
     assert [run.result(PATIENCE_SECONDS) for run in runs] == [1, 1]
     assert pod.wait(PATIENCE_SECONDS) == 0
     wanted(0)
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_a_restored_stateful_set_becomes_ready(hosts, admin, tmp_path):
+    """The other pods start first. They wait for the pod with the backup, and then join it."""
+    config = fa.NodeConfig(data=tmp_path / "old", listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App([]), config) as old:
+        old.client.variable("x", int).set(7)
+        old.client.backup(str(tmp_path / "backups"))
+    restore = ["flowactor", "backup", "restore", "../../backups", "--data", OPTIONS["--data"]]
+    restoring = hosts.spawn(0, [*restore, "--advertise", hosts.address(0)], "/work", {})
+    assert restoring.wait(60) == 0, hosts.logs()
+    with kubernetes_api() as api:
+        spawn_pods(hosts, api, 1, 2)
+        for pod in (1, 2):
+            hosts.until(lambda pod=pod: "members list" in (hosts.folder / f"{pod}.log").read_text())
+        start_pods(hosts, api, 0)
+        assert len(admin.status().nodes) == 3
+        assert admin.variable("x", int).read().value == 7
 
 
 def test_the_workers_agree_with_their_autoscaler_and_the_nodes():
