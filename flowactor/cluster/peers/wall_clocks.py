@@ -108,6 +108,8 @@ class WallClocks:
         are too few readings. A minority of wrong clocks cannot move it forward. Voters without a
         valid reading count as being behind all others.
         """
+        if not members.voters:  # a new replica has not received its configuration yet
+            return 0
         own_ns = self._clock.now_ns()
         now_ns = self._clock.monotonic_ns()
         shown = {self._node: own_ns}
