@@ -13,7 +13,8 @@ from weakref import WeakKeyDictionary
 import sqlalchemy as sql
 
 import flowactor as fa
-from flowactor.ext import databases, home
+from flowactor._support.silent_sockets import DriverSocket
+from flowactor.ext import databases, home, time_limits
 
 _IDENTITY: Final = """
     SELECT current_database(), extract(epoch FROM pg_postmaster_start_time())::text,
@@ -131,13 +132,16 @@ def on_new_connection(
 
     def use(_: object = None) -> Any:
         pool = engine.pool.recreate()
+        driver = None
         try:
             with around(), sql.Connection(engine, pool.connect()) as connection:
+                driver = connection.connection.driver_connection
                 return function(connection)
         except engine.dialect.loaded_dbapi.Error as error:
             raise sql.exc.OperationalError(None, None, error) from error
         finally:
-            pool.dispose()
+            with DriverSocket(driver, time_limits.ANSWER_SECONDS):  # asyncpg waits for the server
+                pool.dispose()
 
     def use_async() -> Any:
         from sqlalchemy.ext.asyncio import AsyncSession

@@ -1,7 +1,8 @@
 """Runs flowactor's own transactions on the application's engine, within ``ext.time_limits``."""
 
+import asyncio
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -16,7 +17,8 @@ from flowactor.ext.sqlalchemy.connection_guard import ConnectionGuard
 
 R = TypeVar("R")
 
-_IS_CONNECTING: Final = ContextVar("flowactor_is_connecting", default=False)
+_SET_UP: Final = ContextVar[ExitStack | None]("flowactor_set_up", default=None)
+"""Inside ``connecting_in_time``: the time limit for the statements that set up a new connection."""
 
 
 class TableAccess:
@@ -51,6 +53,8 @@ class TableAccess:
     def _transact(self, connection: sql.Connection, function: Callable[[outbox.Tables], R]) -> R:
         driver = connection.connection.driver_connection
         connection_guard = ConnectionGuard(connection)
+        if (set_up := _SET_UP.get()) is not None:
+            set_up.close()  # the limit for each statement takes over
         with time_limits.limited_statements(driver, function) as restart_limit:
             sql.event.listen(connection, "before_cursor_execute", lambda *_: restart_limit())
             try:
@@ -76,11 +80,12 @@ class TableAccess:
 @contextmanager
 def connecting_in_time() -> Iterator[None]:
     """Limit the wait for the server when this block takes a connection from a pool."""
-    token = _IS_CONNECTING.set(True)
-    try:
-        yield
-    finally:
-        _IS_CONNECTING.reset(token)
+    with ExitStack() as set_up:
+        token = _SET_UP.set(set_up)
+        try:
+            yield
+        finally:
+            _SET_UP.reset(token)
 
 
 def _prepare_time_limits(dialect: sql.Dialect) -> None:
@@ -91,14 +96,24 @@ def _prepare_time_limits(dialect: sql.Dialect) -> None:
     ping = dialect.do_ping
 
     def connect_in_time(*arguments: Any, **parameters: Any) -> Any:
-        if not _IS_CONNECTING.get():
+        if (set_up := _SET_UP.get()) is None:
             return connect(*arguments, **parameters)
-        return time_limits.connect_in_time(
-            lambda given: connect(*arguments, **given), dialect.driver, parameters
-        )
+
+        def open_connection(given: dict[str, Any]) -> Any:
+            if not (dialect.is_async and dialect.name in databases.MYSQL):
+                return connect(*arguments, **given)
+            # The timeout of these drivers does not cover the server's greeting.
+            connecting = sql.util.greenlet_spawn(connect, *arguments, **given)
+            return sql.util.await_only(asyncio.wait_for(connecting, given.get("connect_timeout")))
+
+        dbapi_connection = time_limits.connect_in_time(open_connection, dialect.driver, parameters)
+        # SQLAlchemy goes on to inspect the server, and to call the application's listeners.
+        driver = dialect.get_driver_connection(dbapi_connection)
+        set_up.enter_context(DriverSocket(driver, time_limits.ANSWER_SECONDS))
+        return dbapi_connection
 
     def ping_in_time(dbapi_connection: Any) -> bool:
-        if not _IS_CONNECTING.get():
+        if _SET_UP.get() is None:
             return ping(dbapi_connection)
         driver = dialect.get_driver_connection(dbapi_connection)
         with DriverSocket(driver, time_limits.ANSWER_SECONDS):

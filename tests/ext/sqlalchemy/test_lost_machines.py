@@ -77,7 +77,8 @@ class Site:
                 return await coroutine
             finally:
                 if closing := engine.dispose():
-                    await closing
+                    with suppress(TimeoutError):  # asyncpg waits for a silent connection to end
+                        await asyncio.wait_for(closing, 5)
 
         return asyncio.run(run_and_dispose())
 
@@ -91,9 +92,10 @@ class Site:
     def relay(self, port, run):
         async def step():
             async with waking.listen(engine) as wait:
-                return await run(Database(engine, Base.metadata)._use_tables, wait)
+                return await run(db._use_tables, wait)
 
         engine = self.engine(port)
+        db = Database(engine, Base.metadata)
         return self.run(engine, step())
 
     def book(self, port, key, pause):
