@@ -1,6 +1,7 @@
 """Tests a queue, a debounce and a schedule."""
 
 import datetime as dt
+import logging
 import operator
 from collections import Counter
 from dataclasses import dataclass, field
@@ -28,6 +29,14 @@ CATCH_UP: Final = 10
 """With the default of an hour, a leap of the clock would make the schedule catch up on 7,200 times,
 which takes minutes to simulate.
 """
+
+
+def _is_news(line: logging.LogRecord) -> bool:
+    """False for the times that this workload's schedules leave out after nearly every fault."""
+    return not line.getMessage().startswith(("schedule beat has left", "schedule plan has left"))
+
+
+logging.getLogger("flowactor.run").addFilter(_is_news)
 
 
 @fa.actor
