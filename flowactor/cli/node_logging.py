@@ -129,6 +129,8 @@ def start_logging(
     os.environ |= {WORKER_SETUP: f"{__name__}:start_in_worker", _SETTINGS: f"{level} {as_json}"}
     # This does nothing if the project has given the root logger its own handlers.
     logging.basicConfig(level=level, handlers=[handler], force=in_worker)
+    if all(map(_is_switched_off, logging.root.handlers)):
+        logging.root.addHandler(handler)
     keep_logging(handler, level)
     logging.captureWarnings(capture=True)
     if as_json:
@@ -165,9 +167,11 @@ def keep_logging(handler: logging.Handler, level: int) -> None:
                 each.setFormatter(_ProjectJsonFormatter(project, own.core))
     # By default, ``logging.config`` disables the loggers that already exist.
     engine.disabled = fa_logger.logger.disabled = False
-    if handler in root.handlers and not any(map(_is_console, others)):
-        return
-    root.removeHandler(handler)
+    has_console = any(_is_console(each) and not _is_switched_off(each) for each in others)
+    if has_console:
+        root.removeHandler(handler)
+    elif handler in root.handlers and not any(map(_is_switched_off, others)):
+        return  # the root logger has the node's level, and passes the engine's records on
     if engine.handlers or engine.level:
         return  # the user has configured this logger, or an earlier call has
     engine.addHandler(handler)
@@ -191,16 +195,16 @@ def _has_no_other_console(own: logging.Handler, record: logging.LogRecord) -> bo
     logger: logging.Logger | None = logging.getLogger(record.name)
     while logger is not None:
         for each in logger.handlers:
-            if each is not own and _is_console(each) and not _is_switched_off(each, record):
+            if each is not own and _is_console(each) and not _is_switched_off(each):
                 return False
         logger = logger.parent if logger.propagate else None
     return True
 
 
-def _is_switched_off(console: logging.Handler, record: logging.LogRecord) -> bool:
+def _is_switched_off(console: logging.Handler) -> bool:
     """True for a console that is only for development. Django gives one to every project."""
     return any(
-        type(each).__name__ == "RequireDebugTrue" and not each.filter(record)
+        type(each).__name__ == "RequireDebugTrue" and not each.filter(logging.makeLogRecord({}))
         for each in console.filters
         if isinstance(each, logging.Filter)
     )

@@ -447,7 +447,10 @@ class Node:
             membership.leaving = trio.CancelScope()
         if self.config.drain:
             if self._assembly.steps.slots.taken:
-                _LOGGER.info("stopping: waiting up to %g s for running steps", self.config.drain)
+                others = " other than tasks" if self.task_wait.seconds else ""
+                _LOGGER.info(
+                    "stopping: waiting up to %g s for running steps%s", self.config.drain, others
+                )
             try:
                 await self._drain(self.config.drain)
             except DeadlineExceeded as late:

@@ -56,7 +56,7 @@ from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
 
 _SIDE_LOOP: Final = "__flowactor_side_loop__"
 """An attribute with which an integration gives its own asyncio step a separate event loop. Its
-value replaces the app's hooks, because these may use objects that belong to the shared loop.
+value replaces the app's hooks, some of which may use objects that belong to the shared loop.
 """
 
 

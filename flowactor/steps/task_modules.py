@@ -12,6 +12,7 @@ from inspect import currentframe
 from traceback import walk_stack
 from typing import Final
 
+from flowactor.concurrency.bridge.green_threads import without_gevent_patches
 from flowactor.workflow import Hook, StepInfo
 
 _LOAD: Final = "__flowactor_load__"
@@ -29,6 +30,13 @@ def load_project(hooks: Iterable[Hook], task: str = "") -> None:
     for hook in hooks:
         if load := getattr(type(hook), _LOAD, None):
             load(hook, task)
+
+
+def load_project_in_own_process(hooks: Iterable[Hook]) -> None:
+    """Import the project in a process that belongs to flowactor, and not to a web server."""
+    if loaders := [hook for hook in hooks if hasattr(type(hook), _LOAD)]:
+        with without_gevent_patches():
+            load_project(loaders)
 
 
 def load_project_for_host(hooks: Iterable[Hook]) -> None:

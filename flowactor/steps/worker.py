@@ -39,7 +39,12 @@ from flowactor.steps.process_signals import StopSignals
 from flowactor.steps.shared_loop import SHARED_LOOP, LoopOfProcess
 from flowactor.steps.signal_reach import children_of
 from flowactor.steps.stopping import CUT_OFF_CHECK, Disturbed
-from flowactor.steps.task_modules import import_task, load_project, needs_import, task_module
+from flowactor.steps.task_modules import (
+    import_task,
+    load_project_in_own_process,
+    needs_import,
+    task_module,
+)
 from flowactor.workflow import (
     Hook,
     LoopKind,
@@ -264,7 +269,8 @@ def _perform(
                 stack.enter_context(logs.importing())
                 stack.enter_context(descendants.importing())
             function, hooks = job.load()
-            load_project(hooks)
+            if is_first:
+                load_project_in_own_process(hooks)
         if needs_import(job.info):
             with (
                 logs.importing() if job.shares_task_module else nullcontext(),

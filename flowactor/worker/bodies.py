@@ -49,6 +49,8 @@ from flowactor.worker.reports import BodyReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure
 from flowactor.workflow.steps.checkpoints import Checkpoints
 
+_RESULT_WAIT_SECONDS: Final = 60.0
+"""How long after its node's stop a draining worker still waits to deliver a task's result."""
 _KEY_WEIGHT: Final = 64
 """Every beat repeats the key of a result, so each byte of the key counts this many times."""
 
@@ -214,18 +216,21 @@ class Bodies:
         bodies = (*(body for body in self._running if not body.is_cancelled), *undelivered)
         return [body.task for body in bodies if body.task]
 
-    def keep_released_tasks(self) -> None:
+    def keep_released_tasks(self, *, is_draining: bool) -> None:
         """Renew the leases of the background tasks whose node has stopped in an orderly way. Call
         this while no node can be reached, because a large project takes long to restart.
         """
         now = trio.current_time()
+        # The node may have been shut down together with this worker, and never collect a result.
+        result_seconds = _RESULT_WAIT_SECONDS if is_draining else TASK_DRAIN_SECONDS
         finished = [body for body, _ in self._results.values() if not body.is_delivered]
         for body in (*self._running, *finished):
-            if body.task and is_adoptable(body) and now < body.released_at + TASK_DRAIN_SECONDS:
-                if body.outcome is None:
-                    body.scope.deadline = body.claimed_until = now + self._lease
-                else:
-                    self._keep(body)
+            if not (body.task and is_adoptable(body)):
+                continue
+            if body.outcome is None and now < body.released_at + TASK_DRAIN_SECONDS:
+                body.scope.deadline = body.claimed_until = now + self._lease
+            elif body.outcome is not None and now < body.released_at + result_seconds:
+                self._keep(body)
 
     def cut_off_steps(self) -> int:
         """Cancel all bodies but those of tasks, so that they run elsewhere. Return their number."""

@@ -368,8 +368,8 @@ class Links:
                 error = _first(errors)
                 self._failed(address, error)
                 pause = _REFUSED_SECONDS if _is_refusal(error) else 0.0
-            if not (self._links or self.is_draining):
-                self._bodies.keep_released_tasks()
+            if not self._links:
+                self._bodies.keep_released_tasks(is_draining=self.is_draining)
             if trio.current_time() - began > LINK_STABLE_SECONDS:
                 backoff.reset()
             await trio.sleep(pause or backoff.next_seconds())

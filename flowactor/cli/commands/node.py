@@ -75,7 +75,7 @@ from flowactor.node_config import NodeConfig
 from flowactor.placement.state import NodeState
 from flowactor.script import RunCalled, stopping_at_run
 from flowactor.steps import early_asyncio_loop
-from flowactor.steps.task_modules import load_project
+from flowactor.steps.task_modules import load_project_in_own_process
 from flowactor.steps.task_wait import default_task_wait
 from flowactor.workflow import App
 
@@ -439,7 +439,7 @@ def run_node(
 def finish_loading(app: App, handler: logging.Handler, level: int) -> None:
     """After the app's import, import the rest of its project. Both may have configured logging."""
     keep_logging(handler, level)
-    load_project(app.around)
+    load_project_in_own_process(app.around)
     keep_logging(handler, level)
     refuse_green_threads()
 

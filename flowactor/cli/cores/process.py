@@ -36,7 +36,7 @@ from flowactor.cli.options import only_error
 from flowactor.cli.wrapping_tools import wrapping_tool
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import ConfigurationError, FlowactorError
-from flowactor.limits import LOOK_SECONDS
+from flowactor.limits import LOOK_SECONDS, TASK_DRAIN_SECONDS
 from flowactor.node import Node
 from flowactor.node.directories import (
     check_directories,
@@ -86,6 +86,7 @@ def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> Non
         "absent": [str(path) for path in (config.data, *config.data.parents) if not path.exists()],
         "as_json": as_json,
         "drain": config.drain,
+        "task_drain": TASK_DRAIN_SECONDS,
         "leave": config.leave,
     }
     # With -I and -S, the supervisor sees only the standard library. Its arguments are the command

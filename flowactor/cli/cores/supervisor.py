@@ -59,6 +59,8 @@ VARIABLE: Final = "FLOWACTOR_CORE"
 ROW_LENGTH: Final = 3
 """The 64-bit numbers of each process in the table of ``steps.shared_slots``."""
 _STARVING_COLUMN: Final = 1
+_WITH_TASKS: Final = -2
+"""In that column: the process drains, and waits for background tasks."""
 _CELL_BYTES: Final = 8
 _FIRST: Final = 0
 """The index of the first process."""
@@ -194,6 +196,7 @@ class Supervisor:
         plan: has the indexes of the processes that have ``joined`` before and of those that are
             ``new``, whether the machine ``is_newcomer`` to other machines, the directories that
             are ``absent`` so far, and the options ``as_json``, ``drain`` and ``leave``.
+            ``task_drain`` is the longest wait for background tasks.
     """
 
     def __init__(self, command: list[str], plan: dict[str, Any]) -> None:
@@ -229,6 +232,7 @@ class Supervisor:
         # After ``_start_by``, prepared processes no longer wait for the others. After ``_stop_by``,
         # silent processes are killed. Both are values of ``_seconds``.
         self._start_by = self._stop_by = float("inf")
+        self._task_seconds = 0  # for how long background tasks have delayed the stop
         self._has_started = False  # processes may touch the cluster
         self._ready_lines: list[str] | None = None  # None until the first process has been ready
         self._is_announced = False  # the ready lines have been printed
@@ -390,7 +394,13 @@ class Supervisor:
             if due <= self._seconds:
                 del self._restarts[index]
                 self._start(index)
-        is_any_starving = any(self._table[_STARVING_COLUMN::ROW_LENGTH])
+        column = self._table[_STARVING_COLUMN::ROW_LENGTH]
+        is_any_starving = max(column) > 0
+        if _WITH_TASKS in column.tolist() and self._next_urgency == _AT_ONCE:
+            # A task that keeps the GIL looks like a hang, so the limit starts after the wait.
+            self._task_seconds += 1
+            if self._task_seconds <= self._plan["task_drain"]:
+                self._stop_by += 1
         for process in list(self._running.values()):
             if process.is_ready:
                 process.served_seconds += 1
@@ -411,7 +421,7 @@ class Supervisor:
             return
         blocks_stop = self._seconds > self._stop_by
         # The others let a starving process go first, so it blocks them even if it has no slots.
-        blocks_others = is_any_starving and (taken or starving)
+        blocks_others = is_any_starving and (taken or starving > 0)
         # A step that keeps the GIL looks like a hang, so it gets more time with each attempt.
         patience = _PATIENCE_SECONDS << self._hangs[process.index]
         if blocks_stop and process.silent_seconds >= _PATIENCE_SECONDS:

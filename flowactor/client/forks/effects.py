@@ -4,7 +4,7 @@
 """
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from flowactor.errors import InvalidInput
 from flowactor.identity import StepKey, describe_key
@@ -73,6 +73,9 @@ class ForkPoint(NamedTuple):
         return position < self.received
 
 
+_OUTCOME_UNKNOWN: Final = "flowactor.errors.StepOutcomeUnknown"
+
+
 def issued_in(history: Sequence[Activated]) -> list[tuple[int, Command]]:
     """All commands, each with the position of its activation. Marks are left out, and have no
     number.
@@ -111,7 +114,16 @@ def check_repeats(origin: Iterable[HistoryRecord], plan: ForkPlan, before: str) 
     commands = (each for row in origin if isinstance(row, Advance) for each in row.commands)
     calls = [each for each in commands if isinstance(each, ScheduleStep)]
     repeated = [call for call in calls if call.step not in settled]
+    # A step that retries its errors may also be repeated after the last of them.
+    events = (each for row in origin if isinstance(row, Advance) for each in row.events)
+    raised = {
+        each.step
+        for each in events
+        if isinstance(each, StepEnded) and each.failure.error_type != _OUTCOME_UNKNOWN
+    }
     for call in repeated:
+        if call.retry.retries_errors and call.step in raised:
+            continue
         key = describe_key(call.step)
         is_named = before in (call.name, key, f"{key}#0")
         is_after_chosen_point = bool(before) and call.step not in kept

@@ -9,7 +9,10 @@ import os
 import select
 import socket
 import sys
-from typing import Final
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from typing import Any, Final
 
 import trio
 
@@ -38,6 +41,27 @@ def refuse_green_threads(*, needs_new_loop: bool = True) -> None:
             " greenlets, such as gunicorn --worker-class gthread or celery --pool threads, and do"
             " not apply the patch"
         )
+
+
+@contextmanager
+def without_gevent_patches() -> Iterator[None]:
+    """Let ``gevent.monkey.patch_all`` do nothing in the block. A node imports the views of a Django
+    project, which may patch the standard library for their web server, as ``grequests`` does.
+    """
+    try:
+        monkey: Any = import_module("gevent.monkey")
+    except ImportError:
+        yield
+        return
+
+    def skip(*_args: object, **_kwargs: object) -> None:
+        _LOGGER.warning("gevent's patch_all() is ignored, because flowactor needs real threads")
+
+    patch_all, monkey.patch_all = monkey.patch_all, skip
+    try:
+        yield
+    finally:
+        monkey.patch_all = patch_all
 
 
 def refuse_starved_threads() -> None:

@@ -1,7 +1,9 @@
 """Builds the ``App`` of a Django project."""
 
+import functools
 import warnings
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -39,6 +41,7 @@ def make_app(
     config = conf.load()
     workflows, queues = _listed("workflows", workflows), _listed("queues", queues)
     schedules, around = _listed("schedules", schedules), _listed("around", around)
+    hooks_of_relay = (OwnConnections(), *(functools.partial(_unless_async, x) for x in around))
     # Each database has an outbox: tables of starts and messages that commit with the project's
     # transactions. A scheduled workflow, the relay, delivers their rows to the cluster.
     for alias in config.databases:
@@ -47,7 +50,7 @@ def make_app(
         tables = Tables(alias)
         relay, schedule = outbox.relay_of(name, tables.use, config.keep, "asyncio", tables.listen)
         # An async task that blocks the shared event loop must not stop the relay.
-        vars(relay.function)["__flowactor_side_loop__"] = (OwnConnections(),)
+        vars(relay.function)["__flowactor_side_loop__"] = hooks_of_relay
         workflows.append(relay)
         schedules.append(schedule)
     if config.has_tasks:
@@ -68,6 +71,14 @@ def make_app(
     )
     _warn_of_utc(app.schedules)
     return app
+
+
+@contextmanager
+def _unless_async(hook: Callable[[fa.Invocation], object], call: fa.Invocation) -> Iterator[None]:
+    """Apply a hook to the relay. An async context manager may belong to the shared event loop."""
+    manager = hook(call)
+    with manager if isinstance(manager, AbstractContextManager) else nullcontext():
+        yield
 
 
 @adapt_calls

@@ -24,6 +24,7 @@ from contextlib import contextmanager, nullcontext
 from importlib import import_module
 from typing import Final
 
+import attrs
 from django import db
 from django.apps import apps
 from django.conf import settings
@@ -31,33 +32,57 @@ from django.core import checks
 from django.utils.module_loading import import_string, module_has_submodule
 
 import flowactor as fa
+from flowactor.ext import system
 from flowactor.ext.django import conf
 from flowactor.ext.django.task_options import is_pattern
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _SETUP_SECONDS: Final = 30
 """How long a task waits for ``django.setup()`` if its node was started in ``AppConfig.ready``."""
-_TEMPORARY_ERRORS: Final = (db.Error, OSError, fa.WorldError)
+_TEMPORARY_ERRORS: Final = (db.Error, ConnectionError, TimeoutError, fa.WorldError)
+_RETRY_PAUSE_FACTOR: Final = 20
+"""After a failed retry, the next one waits this many times as long as the retry took."""
 
 _Part = tuple[str, Callable[[], object]]
 """The description of a part of the project, and the function that imports it."""
 
-_LOADING: Final = threading.RLock()
-_LOADED: Final = threading.Event()
-_TO_RETRY: Final[list[_Part]] = []
-"""The parts whose import needs something that was down, such as the database."""
+
+@attrs.define
+class _Progress:
+    """How far this process has come.
+
+    Attributes:
+        to_retry: the parts whose import needs something that was down, such as the database.
+    """
+
+    lock: "threading.RLock" = attrs.Factory(threading.RLock)
+    is_loaded: bool = False
+    to_retry: list[_Part] = attrs.Factory(list)
+    retry_at: float = 0.0
+
+    def has_work(self) -> bool:
+        return not self.is_loaded or (bool(self.to_retry) and system.now() >= self.retry_at)
+
+
+_PROGRESS: Final = _Progress()
 
 
 def load_project() -> None:
     """Import the project, unless this process has done so. Any thread may call this."""
+    progress = _PROGRESS
     # The URLconf must not be imported early: the admin's URLs depend on the later apps.
-    if (_LOADED.is_set() and not _TO_RETRY) or not apps.ready:
+    if not (progress.has_work() and apps.ready):
         return
-    with _LOADING, _like_a_shell():
-        is_first = not _LOADED.is_set()
-        parts = list(_parts() if is_first else _TO_RETRY)
-        _TO_RETRY[:] = [part for part in parts if _must_retry(part, logs=is_first)]
-        _LOADED.set()
+    with progress.lock, _like_a_shell():
+        if not progress.has_work():
+            return
+        began = system.now()
+        is_retry = progress.is_loaded
+        parts = progress.to_retry if is_retry else list(_parts())
+        progress.to_retry = [part for part in parts if _must_retry(part, logs=not is_retry)]
+        progress.is_loaded = True
+        if is_retry:
+            progress.retry_at = began + _RETRY_PAUSE_FACTOR * (system.now() - began)
 
 
 def _must_retry(part: _Part, *, logs: bool) -> bool:
@@ -72,7 +97,7 @@ def _must_retry(part: _Part, *, logs: bool) -> bool:
                 "%s cannot be imported%s. Tasks and steps still run, but without the signal"
                 " receivers that it would connect",
                 name,
-                ", and is tried again before each task" if is_temporary else "",
+                ", and is tried again later" if is_temporary else "",
                 exc_info=True,
             )
         return is_temporary

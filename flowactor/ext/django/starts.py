@@ -119,7 +119,9 @@ async def asend(message: fa.Message, *, using: str | None = None) -> None:
 def enqueue_row(row: outbox.Start) -> None:
     """Insert the row of a task. If the outbox cannot take it now, start the task like any run."""
     databases = conf.load().databases
-    if databases and not (routing.deciding_alias(None) or under_test.is_testing()):
+    if databases and not (
+        routing.deciding_alias(None) or under_test.is_testing() or _prefers_direct_start(row)
+    ):
         # The database may be locked, read-only, unreachable or not migrated. If the row has been
         # committed after all, the relay finds the run that it describes.
         with suppress(Error, ImproperlyConfigured), _impatiently(connections[databases[0]]):
@@ -133,6 +135,20 @@ def enqueue_row(row: outbox.Start) -> None:
         # The nodes still run a release without this queue, or without any tasks. The row waits for
         # the deploy.
         _insert(databases[0], "starts", asdict(row))
+
+
+def _prefers_direct_start(row: outbox.Start) -> bool:
+    """True for a task in a serial queue, if the outbox is in SQLite.
+
+    A connection that is in the middle of a query cannot write once the relay has written. The task
+    could then neither follow its predecessors into the outbox, nor overtake them.
+    """
+    config = conf.load()
+    if connections[config.databases[0]].vendor != "sqlite":
+        return False
+    place = row.decoded().place
+    serial = [queue.name for queue in config.queues if queue.concurrency == 1]
+    return place is not None and place.queue in serial
 
 
 @contextmanager

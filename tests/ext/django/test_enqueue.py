@@ -224,3 +224,11 @@ def test_a_migration_before_flowactors_own_is_told_what_to_depend_on(alias, use,
         call_command("migrate", "flowactor", database=alias, verbosity=0)
     [latest] = MigrationLoader(None).graph.leaf_nodes("flowactor")
     assert repr(latest) in str(caught.value)
+
+
+def test_a_task_of_a_serial_queue_does_not_need_sqlites_write_lock(use, node):
+    """A loop over ``QuerySet.iterator`` could not get that lock, and must keep the tasks' order."""
+    use("default")
+    result = tasks.fail.using(queue_name="single").enqueue()
+    assert not models.Start.objects.exists()
+    assert exists(node.client, result.id)

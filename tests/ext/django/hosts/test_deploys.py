@@ -66,14 +66,17 @@ def test_a_node_and_its_worker_can_be_stopped_together(make_site):
     assert site.attempts("running") == [1]
 
 
-def test_a_worker_keeps_its_tasks_while_the_node_restarts_slowly(make_site):
+@pytest.mark.parametrize("is_worker_stopped", [False, True])
+def test_a_worker_keeps_its_tasks_while_the_node_restarts_slowly(make_site, is_worker_stopped):
     """The node is away for longer than the lease. One task ends meanwhile, and one afterwards."""
     site = make_site({"jobs.hold": ON_WORKER})
     node = site.node()
-    site.worker("--lease=5")
+    worker = site.worker("--lease=5")
     ids = [site.begin("hold", name) for name in ("short", "long")]
     node.terminate()
     assert node.wait(60) == 0
+    if is_worker_stopped:
+        worker.terminate()
     site.release("short")
     time.sleep(7)
     site.node()
@@ -102,6 +105,27 @@ def test_an_interrupted_task_runs_again_unless_it_is_at_most_once(make_site, end
     assert site.outcome(once)["errors"][-1] == UNKNOWN
     assert site.attempts("ordinary") == site.attempts("once") == [1, 2]
     assert "suspected" not in site.read("console")
+
+
+def test_an_operator_can_retry_an_at_most_once_task_after_its_own_error(make_site):
+    """Only an unknown outcome needs a confirmation."""
+    site = make_site({"*": {"at_most_once": True}})
+    site.node()
+    failed = site.ask("enqueue", "catalog.tasks.fail")
+    assert site.outcome(failed)["status"] == "FAILED"
+    assert site.spawn("manage.py", "flowactor", "retry", failed).wait(60) == 0
+
+
+def test_a_task_that_keeps_the_gil_is_not_taken_for_a_hang(make_site):
+    """The supervisor of ``--cores`` would otherwise kill its process during the wait."""
+    site = make_site()
+    node = site.node("--cores=2")
+    site.begin("keep_the_gil", "running")
+    node.terminate()
+    site.until(lambda: "or until a second signal" in site.read("console"))
+    site.release("running")
+    assert node.wait(90) == 0
+    assert site.attempts("ended") == [1]
 
 
 @pytest.mark.parametrize("signalled", ["node", "all"])

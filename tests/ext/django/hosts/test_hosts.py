@@ -118,13 +118,25 @@ def test_modules_that_cannot_be_imported_stop_no_other_task(make_site):
         assert f"{part} cannot be imported" in site.read("console")
 
 
+def test_views_that_patch_with_gevent_do_not_stop_a_node(make_site):
+    """The patch is meant for the web server. Their receivers are still connected."""
+    pytest.importorskip("gevent")
+    site = make_site()
+    urls = site.folder / "urls.py"
+    urls.write_text(f"from gevent import monkey\nmonkey.patch_all()\n{urls.read_text()}")
+    site.node()
+    assert site.outcome(site.ask("enqueue", TASKS[0])) == succeeded(None)
+    assert "urls heard of editors" in site.read("notes")
+
+
 def test_an_import_that_needs_a_service_is_tried_again(make_site):
     """The node may start before the services of its machine do."""
     site = make_site()
     urls = site.folder / "urls.py"
-    urls.write_text(f"open('service.go').close()\n{urls.read_text()}")
+    needs_service = "import os\nif not os.path.exists('service.go'): raise ConnectionRefusedError"
+    urls.write_text(f"{needs_service}\n{urls.read_text()}")
     site.node()
-    site.begin("quick", "early")
+    site.until(lambda: " listening on " in site.read("console"))
     site.release("service")
     assert site.outcome(site.ask("enqueue", TASKS[0])) == succeeded(None)
     assert site.read("notes").count("urls heard of editors") == 1

@@ -1,6 +1,7 @@
 """Tasks that run until a test lets them end. Each ``name`` notes its attempts in ``notes``."""
 
 import asyncio
+import ctypes
 import subprocess
 import sys
 import time
@@ -47,6 +48,14 @@ async def wait_in_the_lifespans_loop(context, name):
     note(f"{name} {context.attempt}")
     await asyncio.sleep(3600 if context.attempt == 1 else 0)
     return fa.resources(asyncio.AbstractEventLoop) is asyncio.get_running_loop()
+
+
+@task
+def keep_the_gil(name):
+    note(f"{name} 1")
+    wait_for(name)
+    ctypes.PyDLL(None).sleep(25)
+    note("ended 1")
 
 
 @task(takes_context=True)
