@@ -190,31 +190,44 @@ async def hand_over(
     now = trio.current_time()
     drain = drain or DrainPeriod(now, now)
     deadline = max(drain.began + HAND_OVER_SECONDS, now + _AFTER_DRAIN_SECONDS)
-    with trio.move_on_at(deadline):
+
+    async def drain_all() -> None:
         async with trio.open_nursery() as nursery:
             for group, incarnation in replicas:
                 nursery.start_soon(_drain, group, node, incarnation, connected)
-    # Stay while other draining nodes may need this node's vote.
+
+    with trio.move_on_at(deadline):
+        await drain_all()
     groups = [group for group, _ in replicas]
-    has_logged = False
-    while True:
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(drain_all)  # if that has failed, two nodes would wait for each other
+        if await _stay_for_peers(groups, node, connected, drain):
+            deadline = max(deadline, trio.current_time() + _AFTER_DRAIN_SECONDS)
+        nursery.cancel_scope.cancel()
+    await resign_all(node, [*groups, management], connected, max(0, deadline - trio.current_time()))
+
+
+async def _stay_for_peers(
+    groups: list[ExecutionGroup],
+    node: NodeId,
+    connected: Callable[[NodeId], bool],
+    drain: DrainPeriod,
+) -> bool:
+    """Stay while other draining nodes may need this node's vote. Return False if none did."""
+    has_stayed = has_logged = False
+    while finishing := [group for group in groups if _is_peer_finishing(group, node, connected)]:
         now = trio.current_time()
-        finishing = [group for group in groups if _is_peer_finishing(group, node, connected)]
-        if not finishing:
-            break
         if now >= drain.deadline:
             is_needed = any(_needs_vote(group, node, connected) for group in finishing)
             if not is_needed or now >= drain.began + drain.tasks.seconds:
                 break
             if not has_logged:
                 has_logged = True
-                _LOGGER.info(
-                    "stopping: another node waits for its tasks, and needs this node's vote"
-                )
+                _LOGGER.info("stopping: another node waits for tasks, and needs this node's vote")
             drain.tasks.on_wait()
-        deadline = max(deadline, now + _AFTER_DRAIN_SECONDS)
+        has_stayed = True
         await trio.sleep(LOOK_SECONDS)
-    await resign_all(node, [*groups, management], connected, max(0, deadline - now))
+    return has_stayed
 
 
 def hand_over_others(
@@ -246,7 +259,9 @@ async def resign_all(
 
 
 def _needs_vote(group: ExecutionGroup, node: NodeId, connected: Callable[[NodeId], bool]) -> bool:
-    """True if the voters that are not about to exit have no majority without this node."""
+    """True if the group has a majority now, but not among the voters that will remain."""
+    if not can_commit(group, node, connected):
+        return False
     voters = group.status.configuration.voters
     exiting = {known.node for known in group.machine.announced_voters() if known.draining} | {node}
     return 2 * sum(connected(voter) for voter in voters if voter not in exiting) <= len(voters)

@@ -260,3 +260,4 @@ async def test_an_endless_task_is_cut_off_in_the_end(draining_cluster, autojump_
         c.node(1).task_wait = TaskWait(20)
         assert 20 < await seconds_of(c.stop(1)) < 25
         assert [event.count for event in c.seen(StepsCutOff)] == [1]
+        await c.client(2).get_handle("task").terminate()
