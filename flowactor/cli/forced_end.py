@@ -48,7 +48,7 @@ class ForcedEnd:
         self._as_json: Final = as_json
         # Signal handlers may put into it at any time, also in the middle of another ``put``.
         self._changes: Final[TimedQueue[None]] = TimedQueue()
-        self._order = _Order(None)
+        self._order = self._after_signal = _Order(None)
         self._exit_seconds = EXIT_SECONDS
         threading.Thread(
             target=keep_running, args=(self._watch,), name="forced end", daemon=True
@@ -76,6 +76,7 @@ class ForcedEnd:
             if limit is not None:
                 reason = f"the node did not stop within {limit:g} s of a signal: exiting now"
                 self.within(limit, Exit.NODE_FAILED, reason)
+                self._after_signal = self._order
             handler = handlers[number]
             assert callable(handler), "signals are handled before they are followed"
             handler(number, frame)
@@ -83,10 +84,13 @@ class ForcedEnd:
         for number in handlers:
             signal.signal(number, handle)
 
-    def postpone(self) -> None:
-        """Start the current time limit again, because the stop is waiting on purpose."""
-        order = self._order
-        self.within(order.seconds, order.code, order.reason)
+    def postpone(self, seconds: float) -> None:
+        """Start the time limit of the last signal again, with this much extra time. A task for
+        which the stop waits may keep the GIL, so repeated calls cannot be relied on.
+        """
+        order = self._after_signal
+        if order.seconds is not None:
+            self.within(order.seconds + seconds, order.code, order.reason)
 
     def shorten_exit(self, seconds: float) -> None:
         """Give users' threads and exit handlers only this long, if that is less than usual."""

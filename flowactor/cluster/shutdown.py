@@ -224,7 +224,7 @@ async def _stay_for_peers(
             if not has_logged:
                 has_logged = True
                 _LOGGER.info("stopping: another node waits for tasks, and needs this node's vote")
-            drain.tasks.on_wait()
+            drain.tasks.on_wait(0)  # no task runs here, so this is repeated in time
         has_stayed = True
         await trio.sleep(LOOK_SECONDS)
     return has_stayed

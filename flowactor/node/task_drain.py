@@ -66,16 +66,17 @@ async def _wait_for_tasks(node: Assembly, wait: TaskWait, step_seconds: float) -
     if not is_busy():
         return False
     slots.admits_housekeeping = True
+    wait.on_wait(wait.seconds)
     try:
         with trio.move_on_after(wait.seconds):
             async with trio.open_nursery() as nursery:
                 node.announce_drain(nursery, spares_housekeeping=True)
                 nursery.start_soon(_hand_over_others, node, step_seconds)
-                while is_busy():
-                    wait.on_wait()
+                while is_busy():  # noqa: ASYNC110  # it depends on other processes
                     await trio.sleep(LOOK_SECONDS)
                 nursery.cancel_scope.cancel()
     finally:
+        wait.on_wait(0)
         slots.admits_housekeeping = False
         slots.has_tasks_on_machine(has_tasks=False, counts_unaware=False)
     return True

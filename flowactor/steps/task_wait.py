@@ -22,14 +22,15 @@ class TaskWait:
 
     Attributes:
         seconds: the longest wait.
-        on_wait: called regularly for as long as tasks delay the stop.
+        on_wait: called with the seconds for which tasks may still delay the stop, and with 0 when
+            they no longer do.
     """
 
     seconds: float = 0.0
-    on_wait: Callable[[], None] = lambda: None
+    on_wait: Callable[[float], None] = lambda _: None
 
 
-def default_task_wait(app: App, on_wait: Callable[[], None] = lambda: None) -> TaskWait:
+def default_task_wait(app: App, on_wait: Callable[[float], None] = lambda _: None) -> TaskWait:
     """The wait of the commands ``node`` and ``worker``. An app without tasks has none."""
     has_tasks = any(definition.is_task for definition in app.definitions)
     return TaskWait(TASK_DRAIN_SECONDS if has_tasks else 0.0, on_wait)

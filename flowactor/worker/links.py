@@ -304,6 +304,8 @@ class Links:
             link.beat()
         task_deadline = trio.current_time() + tasks.seconds
         log = WaitingLog(tasks.seconds)
+        if has_tasks := bool(tasks.seconds and self._bodies.running_tasks()):
+            tasks.on_wait(tasks.seconds)
         with trio.move_on_after(seconds):
             while self._bodies.is_busy or any(link.has_taken for link in self._links.values()):
                 if tasks.seconds:
@@ -311,10 +313,13 @@ class Links:
                 await trio.sleep(LOOK_SECONDS)
         steps_cut_off = 0
         while trio.current_time() < task_deadline and (running := self._bodies.running_tasks()):
+            has_tasks = True
             steps_cut_off += self._bodies.cut_off_steps()
             log.note(running)
-            tasks.on_wait()
+            tasks.on_wait(task_deadline - trio.current_time())
             await trio.sleep(LOOK_SECONDS)
+        if has_tasks:
+            tasks.on_wait(0)
         is_done = not (self._bodies.is_busy or steps_cut_off)
         # Messages arrive in order, so the answer to one more beat confirms the outcomes before it.
         for link in self._links.values():

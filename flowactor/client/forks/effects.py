@@ -3,7 +3,7 @@
 ``check_repeats`` prevents a fork from repeating an at-most-once step unless the caller asks for it.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from flowactor.errors import InvalidInput
@@ -17,7 +17,7 @@ from flowactor.machine.commands import (
 )
 from flowactor.machine.events import StepCompleted, StepEnded
 from flowactor.machine.forks.plan import ForkPlan
-from flowactor.machine.history import HistoryRecord
+from flowactor.machine.history import AttemptFailed, HistoryRecord
 from flowactor.machine.operations import Advance
 from flowactor.workflow import Activated
 
@@ -97,7 +97,7 @@ def effects_in(issued: Sequence[tuple[int, Command]]) -> list[RecordedEffect]:
     ]
 
 
-def check_repeats(origin: Iterable[HistoryRecord], plan: ForkPlan, before: str) -> None:
+def check_repeats(origin: Sequence[HistoryRecord], plan: ForkPlan, before: str) -> None:
     """Check that the fork repeats only the at-most-once calls that the caller asked to repeat.
 
     Passing ``before`` asks to repeat the step that it names and all calls after the fork point.
@@ -115,12 +115,8 @@ def check_repeats(origin: Iterable[HistoryRecord], plan: ForkPlan, before: str) 
     calls = [each for each in commands if isinstance(each, ScheduleStep)]
     repeated = [call for call in calls if call.step not in settled]
     # A step that retries its errors may also be repeated after the last of them.
-    events = (each for row in origin if isinstance(row, Advance) for each in row.events)
-    raised = {
-        each.step
-        for each in events
-        if isinstance(each, StepEnded) and each.failure.error_type != _OUTCOME_UNKNOWN
-    }
+    last_failures = [row for row in origin if isinstance(row, AttemptFailed) and not row.retry_ns]
+    raised = {row.step for row in last_failures if row.failure.error_type != _OUTCOME_UNKNOWN}
     for call in repeated:
         if call.retry.retries_errors and call.step in raised:
             continue
