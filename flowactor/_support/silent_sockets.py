@@ -13,10 +13,12 @@ import os
 import select
 import socket
 from contextlib import suppress
+from functools import partial
 from threading import Lock, Thread
 from typing import Any, Final, Self
 
 from flowactor._support.fork_safety import after_fork
+from flowactor._support.thread_errors import keep_running
 from flowactor._support.timed_queue import sleep
 
 _TICK_SECONDS: Final = 0.25
@@ -115,7 +117,8 @@ class _Timer:
             self.sockets.add(watched)
             if not self._is_running:
                 with suppress(RuntimeError):  # no more threads, so the next socket tries again
-                    Thread(target=self._run, name="flowactor sockets", daemon=True).start()
+                    run = partial(keep_running, self._run)
+                    Thread(target=run, name="flowactor sockets", daemon=True).start()
                     self._is_running = True
 
     def _run(self) -> None:

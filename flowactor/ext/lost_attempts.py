@@ -40,6 +40,7 @@ from typing import Any, Final, Self
 import flowactor as fa
 from flowactor._support.fork_safety import after_fork
 from flowactor._support.silent_sockets import DriverSocket
+from flowactor._support.thread_errors import keep_running
 from flowactor._support.timed_queue import sleep
 from flowactor.ext import time_limits
 from flowactor.ext.once import OnceCall
@@ -248,7 +249,7 @@ class _Watcher:
             self._attempts.add(attempt)
             if not self._is_running:
                 # In an empty context, the thread is neither a step nor a tenant.
-                run = partial(Context().run, self._run, on_new_connection)
+                run = partial(Context().run, keep_running, partial(self._run, on_new_connection))
                 with suppress(RuntimeError):  # no more threads, so the next attempt tries again
                     Thread(target=run, name="flowactor once", daemon=True).start()
                     self._is_running = True

@@ -24,6 +24,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor._support import silent_sockets
 from flowactor._support.stack_frames import current_frames, user_line
 from flowactor.backups import blob_collection
 from flowactor.blobs import transfers
@@ -33,6 +34,7 @@ from flowactor.cli.cores import supervisor
 from flowactor.cluster.user_code.threads import CodeThreads
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge.own_thread import OwnThread
+from flowactor.ext import lost_attempts
 from flowactor.observability import background
 from flowactor.observability.events import StepBlocked
 from flowactor.simulation.real_steps.bodies import RealBody
@@ -357,6 +359,32 @@ def test_the_caller_of_an_upload_gets_the_error(fail_once):
     fail_once(store, "_call")
     with pytest.raises(Bug):
         store._upload("key", print, 1 << 30)
+
+
+# -- databases ------------------------------------------------------------------------------------
+
+
+@covers("_support/silent_sockets.py")
+def test_the_timer_of_silent_sockets_recovers(fail_once):
+    """Otherwise a driver would wait forever on each connection that goes silent later."""
+    has_failed = fail_once(silent_sockets.DriverSocket, "tick")
+    ours, server = socket.socketpair()
+    ours.settimeout(PATIENCE)
+    with ours, server, silent_sockets.DriverSocket(ours, 0):
+        assert ours.recv(1) == b""
+    assert has_failed.is_set()
+
+
+@covers("ext/lost_attempts.py")
+def test_the_watcher_of_once_steps_recovers(monkeypatch, fail_once):
+    """Otherwise a retry would take the living attempts of this process for lost."""
+    monkeypatch.setattr(lost_attempts, "LOOK_SECONDS", 0.01)
+    has_failed, has_looked = fail_once(lost_attempts, "sleep"), threading.Event()
+    watcher, attempt = lost_attempts._Watcher(), object()
+    watcher.add(attempt, lambda _: has_looked.set())
+    assert has_looked.wait(PATIENCE)
+    assert has_failed.is_set()
+    watcher.remove(attempt)
 
 
 # -- the command line -----------------------------------------------------------------------------

@@ -551,6 +551,7 @@ def test_the_library_uses_public_names_only():
             "worded",
             "serve",
             "DUE_TIMES_STAY",
+            "NEWEST_TIME_ONLY",
             "SCHEDULE_BOUNDS",
             "APP_ROLLBACKS",
             "has_level",

@@ -25,6 +25,7 @@ STANDALONE = (
     "flowactor._support.fork_safety.",
     "flowactor._support.lazy_annotations.",
     "flowactor._support.silent_sockets.",
+    "flowactor._support.thread_errors.",
     "flowactor._support.timed_queue.",
 )
 """The integrations themselves, and wrappers of the standard library that know no flowactor."""
