@@ -150,7 +150,7 @@ async def time_is_not_skipped(
 
 
 @mutant(ScheduleActor._verdict, rule="overlap_follows_policy", workload=QUEUES)
-def outage_starts_old_times(original: Original, *args: Any, is_newest: bool) -> Any:
+def outage_starts_old_times(original: Original, *args: Any, **_: bool) -> Any:
     """With ``skip``, the times of an outage race with the runs that they start."""
     return original(*args, is_newest=True)
 
