@@ -42,6 +42,7 @@ NEVER_STORED = frozenset(
         "ext.outbox.delivery.Outcome",
         "ext.outbox.journal.Entry",
         "ext.outbox.journal.Span",
+        "ext.outbox.pruning._Step",
         "ext.outbox.relay.State",
         "ext.sqlalchemy._Tables",
         "library.flow_context.Places",
