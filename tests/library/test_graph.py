@@ -517,6 +517,68 @@ def test_texts_in_pictures_are_escaped():
 # -- the library --------------------------------------------------------------------------------
 
 
+PRIVATE_IMPORTS = {
+    "__init__": {"import_on_first_use"},
+    "debounce": {"DEBOUNCE_TYPE", "built_in", "postpone"},
+    "queues": {
+        "QUEUE_TYPE",
+        "built_in",
+        "admit",
+        "ask_about_overdue",
+        "is_interrupted_step",
+        "APP_ROLLBACKS",
+        "KEY_LIMITS",
+        "has_level",
+    },
+    "schedules": {
+        "SCHEDULE_TYPE",
+        "built_in",
+        "ScheduleEvent",
+        "worded",
+        "serve",
+        "DUE_TIMES_STAY",
+        "NEWEST_TIME_ONLY",
+        "SCHEDULE_BOUNDS",
+        "APP_ROLLBACKS",
+        "has_level",
+    },
+    "timetables": {
+        "Cron",
+        "checked_cron",
+        "ONE_CRON",
+        "has_level",
+        "FAITHFUL_VALUES",
+        "span_seconds",
+        "worded",
+    },
+    "back_off": {
+        "FAITHFUL_VALUES",
+        "noting_at_most_once",
+        "worded",
+        "has_level",
+        "must_await",
+        "span_seconds",
+    },
+    "flow_nodes": {"must_await"},
+    "copies": {"ISOLATED_NODES", "has_level"},
+    "flow_context": {"ISOLATED_NODES", "has_level"},
+    "flow_run": {"ISOLATED_NODES", "has_level"},
+    "graph_workflow": {"must_await"},
+    "saga": {
+        "ContinuedAsNew",
+        "SagaMarks",
+        "noting_at_most_once",
+        "must_await",
+        "undoing",
+        "resuming_context",
+    },
+    "supervisor": {"must_await", "worded"},
+    "annotations": {"worded"},
+    "graph": {"worded"},
+    "graph_nodes": {"worded"},
+}
+
+
 def test_the_library_uses_public_names_only():
     """Whatever the library imports from flowactor, users can import as ``fa``. The exceptions
     are those of the docstring of ``flowactor.library``.
@@ -531,63 +593,4 @@ def test_the_library_uses_public_names_only():
             ):
                 for name in {name.name for name in node.names} - {*fa.__all__}:
                     private.setdefault(path.stem, set()).add(name)
-    assert private == {
-        "__init__": {"import_on_first_use"},
-        "debounce": {"DEBOUNCE_TYPE", "built_in", "postpone"},
-        "queues": {
-            "QUEUE_TYPE",
-            "built_in",
-            "admit",
-            "ask_about_overdue",
-            "is_interrupted_step",
-            "APP_ROLLBACKS",
-            "KEY_LIMITS",
-            "has_level",
-        },
-        "schedules": {
-            "SCHEDULE_TYPE",
-            "built_in",
-            "ScheduleEvent",
-            "worded",
-            "serve",
-            "DUE_TIMES_STAY",
-            "NEWEST_TIME_ONLY",
-            "SCHEDULE_BOUNDS",
-            "APP_ROLLBACKS",
-            "has_level",
-        },
-        "timetables": {
-            "Cron",
-            "checked_cron",
-            "ONE_CRON",
-            "has_level",
-            "FAITHFUL_VALUES",
-            "span_seconds",
-            "worded",
-        },
-        "back_off": {
-            "FAITHFUL_VALUES",
-            "noting_at_most_once",
-            "worded",
-            "has_level",
-            "must_await",
-            "span_seconds",
-        },
-        "flow_nodes": {"must_await"},
-        "copies": {"ISOLATED_NODES", "has_level"},
-        "flow_context": {"ISOLATED_NODES", "has_level"},
-        "flow_run": {"ISOLATED_NODES", "has_level"},
-        "graph_workflow": {"must_await"},
-        "saga": {
-            "ContinuedAsNew",
-            "SagaMarks",
-            "noting_at_most_once",
-            "must_await",
-            "undoing",
-            "resuming_context",
-        },
-        "supervisor": {"must_await", "worded"},
-        "annotations": {"worded"},
-        "graph": {"worded"},
-        "graph_nodes": {"worded"},
-    }
+    assert private == PRIVATE_IMPORTS
