@@ -17,6 +17,13 @@ _MOVES: Final = (
     ),
     ("flowactor.cluster.user_code.watch", "flowactor.cluster.user_code.watchdog", ("CodeLimits",)),
     ("flowactor.machine.filing", "flowactor.machine.retention.attributes", ("Filing", "Keep")),
+    ("flowactor.ext.pydantic_ai", "flowactor.ext.pydantic_ai.durable", ("Durable", "_Backend")),
+    (
+        "flowactor.ext.pydantic_ai",
+        "flowactor.ext.pydantic_ai.interfaces",
+        ("AgentWorkflow", "Approval", "ChatWorkflow", "TurnStopped"),
+    ),
+    ("flowactor.ext.pydantic_ai", "flowactor.ext.pydantic_ai.streaming", ("Text",)),
     ("flowactor.ext.sqlalchemy", "flowactor.ext.sqlalchemy.database", ("Database",)),
     (
         "flowactor.machine.fork_plan",

@@ -83,7 +83,7 @@ def node(tmp_path):
 
 def test_a_chat_keeps_its_messages_and_deps(node, monkeypatch):
     """They survive approvals, a failed turn and continue-as-new."""
-    monkeypatch.setattr("flowactor.ext.pydantic_ai._TURNS_IN_HISTORY", 2)
+    monkeypatch.setattr("flowactor.ext.pydantic_ai.conversations._TURNS_IN_HISTORY", 2)
     chat = node.client.start(Chat.run, Basket())
     assert [chat.update(Chat.say, text) for text in ("hi", "order")] == ["1", "1 cups"]
     with pytest.raises(fa.UpdateFailed, match="the model is down"):

@@ -21,7 +21,6 @@ from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import FunctionModel
 
 import flowactor as fa
-from flowactor.ext import agent_answers
 from flowactor.ext.pydantic_ai import Durable, agent_workflow
 from flowactor.extending import FinishingCalls
 from flowactor.steps.outcomes import failure_of
@@ -93,7 +92,7 @@ FORK = {"run_id": "fork", "idempotency_key": "fork:/test#0", "original_run_id": 
 
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
-    monkeypatch.setattr(agent_answers, "_START_SECONDS_MAX", 0.01)
+    monkeypatch.setattr("flowactor.ext.pydantic_ai.answers._START_SECONDS_MAX", 0.01)
 
 
 @pytest.mark.parametrize("level", [10, 11])

@@ -32,6 +32,7 @@ HAS_FIELDS = re.compile(r"\b(dataclass|frozen|define|actor|NamedTuple|TypedDict|
 
 NEVER_STORED = frozenset(
     {
+        "ext.agent_deps.DepsSnapshot",
         "ext.agent_deps.Snapshot",
         "ext.django.conf.ByQueue",
         "ext.django.conf.Config",
@@ -44,6 +45,9 @@ NEVER_STORED = frozenset(
         "ext.outbox.journal.Span",
         "ext.outbox.pruning._Step",
         "ext.outbox.relay.State",
+        "ext.pydantic_ai._AgentRun",
+        "ext.pydantic_ai._Runs",
+        "ext.pydantic_ai._WorkflowStep",
         "ext.sqlalchemy._Tables",
         "library.flow_context.Places",
         "library.flow_plan.Way",

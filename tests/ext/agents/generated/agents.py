@@ -15,7 +15,8 @@ from pydantic_ai.toolsets import FunctionToolset
 import flowactor as fa
 from flowactor._support.lazy_names import import_everything
 from flowactor.ext.langgraph import Saver, invoke
-from flowactor.ext.pydantic_ai import Durable, _Prompt, agent_workflow, chat_workflow
+from flowactor.ext.pydantic_ai import Durable, agent_workflow, chat_workflow
+from flowactor.ext.pydantic_ai.interfaces import Prompt
 from flowactor.extending import decode_value, encode_value
 from flowactor.testing import step_attempt
 from tests.ext.agents.generated.conversations import ATTEMPTS, TIMEOUT_SECONDS, Conversation
@@ -240,7 +241,7 @@ def warm_up():
         agent = Agent("test", name="warm", tools=[tool], capabilities=[Durable(stream=stream)])
         with step_attempt():
             asyncio.run(agent.run("hello")).all_messages_json()
-    for hint in (_Prompt, _Prompt | None):
+    for hint in (Prompt, Prompt | None):
         decode_value(encode_value("hello", hint), hint)
     gc.freeze()
 

@@ -5,9 +5,9 @@ import os
 from pathlib import Path
 
 import flowactor as fa
-from flowactor.ext.agent_answers import Answers
-from flowactor.ext.agent_keys import CallKeys
 from flowactor.ext.langgraph import GraphThread
+from flowactor.ext.pydantic_ai.answers import Answers
+from flowactor.ext.pydantic_ai.keys import CallKeys
 from flowactor.workflow.steps import running_calls
 from tests.ext.agents.generated.agents import Release
 from tests.ext.agents.generated.conversations import Conversation

@@ -18,7 +18,7 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import Any, Final
 
-from flowactor.ext.agent_deps import DepsSnapshot, snapshot
+from flowactor.ext.pydantic_ai.deps import DepsSnapshot, snapshot
 from flowactor.extending import derived_key
 
 

@@ -7,7 +7,7 @@ without recording anything, so a rollback and a retry can finish it.
 
 Each new answer gets a note in its metadata:
 
-- ``base``, ``total`` and ``calls`` are for the idempotency keys (``agent_keys``).
+- ``base``, ``total`` and ``calls`` are for the idempotency keys (``keys``).
 - ``tools`` has a digest of each called tool's definition. A call that has begun leaves no record,
   so only a changed definition shows that the old code may have accepted it.
 - ``agents`` lists the other agents that the step had started, which are therefore not new names for
@@ -26,8 +26,8 @@ from pydantic_ai.messages import ModelResponse
 from pydantic_ai.models import ModelRequestParameters
 
 import flowactor as fa
-from flowactor.ext.agent_keys import CallKeys, digest, digest_of_arguments
-from flowactor.ext.agent_records import NOTE, AgentRecords, Answer, CheckpointKey
+from flowactor.ext.pydantic_ai.keys import CallKeys, digest, digest_of_arguments
+from flowactor.ext.pydantic_ai.records import NOTE, AgentRecords, Answer, CheckpointKey
 from flowactor.extending import CheckpointScope, using_key
 
 Body = Callable[[], Awaitable[object]]
