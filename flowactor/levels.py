@@ -723,3 +723,8 @@ RESTORED_QUEUES: Final = 12
 """From this level on, runs keep their queue slots while no voter has announced itself, as after a
 restore.
 """
+
+SAGAS_AWAIT_STEPS: Final = 12
+"""In runs that start at this level, a saga waits for its stopped steps before it compensates.
+Workers of this level can report when the function of a stopped step has ended.
+"""

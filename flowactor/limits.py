@@ -167,7 +167,7 @@ requests. They need several passes of the event loop each, so one pass between s
 STEP_GRACE_SECONDS: Final = 0.25
 """How long a cancelled step body may clean up before it is abandoned. Its run waits for that."""
 CANCEL_TIMEOUT_SECONDS: Final = 60
-"""By default, a run waits this long for a cancelled step with ``on_cancel="wait"``."""
+"""By default, a saga, or ``on_cancel="wait"``, waits this long for a cancelled step."""
 WORKER_IDLE_SECONDS: Final = 600.0
 """A worker process without a job ends after this time. Starting one takes about a second."""
 TRIAL_SECONDS: Final = 600.0

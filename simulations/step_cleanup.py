@@ -22,7 +22,7 @@ async def _record(what: str, seconds: float = 0.01) -> None:
     )
 
 
-@fa.step(on_cancel="wait", cancel_timeout=3)
+@fa.step(cancel_timeout=3)
 async def export_rows(cleanup: float) -> None:
     """Runs until it is cancelled."""
     try:
@@ -40,11 +40,12 @@ async def remove_export(_cleanup: float) -> None:
 
 
 @fa.workflow
-async def abort_export(after: float, cleanup: float) -> bool:
-    """Return whether the export was cancelled."""
+async def abort_export(after: float, cleanup: float, is_awaited: bool) -> bool:
+    """Return whether the export was cancelled. Unless it ``is_awaited``, only the saga waits."""
+    export = export_rows.options(on_cancel="wait" if is_awaited else "abandon")
     with fa.move_on_after(after) as scope:
         async with fa.saga() as saga:
-            await saga.step(export_rows, cleanup, undo=remove_export)
+            await saga.step(export, cleanup, undo=remove_export)
     return scope.cancelled_caught
 
 
@@ -78,9 +79,9 @@ def with_step_cleanup(scenario: Scenario, depth: Depth) -> Scenario:
             round(rng.uniform(0, scenario.seconds / 2), 3),
             "abort_export",
             f"{PREFIX}{number}",
-            (rng.choice((0.001, 0.5, 1.0)), rng.choice((0.1, 2.5, 2.5))),
+            (rng.choice((0.001, 0.5, 1.0)), rng.choice((0.1, 2.5, 2.5)), number < 3),
         )
-        for number in range(3)
+        for number in range(5)
     ]
     is_calm = depth is Depth.CORE and not (scenario.faults or scenario.changes)
     return evolve(

@@ -17,6 +17,7 @@ from flowactor.workflow import (
     CancelScope,
     ContinuedAsNew,
     SagaMarks,
+    StoppedCalls,
     checkpoint,
     current_context,
     logger,
@@ -25,6 +26,7 @@ from flowactor.workflow import (
     resuming_context,
     sleep,
     undoing,
+    wait_until_ended,
 )
 
 R = TypeVar("R")
@@ -46,6 +48,7 @@ class Saga:
     def __init__(self) -> None:
         self._undo: Final[list[_Compensation]] = []
         self._open: SagaMarks | None = None  # None outside the ``async with`` block
+        self._stopped = StoppedCalls()
 
     @must_await
     async def step(
@@ -63,7 +66,7 @@ class Saga:
         _check_not_called("the first argument of saga.step", function)
         await checkpoint()  # a cancelled block begins nothing, so there is nothing to undo
         # ``covering`` notes that this compensation undoes the calls made inside the block.
-        with self._register(undo, args).covering():
+        with self._register(undo, args).covering(), self._stopped.watching():
             return await function(*args)
 
     def on_failure(self, undo: Callable[[*Ts], Awaitable[object]], /, *args: *Ts) -> None:
@@ -93,6 +96,8 @@ class Saga:
     async def __aenter__(self) -> Self:
         await checkpoint()
         self._open = SagaMarks()
+        self._stopped = StoppedCalls()
+        self._stopped.enter()
         return self
 
     async def __aexit__(
@@ -103,6 +108,7 @@ class Saga:
     ) -> None:
         marks = self._open
         self._open = None
+        self._stopped.leave()
         registered = self._undo[::-1]
         self._undo[:] = []
         if registered and isinstance(error, ContinuedAsNew):
@@ -118,6 +124,9 @@ class Saga:
             return
         failures: list[Exception] = []
         marks.compensating(error)
+        if registered:
+            with CancelScope(shield=True):
+                await wait_until_ended(self._stopped)
         # ``undoing`` labels the steps that are called here as compensations.
         with CancelScope(shield=True), undoing():
             for undo, args, context in registered:
@@ -133,7 +142,8 @@ def saga() -> Saga:
     """Open a saga with ``async with``.
 
     If the block raises or is cancelled, its steps are compensated in reverse order, and each
-    compensation is retried until it succeeds. The error then propagates.
+    compensation is retried until it succeeds. The error then propagates. Steps that were
+    cancelled or have timed out first get their ``cancel_timeout`` to end.
     """
     return Saga()
 

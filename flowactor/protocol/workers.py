@@ -19,7 +19,7 @@ from typing import Final
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
-from flowactor.levels import ATTEMPT_DETAILS, AWAITED_CLEANUP
+from flowactor.levels import ATTEMPT_DETAILS, AWAITED_CLEANUP, SAGAS_AWAIT_STEPS
 from flowactor.machine.failures import Failure, Frame
 
 WORKER_FACT: Final = "worker"
@@ -168,7 +168,17 @@ class LoadCheckpoints:
     cursor: int | None
 
 
-AboutAttempt = Take | Report | Ended | Unknown | SaveCheckpoint | LoadCheckpoints
+@record(1291)
+@frozen
+class BodyEnded:
+    """The function of an attempt with ``Begin.reports_end`` has ended. After a timeout or a
+    ``Stop``, that can be long after the attempt.
+    """
+
+    number: int
+
+
+AboutAttempt = Take | Report | Ended | BodyEnded | Unknown | SaveCheckpoint | LoadCheckpoints
 FromWorker = Join | Beat | AboutAttempt
 
 
@@ -210,6 +220,7 @@ class Begin:
             this long to end, and is then answered with ``Ended``, even after a ``Stop``.
         label, in_process: for Python workers, which may have several variants of the step.
         is_last_attempt, task: for Python workers; see ``StepInfo``.
+        reports_end: for Python workers. Send ``BodyEnded`` once the function has really ended.
     """
 
     number: int
@@ -238,6 +249,7 @@ class Begin:
     in_process: bool = since(ATTEMPT_DETAILS, default=False)
     is_last_attempt: bool = since(ATTEMPT_DETAILS, default=False)
     task: str = since(ATTEMPT_DETAILS, default="")
+    reports_end: bool = since(SAGAS_AWAIT_STEPS, default=False)
 
 
 @record(1302)

@@ -42,7 +42,7 @@ from flowactor.machine.execution.traces import TraceContext
 from flowactor.machine.failures import Failure
 from flowactor.observability.events import Observer, StepAbandoned, StepFinished, StepStarted
 from flowactor.observability.tracing import below
-from flowactor.protocol.workers import Begin, Ended, OutOfTime, Unknown
+from flowactor.protocol.workers import Begin, BodyEnded, Ended, OutOfTime, Unknown
 from flowactor.steps import StepExecutor, TakenSlots
 from flowactor.steps.stopping import cut_off, may_be_cut_off
 from flowactor.worker.reports import BodyReports
@@ -81,6 +81,7 @@ class WorkerBody:
 
     Attributes:
         claims: for each connection and number, the attempt that the owner is at.
+        watchers: the connections and numbers that are told when the function has really ended.
         scope: cancels the body. Its deadline is the end of the lease while there is no claim.
         outcome: None while the body runs.
         claimed_until: the latest end of a lease among the claims that have ended.
@@ -94,6 +95,7 @@ class WorkerBody:
     def __init__(self, key: str, reports: "Callable[[WorkerBody], BodyReports]") -> None:
         self.key: Final = key
         self.claims: Final[dict[tuple[Claimant, int], int]] = {}
+        self.watchers: Final[list[tuple[Claimant, int]]] = []
         self.scope: Final = trio.CancelScope()
         self.reports: Final = reports(self)
         self.outcome: bytes | Failure | OutOfTime | None = None
@@ -304,6 +306,8 @@ class Bodies:
         claimant.claims[begin.number] = body
         # ``cleanup_ms`` is how long a cancelled body gets to end, with ``on_cancel="wait"``.
         body.is_awaited |= begin.cleanup_ms > 0
+        if begin.reports_end:
+            body.watchers.append((claimant, begin.number))
         body.scope.deadline = math.inf
         body.reports.repeat()
 
@@ -344,6 +348,8 @@ class Bodies:
         def ended() -> None:
             taken.release()
             has_ended.set()
+            for claimant, number in body.watchers:
+                claimant.send(BodyEnded(number))
 
         try:
             with body.scope:

@@ -157,6 +157,8 @@ if TYPE_CHECKING:
     from flowactor.workflow.steps.hooks import Hook, Invocation
     from flowactor.workflow.steps.lifespans import Lifespan, Resources, resources
     from flowactor.workflow.steps.running_calls import RunningCalls
+    from flowactor.workflow.steps.stopped_calls import StoppedCalls
+    from flowactor.workflow.steps.stopped_wait import wait_until_ended
     from flowactor.workflow.variables import Variable, variable
 else:
     import_on_first_use()
@@ -209,6 +211,7 @@ __all__ = [
     "Step",
     "StepCall",
     "StepInfo",
+    "StoppedCalls",
     "Stream",
     "Update",
     "Variable",
@@ -290,6 +293,7 @@ __all__ = [
     "uuid4",
     "variable",
     "wait_condition",
+    "wait_until_ended",
     "without_traceback",
     "worded",
     "workflow",

@@ -4,6 +4,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
+from flowactor.cluster.attempts.saga_bodies import SagaBodies
 from flowactor.cluster.attempts.step_reports import StepReports
 from flowactor.machine.execution import steps
 from flowactor.machine.state import StepState
@@ -43,3 +44,11 @@ def cancelled_step_starts_again(original: Original, live: Any, run: Any) -> None
         if step.is_cancelled:
             live.steps.change(run, step, StepState.RUNNING, 0)
     original(live, run)
+
+
+@mutant(SagaBodies.wait, rule="cleanup_is_awaited", workload=STEP_CLEANUP)
+async def saga_does_not_wait(
+    original: Original, bodies: SagaBodies, run_id: Any, steps: Any
+) -> list[str]:
+    """A saga compensates while its cancelled steps are still running."""
+    return []

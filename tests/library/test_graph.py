@@ -567,10 +567,12 @@ PRIVATE_IMPORTS = {
     "saga": {
         "ContinuedAsNew",
         "SagaMarks",
+        "StoppedCalls",
         "noting_at_most_once",
         "must_await",
         "undoing",
         "resuming_context",
+        "wait_until_ended",
     },
     "supervisor": {"must_await", "worded"},
     "annotations": {"worded"},

@@ -41,6 +41,7 @@ from flowactor.cluster.attempts.crash_isolation import IsolationTrial
 from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.attempts.flight_recorder import HARDLY
 from flowactor.cluster.attempts.recorded_checkpoints import RecordedCheckpoints
+from flowactor.cluster.attempts.saga_bodies import SagaBodies, SagaBody
 from flowactor.cluster.attempts.step_probe import PROBES, ProbedStep, RunBody
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.earlier_values import EarlierValues
@@ -78,6 +79,7 @@ from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure, error_texts
 from flowactor.workflow.engine.errors.tracebacks import attach
 from flowactor.workflow.steps.checkpoints import Checkpoints
+from flowactor.workflow.steps.stopped_wait import wait_for_stopped_steps
 
 _LATE_SECONDS: Final = 4 * STEP_GRACE_SECONDS
 """By then, a body that was not held back has been ended by its own time limit."""
@@ -98,6 +100,7 @@ class Attempt:
     taken: TakenSlots | RemoteAttempt
     forget: Callable[[], None]
     body_end: trio.Event | None = None
+    saga_body: SagaBody | None = None
 
     def ended(self) -> None:
         """Free the attempt's resources once its body has ended. After a timeout or a cancellation,
@@ -107,6 +110,9 @@ class Attempt:
         self.taken.release()
         if self.body_end is not None:
             self.body_end.set()
+        # A ``RemoteAttempt`` learns about the end of its body from the worker.
+        if self.saga_body is not None and not isinstance(self.taken, RemoteAttempt):
+            self.saga_body.end()
 
 
 class StepRunner:
@@ -142,6 +148,7 @@ class StepRunner:
     ) -> None:
         self._workers: Final = workers
         self._remote_attempts: Final[dict[tuple[RunId, StepKey], RemoteAttempt]] = {}
+        self._saga_bodies: Final = SagaBodies()
         self.large_values: Final = LargeValues()
         self.run_by_size: RunBySize = run_at_once
         self.cluster: Callable[[], tuple[str, str] | None] = lambda: None
@@ -193,13 +200,16 @@ class StepRunner:
         the attempt is no longer due when there are free slots. ``starts`` is called only for an
         at-most-once step.
         """
+        if call.function is wait_for_stopped_steps.function:
+            reports.is_claimed = True
+            return await self._in_engine(due(), partial(self._wait_for_stopped, call))
         if (
-            self._serve is not None
+            (serve := self._serve) is not None
             and call.name.startswith("flowactor.")
             and call.function in ENGINE_STEPS
         ):
             reports.is_claimed = True
-            return await self._in_engine(call, due(), self._serve)
+            return await self._in_engine(due(), lambda _: run_in_engine(call, serve))
         if self._workers is not None and self._workers.is_remote(call):
             return await self._execute_on_worker(self._workers, call, due, reports, starts)
         with_slots = await self._take_slots(call, due)
@@ -272,6 +282,8 @@ class StepRunner:
         run_id = attempt.info.run_id
         number = attempt.info.attempt
         self._observer(StepFinished(run_id, attempt.name, number, _outcome_name(outcome)))
+        if attempt.saga_body is not None:
+            self._saga_bodies.stop(attempt.saga_body)
         if isinstance(outcome, Failure):
             self._report(attempt.run, attempt.pending, number, outcome)
         if isinstance(attempt.taken, TakenSlots) and not attempt.taken.is_returned:
@@ -280,7 +292,7 @@ class StepRunner:
                 self._observer(StepAbandoned(run_id, attempt.name, number, attempt.info.task))
 
     async def _in_engine(
-        self, call: StepCall, due: DueAttempt | None, serve: Serve
+        self, due: DueAttempt | None, body: Callable[[DueAttempt], Awaitable[bytes | Failure]]
     ) -> bytes | Failure | None:
         """Execute one of flowactor's built-in steps, which needs no slot or thread."""
         if due is None:
@@ -290,10 +302,18 @@ class StepRunner:
         outcome = None
         self._observer(StepStarted(*attempt))
         try:
-            outcome = await run_in_engine(call, serve)
+            outcome = await body(due)
         finally:
             self._observer(StepFinished(*attempt, _outcome_name(outcome)))
         return outcome
+
+    async def _wait_for_stopped(self, call: StepCall, due: DueAttempt) -> bytes:
+        """Execute the step with which a saga waits for its stopped steps."""
+        run, pending = due
+        (steps,), _ = wait_for_stopped_steps.signature.decode(call.arguments)
+        running = await self._saga_bodies.wait(run.run_id, steps)
+        # A further attempt means that the previous owner was lost before it had seen them end.
+        return call.encoded(running if pending.attempt == 1 else steps)
 
     async def _take_slots(
         self, call: StepCall, due: Callable[[], DueAttempt | None]
@@ -364,16 +384,19 @@ class StepRunner:
                 taken.release()
                 raise
         self._observer(StepStarted(run.run_id, name, attempt))
-        if cleanup_ns := pending.command.cleanup_ns:
+        if pending.command.cleanup_ns:
             reports.body_end = trio.Event()
+        saga_body = None
+        if call.saga_timeout:
+            saga_body = self._saga_bodies.begin(run.run_id, name, call.saga_timeout)
         if isinstance(taken, RemoteAttempt):  # its body cannot crash this process
-            taken.cleanup_ns, taken.body_end = cleanup_ns, reports.body_end
-            if pending.command.is_task:
-                # A worker also reports the end when it gives up waiting, so it must wait longer.
-                taken.cleanup_ns *= 2
-            return Attempt(run, pending, name, call, info, taken, _nothing)
+            # A worker also reports the end when it gives up waiting, so it must wait longer.
+            taken.cleanup_ns = pending.command.cleanup_ns * (2 if pending.command.is_task else 1)
+            taken.body_end = reports.body_end
+            taken.on_body_end = saga_body.end if saga_body else None
+            return Attempt(run, pending, name, call, info, taken, _nothing, None, saga_body)
         call, forget = self._calls.begin_step(call, run.run_id, trial)
-        return Attempt(run, pending, name, call, info, taken, forget, reports.body_end)
+        return Attempt(run, pending, name, call, info, taken, forget, reports.body_end, saga_body)
 
     async def _execute_once(
         self,

@@ -89,6 +89,7 @@ from flowactor.protocol.workers import (
     PAYLOADS,
     AboutAttempt,
     Beat,
+    BodyEnded,
     Ended,
     FromWorker,
     Join,
@@ -121,6 +122,7 @@ class _Link:
     Attributes:
         remote: the worker's address. A variable called ``remote`` is a ``RemoteAttempt`` instead.
         attempts: the attempts that were granted to the worker, by their number on this connection.
+        body_ends: what to call when the worker sends ``BodyEnded``, by the attempt's number.
         adoptable_keys: the idempotency keys in the worker's last beat.
         heard_at: when the worker was last heard, by Trio's clock. Its lease counts from then.
         requests: how many requests for checkpoints have no answer yet.
@@ -133,6 +135,7 @@ class _Link:
         self.outbox: Final = SendQueue(sys.maxsize)  # nothing may be dropped; offers bound its size
         self.taker: Taker[RemoteAttempt] = Taker(join, account, self.send)
         self.attempts: dict[int, RemoteAttempt] = {}
+        self.body_ends: dict[int, Callable[[], None]] = {}
         self.adoptable_keys: set[str] = set()
         self.requests = 0
         self.is_waiting = False
@@ -531,6 +534,10 @@ class WorkerPool:
             raise MalformedDataError(f"{kind} has a number that the node has not assigned")
         if isinstance(message, Take):
             self._on_take(link, message.number)
+            return
+        if isinstance(message, BodyEnded):
+            if on_body_end := link.body_ends.pop(message.number, None):
+                on_body_end()
             return
         remote = link.attempts.get(message.number)
         if remote is None:

@@ -50,7 +50,7 @@ from flowactor.errors import (
     Refused,
     WorkerLost,
 )
-from flowactor.levels import AWAITED_CLEANUP, STEP_CHECKPOINTS, TASKS
+from flowactor.levels import AWAITED_CLEANUP, SAGAS_AWAIT_STEPS, STEP_CHECKPOINTS, TASKS
 from flowactor.limits import (
     CHECKPOINTS_BYTES_MAX,
     FRAMES_INNER_MAX,
@@ -103,10 +103,12 @@ class WorkerLink(Protocol):
         taker: describes the worker (its ``Join`` message, level and load), and sends to it.
         attempts: the attempts for which the worker has reserved slots or runs a body. The key is
             the number by which messages on this connection refer to the attempt.
+        body_ends: what to call when the worker sends ``BodyEnded``, by the same numbers.
     """
 
     taker: "Taker[RemoteAttempt]"
     attempts: "dict[int, RemoteAttempt]"
+    body_ends: dict[int, Callable[[], None]]
 
 
 class RemoteAttempt:
@@ -129,6 +131,8 @@ class RemoteAttempt:
             names none, and None in a run whose level does not record holders.
         cleanup_ns: how long the run waits for a cancelled body to clean up; 0 if it does not wait.
         body_end: if given, it is set once the worker has finished with the body or is lost.
+        on_body_end: if given, it is called once the function is known to have ended. For a stopped
+            body that never happens if its worker is lost, is older, or is not written in Python.
     """
 
     def __init__(
@@ -152,6 +156,7 @@ class RemoteAttempt:
         self.may_adopt = True
         self.cleanup_ns = 0
         self.body_end: trio.Event | None = None
+        self.on_body_end: Callable[[], None] | None = None
         self._code: Final = code
         self.is_adoption = False
         # None before ``grant`` and after ``_detach``. With a link but no ``info``, the attempt has
@@ -231,6 +236,17 @@ class RemoteAttempt:
             link.taker.load -= link.taker.slots_for(self.kind)
         return link
 
+    def _reports_end(self, taker: "Taker[RemoteAttempt]") -> bool:
+        """True if the worker is asked to send ``BodyEnded``."""
+        is_able = taker.join.values != JSON and taker.level >= SAGAS_AWAIT_STEPS
+        return is_able and self.on_body_end is not None
+
+    def _note_body_end(self) -> None:
+        if self.on_body_end is not None:
+            self.on_body_end()
+            if self._link is not None:
+                self._link.body_ends.pop(self._number, None)
+
     # -- running ----------------------------------------------------------------------------------
 
     async def run(
@@ -251,6 +267,8 @@ class RemoteAttempt:
             return outcome
         finally:
             ended()
+            if self.info is None:  # ``Begin`` was never sent
+                self._note_body_end()
             self._count(call, info, name, int((trio.current_time() - begun) * NANOSECONDS))
 
     async def _run_and_validate(
@@ -285,6 +303,8 @@ class RemoteAttempt:
         if self._link is not None:  # otherwise the worker was lost meanwhile
             self.info = info
             taker = self._link.taker
+            if self.on_body_end is not None and self._reports_end(taker):
+                self._link.body_ends[self._number] = self.on_body_end
             taker.send(self._begin_message(taker, call, info, seconds, (arguments, details)))
             info.reporter.begin()
             is_new_holder = self.holder not in (None, taker.identity)
@@ -348,6 +368,7 @@ class RemoteAttempt:
             in_process=call.in_process,
             is_last_attempt=info.is_last_attempt,
             task=info.task,
+            reports_end=self._reports_end(taker),
         )
 
     # -- what the worker says ---------------------------------------------------------------------
@@ -446,6 +467,8 @@ class RemoteAttempt:
             self._answer.set(worker_values.checked_error(outcome, info.level))
         else:
             self._answer.set(outcome)
+        if not isinstance(outcome, OutOfTime):
+            self._note_body_end()
         self._detach()
 
     def on_unknown(self) -> None:
@@ -456,6 +479,7 @@ class RemoteAttempt:
         """
         if not self.is_adoption:
             raise MalformedDataError("Unknown is only for an adoption")
+        self._note_body_end()
         self._detach()
         self._answer.fail(NotAdoptable())
 

@@ -62,6 +62,8 @@ class StepCall:
         around: the hooks of the app that executes the body.
         is_replaced: the function is a test's fake, which other processes cannot import.
         key_prefix: what its idempotency key begins with; empty below level 7.
+        saga_timeout: how many seconds a saga waits for the body once it is stopped; 0 if the call
+            is not inside a saga.
     """
 
     name: str
@@ -82,6 +84,7 @@ class StepCall:
     around: tuple[Hook, ...] = ()
     is_replaced: bool = False
     key_prefix: str = ""
+    saga_timeout: float = 0.0
 
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
@@ -105,6 +108,7 @@ class StepCall:
             self.around,
             self.is_replaced,
             self.key_prefix,
+            self.saga_timeout,
         )
 
     async def invoke(self) -> bytes:
@@ -134,7 +138,7 @@ class StepCall:
                     if (info := current_step()) is not None and info.checkpoints is not None:
                         await info.checkpoints.finish()
                     raise
-        return self._encoded(result)
+        return self.encoded(result)
 
     def invoke_plainly(self) -> bytes:
         """Like ``invoke``, for a plain function."""
@@ -149,7 +153,7 @@ class StepCall:
         if inspect.iscoroutine(result):
             result.close()
             raise ConfigurationError(f"{self.where} returned a coroutine: write 'async def'")
-        return self._encoded(result)
+        return self.encoded(result)
 
     def _call(self) -> Any:
         if self.signature is not None:
@@ -162,7 +166,8 @@ class StepCall:
             kwargs = {}
         return self.function(*args, **kwargs)
 
-    def _encoded(self, result: Any) -> bytes:
+    def encoded(self, result: Any) -> bytes:
+        """Encode a result of the step."""
         return payloads.encode_payload(
             result,
             self.signature and self.signature.returns,

@@ -130,7 +130,7 @@ async def test_the_option_may_change_while_a_run_is_open(autojump_clock, tmp_pat
     OPTIONS.update(WAITS if waited else {})
     async with cluster(tmp_path, app, 1, seconds=1000) as c:
         run = await cancelled(c.client(1), 5)
-        assert await seconds_until_its_end(run) == (5 if waited else 0)
+        assert await seconds_until_its_end(run) == 5  # either the call or its saga waits
         history = await run.export()
         OPTIONS.clear()
         OPTIONS.update({} if waited else WAITS)
@@ -165,10 +165,9 @@ async def test_a_worker_reports_the_end_of_a_cancelled_body(autojump_clock, site
 
 
 def test_mistakes_are_refused():
-    """The wait is always bounded, and a timeout without a wait would do nothing."""
+    """The wait is always bounded."""
     for options, text in (
         ({"on_cancel": "join"}, 'must be "abandon" or "wait"'),
-        ({"cancel_timeout": 5}, 'needs on_cancel="wait"'),
         ({"on_cancel": "wait", "cancel_timeout": float("inf")}, "must be finite"),
         ({"on_cancel": "wait", "cancel_timeout": 0}, "greater than 0"),
     ):

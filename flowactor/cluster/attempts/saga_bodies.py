@@ -1,0 +1,83 @@
+"""Tracks the bodies of steps inside sagas, so that a saga can wait for them before it compensates.
+
+Only the node that has begun a body knows about it, and nothing here is replicated. See
+``workflow.steps.stopped_calls`` for the saga's side.
+"""
+
+import math
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import trio
+
+from flowactor.identity import RunId
+
+_REMEMBERED_SECONDS: Final = 3600
+"""How long after its deadline a body is forgotten. The end of some bodies is never reported, for
+example because their worker is lost.
+"""
+
+
+class SagaBody:
+    """The body of one attempt.
+
+    Attributes:
+        deadline: until when a saga waits for it. It is infinite while the attempt is in progress.
+        has_ended: set when the function has really ended.
+    """
+
+    __slots__ = ("_forget", "cancel_timeout", "deadline", "has_ended")
+
+    def __init__(self, cancel_timeout: float, forget: "Callable[[SagaBody], None]") -> None:
+        self.cancel_timeout: Final = cancel_timeout
+        self.deadline = math.inf
+        self.has_ended: Final = trio.Event()
+        self._forget: Final = forget
+
+    def end(self) -> None:
+        """Note that the function has ended, or has never begun. This may be called again."""
+        self.has_ended.set()
+        self._forget(self)
+
+
+class SagaBodies:
+    """The bodies that are not known to have ended, by run and step."""
+
+    def __init__(self) -> None:
+        self._bodies: Final[dict[tuple[RunId, str], list[SagaBody]]] = {}
+        self._sweep_at = 0.0
+
+    def begin(self, run_id: RunId, step: str, cancel_timeout: float) -> SagaBody:
+        """Note that a body begins. ``cancel_timeout`` is in seconds."""
+        body = SagaBody(cancel_timeout, partial(self._forget, (run_id, step)))
+        self._bodies.setdefault((run_id, step), []).append(body)
+        return body
+
+    def stop(self, body: SagaBody) -> None:
+        """Note that the attempt is over. If its body is still running, its time begins now."""
+        now = trio.current_time()
+        body.deadline = min(body.deadline, now + body.cancel_timeout)
+        if now >= self._sweep_at:
+            self._sweep_at = now + _REMEMBERED_SECONDS
+            for key, bodies in list(self._bodies.items()):
+                for old in [x for x in bodies if x.deadline + _REMEMBERED_SECONDS < now]:
+                    self._forget(key, old)
+
+    async def wait(self, run_id: RunId, steps: Sequence[str]) -> list[str]:
+        """Wait for the bodies of these steps, and return the steps that are still running."""
+        await trio.lowlevel.checkpoint()
+        bodies = [(step, body) for step in steps for body in self._bodies.get((run_id, step), ())]
+        for _, body in bodies:
+            self.stop(body)  # a cancelled attempt may still be unwinding
+        for _, body in bodies:
+            with trio.move_on_at(body.deadline):
+                await body.has_ended.wait()
+        return list(dict.fromkeys(step for step, body in bodies if not body.has_ended.is_set()))
+
+    def _forget(self, key: tuple[RunId, str], body: SagaBody) -> None:
+        bodies = self._bodies.get(key, [])
+        if body in bodies:
+            bodies.remove(body)
+            if not bodies:
+                del self._bodies[key]
