@@ -728,3 +728,6 @@ SAGAS_AWAIT_STEPS: Final = 12
 """In runs that start at this level, a saga waits for its stopped steps before it compensates.
 Workers of this level can report when the function of a stopped step has ended.
 """
+
+KEPT_GRAPH_CALLS: Final = 12
+"""From this level on, an interrupted LangGraph task keeps its results and its idempotency keys."""

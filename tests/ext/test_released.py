@@ -155,5 +155,8 @@ def test_a_graph_that_a_release_has_left_open_continues(release, tmp_path):
     command = [sys.executable, "graph.py"]
     released = os.environ | {"PYTHONPATH": str(tmp_path / "released")}
     assert subprocess.call([*command, "then"], cwd=tmp_path, env=released, timeout=100) == 9
-    printed = subprocess.check_output([*command, "now"], cwd=tmp_path, text=True, timeout=100)
-    assert printed == "written then, reviewed now\n"
+    now = subprocess.run(
+        [*command, "now"], cwd=tmp_path, text=True, timeout=100, capture_output=True, check=True
+    )
+    assert now.stdout == "written then, reviewed now\n"
+    assert "other arguments" not in now.stderr

@@ -14,6 +14,7 @@ cases:
 """
 
 import re
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -24,12 +25,19 @@ from langgraph.pregel import Pregel
 from langgraph.types import Command, StateSnapshot
 
 import flowactor as fa
-from flowactor.ext.langgraph.retries import INVOKE_ID_KEY, RetryWatcher
-from flowactor.extending import finishing_calls
+from flowactor.ext.langgraph.kept_calls import KeptCalls
+from flowactor.ext.langgraph.tasks import INVOKE_ID_KEY, HandedOver, Stop, TaskWatcher
+from flowactor.extending import CheckpointScope, advise_retry, checkpoint_scope, finishing_calls
 
 _NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
 """The task id under which LangGraph stores the writes of a ``Command``."""
 _INTERRUPT_ID: Final = re.compile(r"[0-9a-f]{32}")
+_UNCOUNTED_RETRIES: Final = 2
+"""How often in a row the step retries in LangGraph's place without using up its own attempts.
+LangGraph's default policy has as many retries.
+"""
+_UNCOUNTED_ATTEMPTS_MAX: Final = 100
+"""Later attempts always count. A graph with random names for its calls always seems to advance."""
 
 _Graph = Pregel[Any, Any, Any, Any]
 
@@ -140,33 +148,73 @@ async def _continue(
     module docstring lists the three cases.
     """
     progress = _Call(graph, saver, config).progress
+    scope = checkpoint_scope()
+    assert scope is not None, "this function runs inside fa.compute"
     # Recorded, so every attempt gets the state from before the input was first passed.
     first = await fa.compute("thread", progress)
     options = {
         key: value for key, value in config["configurable"].items() if key != "checkpoint_id"
     }
     latest: RunnableConfig = {"configurable": options}
-    state = await graph.aget_state(latest)
+    state = await graph.aget_state(latest, subgraphs=True)
+    kept = KeptCalls(saver, is_edited=isinstance(given, Command) and given.update is not None)
+    # A caller who goes back to an earlier checkpoint wants its tasks to run again.
+    latest_id = state.config["configurable"].get("checkpoint_id")
+    if config["configurable"].get("checkpoint_id") in (None, latest_id):
+        await kept.load(state)
     if (state.metadata or {}).get(INVOKE_ID_KEY) == first.invoke_id:
         if await _is_at_breakpoint(graph, state):
             return _output_of(graph, state)
         given = None
         config = config | latest
     else:
-        if state.config["configurable"].get("checkpoint_id") != first.checkpoint_id:
+        if latest_id != first.checkpoint_id:
             await _check_not_begun(graph, latest, first.invoke_id)
         if isinstance(given, Command):
-            given = _rest_of(given, first, await progress())
+            now = await progress()
+            for interrupt_id in await _answered_inside(kept, options["thread_id"], scope):
+                now.interrupts.pop(interrupt_id, None)
+            given = _rest_of(given, first, now)
     config = config | {"metadata": {**config.get("metadata", {}), INVOKE_ID_KEY: first.invoke_id}}
-    config["callbacks"] = RetryWatcher(first.invoke_id).added_to(config.get("callbacks"))
+    watcher = TaskWatcher(first.invoke_id, str(options["thread_id"]), kept)
+    await watcher.load(scope)
+    config["callbacks"] = watcher.added_to(config.get("callbacks"))
+    try:
+        result = await _run(graph, given, config, context, watcher)
+    except HandedOver as error:
+        await _plan_retry(error, scope)
+        raise
+    await kept.save(latest, watcher.entries())
+    return result
+
+
+async def _run(
+    graph: _Graph, given: Any, config: RunnableConfig, context: Any, watcher: TaskWatcher
+) -> Any:
+    """Run the graph, and let the calls finish that its failed or interrupted tasks have begun."""
+    result = None
     async with finishing_calls() as calls:  # LangGraph cancels the nodes beside one that fails
         try:
-            return await graph.ainvoke(given, config, context=context, durability="sync")
+            with suppress(Stop):
+                result = await graph.ainvoke(given, config, context=context, durability="sync")
         except TimeoutError as error:
             # LangGraph adds a note to the errors of nodes, but not to its own timeout.
             if graph.step_timeout and not hasattr(error, "__notes__"):
                 await calls.cancel()
             raise
+        if watcher.error is not None:  # even if a node has caught ``Stop``
+            raise watcher.error
+        if watcher.close():
+            await calls.finish()
+    return result
+
+
+async def _plan_retry(error: HandedOver, scope: CheckpointScope) -> None:
+    """Retry at once, because LangGraph has already waited, unless that has not helped before."""
+    attempt = fa.step_info().attempt
+    retries = attempt - await scope.last_progress(includes_this=True)
+    if retries < _UNCOUNTED_RETRIES and attempt <= _UNCOUNTED_ATTEMPTS_MAX:
+        advise_retry(error, is_counted=False, delay=0)
 
 
 async def _check_not_begun(graph: _Graph, latest: RunnableConfig, invoke_id: str) -> None:
@@ -182,6 +230,14 @@ async def _check_not_begun(graph: _Graph, latest: RunnableConfig, invoke_id: str
             " another caller has used the thread since, so the step cannot continue. Let only one"
             " run at a time use a thread"
         )
+
+
+async def _answered_inside(kept: KeptCalls, thread: str, scope: CheckpointScope) -> list[str]:
+    """The interrupts of inner tasks that earlier attempts have answered."""
+    if not (counts := await kept.answer_counts(thread)):
+        return []
+    first = scope.result("answers", 0) or await fa.compute("answers", dict, counts)
+    return [key for key, count in first.items() if counts.get(key) != count]
 
 
 def _rest_of(command: Command[Any], first: _Progress, now: _Progress) -> Command[Any] | None:

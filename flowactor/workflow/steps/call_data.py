@@ -83,6 +83,19 @@ def data_digest(function: object, args: tuple[Any, ...]) -> bytes:
     return _joined([walk.digest(args, 0), walk.digest(function, 0)])
 
 
+def digest_of_arguments(function: object, args: tuple[Any, ...]) -> bytes:
+    """Like ``data_digest``, but of the captured values it covers only those that cannot change,
+    such as numbers and strings.
+    """
+    given, captured = inputs_of(function, args)
+    return data_digest(None, (*given, *filter(_scalar_digest, captured)))
+
+
+def has_no_data(digest: bytes) -> bool:
+    """True if this is the digest of a call without arguments, whose function captures no data."""
+    return digest == data_digest(lambda: None, ())
+
+
 def has_old_digest(function: object, args: tuple[Any, ...], digest: bytes) -> bool:
     """Check a digest from version 0.5, which ignored any object with a private attribute."""
     walk = _Walk(math.inf, {}, {}, nesting=0)

@@ -13,7 +13,8 @@ Keys are stored, so their format must not change.
 
 There are two digests. One covers the simple arguments, and helps a resumed attempt to number its
 calls (``checkpoint_positions``). The other covers the call's data more fully (``call_data``). A
-call with other data gets the result all the same, with a warning.
+call with other data gets the result all the same, with a warning. A call without any data cannot be
+for another item, so it gets no warning.
 
 **Why only a warning.** The next time window looks exactly like a fresh timestamp, and the next item
 like a fresh request id. Calling the function again would pay twice for the latter, and failing
@@ -55,9 +56,10 @@ from flowactor.limits import (
 from flowactor.workflow.engine.signatures import signature_of
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.steps import checkpoint_positions as positions
-from flowactor.workflow.steps.call_data import data_digest, has_old_digest, inputs_of
+from flowactor.workflow.steps.call_data import data_digest, has_no_data, has_old_digest, inputs_of
 from flowactor.workflow.steps.calls import StepInfo, current_step, described_by, outside_a_step
-from flowactor.workflow.steps.graph_tasks import GraphTask, announce_compute, graph_task
+from flowactor.workflow.steps.graph_tasks import GraphTask, announce_task, graph_task
+from flowactor.workflow.steps.task_calls import TaskCalls
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _ESCAPES: Final = str.maketrans({"%": "%25", "/": "%2F", "#": "%23"})
@@ -149,7 +151,7 @@ class _Attempt:
         beat: the number of the latest heartbeat.
         recent: the names that the next position may need, with the keys of their enclosing calls.
         skipped: the keys of recorded results that no call shall receive.
-        advice: how integrations want their errors to be retried.
+        digests: see ``TaskCalls``.
     """
 
     def __init__(self) -> None:
@@ -163,6 +165,7 @@ class _Attempt:
 
         self.running: Final = RunningCalls()
         self.skipped: Final[set[str]] = set()
+        self.digests: Final[dict[str, list[bytes]]] = {}
         # The position and the details of the latest heartbeat, which may be an earlier attempt's.
         self._position: positions.Position | None = None
         self._details = b""
@@ -279,7 +282,8 @@ class Checkpoints:
     Attributes:
         prefix: what the keys of these calls begin with.
         key_prefix: takes the place of ``prefix`` in their idempotency keys. The two differ only
-            inside ``using_key``.
+            inside ``using_key``, and in a task of a graph that an earlier step has begun.
+        key_source: in such a task, the idempotency key of that step.
     """
 
     __slots__ = (
@@ -287,8 +291,10 @@ class Checkpoints:
         "_names",
         "_shared",
         "_task",
+        "_task_calls",
         "_tasks",
         "key_prefix",
+        "key_source",
         "level",
         "prefix",
     )
@@ -299,12 +305,14 @@ class Checkpoints:
         self.level: Final = level
         self.prefix: Final = prefix
         self.key_prefix = prefix
+        self.key_source = ""
         self._shared = attempt
         self._names: Final[dict[str, _Name]] = {}
         # The graph task whose calls this object numbers (empty outside graphs), and the objects
         # that ``here`` has created for the tasks inside it.
         self._task: Final = task
         self._tasks: _GraphTasks | None = None
+        self._task_calls: TaskCalls | None = None
 
     @property
     def _attempt(self) -> _Attempt:
@@ -334,18 +342,27 @@ class Checkpoints:
                 " with new idempotency keys, because this run began before flowactor 0.8.0",
                 name.rpartition("@")[0],
             )
-        announce_compute()
         if start is not None or name not in tasks.latest:
             tasks.latest[name] = self._inner(name.translate(_ESCAPES), task.name)
+            tasks.latest[name]._announce()  # noqa: SLF001  # the same class
         names = tasks.latest[name]._names  # noqa: SLF001  # the same class
         for each, count in (start or {}).items():
             names.setdefault(each, _Name()).count = count
         tasks.starts[task.name, task.task_id] = {each: x.count for each, x in names.items()}
         return tasks.latest[name]
 
+    def _announce(self) -> None:
+        """Let ``invoke`` watch the calls in this scope of a task."""
+        # ``invoke`` is itself a call, so it has loaded the results.
+        if (results := self._attempt.results) is not None:
+            calls = TaskCalls(self, results.values, self._attempt.digests)
+            calls.before_call = announce_task(calls)
+            self._task_calls = calls
+
     def _inner(self, part: str, task: str) -> "Checkpoints":
         inner = Checkpoints(self.level, f"{self.prefix}{part}/", self._attempt, task)
         inner.key_prefix = f"{self.key_prefix}{part}/"
+        inner._task_calls = self._task_calls
         return inner
 
     async def compute(
@@ -378,9 +395,12 @@ class Checkpoints:
             running_key = key
             where = f"result of compute {key}"
             warning_digest = data_digest(function, args) if self.level >= CHECKPOINT_DATA else b""
+            if self._task_calls is not None:
+                await self._task_calls.begin(key, function, args, warning_digest)
             if key not in results.values:
                 inner = self._inner(key.removeprefix(self.prefix), self._task)
-                own_key = derived_key(info.idempotency_key, inner.key_prefix.removesuffix("/"))
+                source = self.key_source or info.idempotency_key
+                own_key = derived_key(source, inner.key_prefix.removesuffix("/"))
                 with described_by(evolve(info, idempotency_key=own_key, checkpoints=inner)):
                     value = function(*args)
                     if inspect.isawaitable(value):
@@ -389,8 +409,8 @@ class Checkpoints:
                 results.add(key, attempt.with_origin(payload, resume_digest, warning_digest))
             elif warning_digest:
                 stored = positions.origin_in(results.values[key]).data
-                if stored not in (b"", warning_digest) and not has_old_digest(
-                    function, args, stored
+                if stored not in (b"", warning_digest) and not (
+                    has_no_data(warning_digest) or has_old_digest(function, args, stored)
                 ):
                     attempt.report_other_data(info, name, key)
             if key in results.uncommitted:

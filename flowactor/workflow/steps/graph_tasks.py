@@ -63,12 +63,16 @@ def graph_task() -> GraphTask | None:
     return GraphTask(name(1), name(attempt), getattr(execution, "task_id", None), (attempt, began))
 
 
-def announce_compute() -> None:
-    """Tell the callback in ``ext.langgraph.retries`` that the calling task uses ``fa.compute``."""
+def announce_task(calls: object) -> Any:
+    """Give the calls of the current task to the callback in ``ext.langgraph.tasks``. Return the
+    function that checks each call, or None if no ``invoke`` runs this task.
+    """
     config = _current_config()
     for handler in getattr(config.get("callbacks"), "handlers", ()):
-        if hasattr(handler, "on_flowactor_compute"):
-            handler.on_flowactor_compute(config["metadata"])
+        announce = getattr(handler, "on_flowactor_task", None)
+        if announce and (check := announce(config["metadata"], calls)):
+            return check
+    return None
 
 
 def _current_config() -> dict[str, Any]:

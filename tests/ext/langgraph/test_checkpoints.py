@@ -17,6 +17,7 @@ from langgraph.types import Command, RetryPolicy, Send, interrupt
 
 import flowactor as fa
 from flowactor.ext.langgraph import invoke
+from flowactor.ext.langgraph.tasks import HandedOver
 from flowactor.testing import step_attempt
 from flowactor.workflow.steps.calls import described_by
 from flowactor.workflow.steps.checkpoints import Checkpoints
@@ -228,9 +229,7 @@ def test_a_timeout_interrupts_a_call(kind, caplog):
     assert "has waited" not in caplog.text
 
 
-@pytest.mark.parametrize(
-    ("shape", "level"), [("plain", 11), ("gather", 11), ("subgraph", 11), ("plain", 10)]
-)
+@pytest.mark.parametrize(("shape", "level"), [("plain", 11), ("gather", 11), ("plain", 10)])
 def test_the_retry_policy_of_a_node_pays_once(shape, level, caplog):
     """The payment may still be running when the retry begins. A repetition gets a warning."""
     bank = Bank()
@@ -242,12 +241,12 @@ def test_the_retry_policy_of_a_node_pays_once(shape, level, caplog):
     async def gather(state):
         await asyncio.gather(bank.pay(state), bank.look_up(state))
 
-    node = {"plain": plain, "gather": gather, "subgraph": only(plain).compile()}[shape]
+    node = {"plain": plain, "gather": gather}[shape]
     policy = RetryPolicy(initial_interval=0, jitter=False)
     graph = only(node, retry_policy=policy).compile(InMemorySaver())
     with step_attempt(), described_by(evolve(fa.step_info(), checkpoints=Checkpoints(level))):
         asyncio.run(invoke(graph, {"log": []}, "thread"))
-    repeats = level == 10 or shape == "subgraph"
+    repeats = level == 10
     assert (len(bank._events), "new idempotency keys" in caplog.text) == (1 + repeats, repeats)
 
 
@@ -299,16 +298,16 @@ def nested(shape, function):
     "shape", ["task", "nested task", "subgraph", "memory", "thread", "compute", "invoke"]
 )
 @pytest.mark.parametrize("fails", ["never", "before", "inside", "after"])
-def test_a_retry_warns_once_if_and_only_if_it_repeats_a_call(kind, shape, fails, caplog):
-    """LangGraph keeps counting a node's tasks and subgraphs in a retry, so they look new."""
-    bank, errors = Bank(0), [ConnectionError(), ConnectionError()]
+def test_a_retry_never_repeats_the_calls_of_inner_tasks(kind, shape, fails):
+    """The step takes over the retry. If it cannot, the graph stops before the repeated call."""
+    keys, errors = [], [ConnectionError(), ConnectionError()]
 
     def reach(place):
         if place == fails and errors:
             raise errors.pop()
 
     async def pay(state):
-        await bank.pay(state)
+        await fa.compute("pay", lambda: keys.append(fa.step_info().idempotency_key))
         reach("inside")
 
     inner = nested(shape, pay)
@@ -319,10 +318,22 @@ def test_a_retry_warns_once_if_and_only_if_it_repeats_a_call(kind, shape, fails,
         await inner(state)
         reach("after")
 
-    with step_attempt():
-        asyncio.run(invoke(retried(kind, pay_twice), {"log": []}, "thread"))
-    assert len(bank._events) >= 2
-    assert caplog.text.count("new idempotency keys") == (len(bank._events) > 2)
+    graph, checkpoints, outcome = retried(kind, pay_twice), None, None
+    for number in (1, 2, 3):
+        with step_attempt(attempt=number, checkpoints=checkpoints) as attempt:
+            try:
+                asyncio.run(invoke(graph, {"log": []}, "thread"))
+                outcome = "completed"
+            except HandedOver:
+                checkpoints = attempt.checkpoints
+                continue
+            except fa.NonRetryableError as error:
+                outcome = "stopped" if "from scratch" in str(error) else error
+        break
+    stopped = {("compute", "inside"): 1, ("thread", "inside"): 1, ("thread", "after"): 2}
+    assert outcome == ("stopped" if (shape, fails) in stopped else "completed")
+    assert len(keys) == stopped.get((shape, fails), 2)
+    assert len(set(keys)) == len(keys)
 
 
 @pytest.mark.parametrize("place", ["list", "manager", "graph"])

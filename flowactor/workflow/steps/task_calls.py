@@ -1,0 +1,86 @@
+"""Moves the calls of a graph's task from the step that was interrupted to the step that resumes it.
+
+``flowactor.ext.langgraph`` decides what is kept, and stores it. It gets a ``TaskCalls`` through its
+callback (``graph_tasks.announce_task``), so none of this is public.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from flowactor.levels import KEPT_GRAPH_CALLS
+from flowactor.workflow.steps import checkpoint_positions as positions
+from flowactor.workflow.steps.call_data import digest_of_arguments
+from flowactor.workflow.steps.calls import step_info
+
+if TYPE_CHECKING:
+    from flowactor.workflow.steps.checkpoints import Checkpoints
+
+
+class TaskCalls:
+    """The calls in one task of a graph. Their keys are given relative to the task's ``scope``.
+
+    Args:
+        results: the payloads of the whole step, by their full keys.
+        digests: the digests of the calls that this attempt has begun, by their full keys.
+
+    Attributes:
+        before_call: the integration's check of a call, which gets its key and its two digests.
+    """
+
+    def __init__(
+        self, scope: "Checkpoints", results: dict[str, bytes], digests: dict[str, list[bytes]]
+    ) -> None:
+        self.before_call: Callable[[str, bytes, bytes], Awaitable[None]] | None = None
+        self._scope: Final = scope
+        self._results: Final = results
+        self._digests: Final = digests
+        self._step_key: Final = step_info().idempotency_key
+        self._kept: dict[str, list[bytes]] = {}
+
+    async def begin(self, key: str, function: object, args: tuple[Any, ...], data: bytes) -> None:
+        """Check and note a call, before it gets its result or is executed."""
+        if self.before_call is not None:
+            digests = [digest_of_arguments(function, args), data]
+            await self.before_call(key.removeprefix(self._scope.prefix), *digests)
+            self._digests[key] = digests
+
+    def resume(self, calls: dict[str, list[bytes]], keys: list[str] | None) -> None:
+        """Continue with what ``export`` has returned in an earlier step."""
+        self._kept = calls
+        for key, (_, _, payload) in calls.items():
+            if payload:
+                self._results.setdefault(self._scope.prefix + key, payload)
+        if keys is not None:
+            self._scope.key_source, self._scope.key_prefix = keys
+
+    def export(
+        self, unfinished: list["Checkpoints"]
+    ) -> tuple[dict[str, list[bytes]], list[str]] | None:
+        """Return the digests and the result of each call, and what their keys derive from. None
+        while the cluster may have nodes that would ignore them.
+
+        The calls around the scopes in ``unfinished`` lose their results, and so run again.
+        """
+        if step_info().level < KEPT_GRAPH_CALLS:
+            return None
+        prefix = self._scope.prefix
+        calls: dict[str, list[bytes]] = {}
+        finished = set[str]()
+        for full_key in sorted({*self._results, *self._digests}, key=len):
+            key = full_key.removeprefix(prefix)
+            if not full_key.startswith(prefix) or not finished.isdisjoint(_enclosing_keys(key)):
+                continue
+            payload = self._results.get(full_key, b"")
+            earlier = self._kept.get(key, [b"", positions.origin_in(payload).data])
+            if any(scope.prefix.startswith(f"{full_key}/") for scope in unfinished):
+                payload = b""
+            if payload:
+                finished.add(key)
+            digests = self._digests.get(full_key, earlier[:2])
+            calls[key] = [*digests, positions.without_note(payload)]
+        return calls, [self._scope.key_source or self._step_key, self._scope.key_prefix]
+
+
+def _enclosing_keys(key: str) -> list[str]:
+    parts = key.split("/")
+    return ["/".join(parts[:count]) for count in range(1, len(parts))]

@@ -1,0 +1,398 @@
+"""The calls of a node last until the node ends, although another step brings the answer."""
+
+import asyncio
+import itertools
+from contextlib import contextmanager, suppress
+from typing import TypedDict
+
+import pytest
+from attrs import evolve
+from langchain_core.messages import AIMessage
+from langchain_core.tools import tool
+from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.func import entrypoint, task
+from langgraph.graph import END, START, MessagesState, StateGraph
+from langgraph.prebuilt import ToolNode
+from langgraph.types import Command, RetryPolicy, Send, interrupt
+from pydantic_ai import Agent
+
+import flowactor as fa
+from flowactor.ext.langgraph import Saver, invoke
+from flowactor.ext.langgraph.tasks import HandedOver
+from flowactor.ext.pydantic_ai import Durable
+from flowactor.testing import step_attempt
+from flowactor.workflow.steps.calls import described_by
+
+CONFIG = {"configurable": {"thread_id": "thread"}}
+YES = Command(resume="yes")
+AT_ONCE = RetryPolicy(initial_interval=0, jitter=False)
+
+
+class State(TypedDict, total=False):
+    euros: int
+    note: str
+
+
+class Bank:
+    """Acts once for each key. Its state changes with each call, as that of a client may."""
+
+    def __init__(self):
+        self.requests = []
+
+    def pay(self, euros):
+        self.requests.append((fa.step_info().idempotency_key, euros))
+        return f"receipt {len(self.requests)}"
+
+    @property
+    def paid(self):
+        return list(dict(reversed(self.requests)).values())[::-1]
+
+
+class Hidden:
+    """A function whose captured objects are not compared, like one that uses global variables."""
+
+    def __init__(self, function):
+        self._function = function
+
+    def __call__(self, *args):
+        return self._function(*args)
+
+
+class Steps:
+    """Gives each input to the graph in a step of its own, which is retried."""
+
+    def __init__(self, graph):
+        self.graph, self._numbers = graph, itertools.count()
+
+    def give(self, given, **options):
+        key, checkpoints = f"run:/advance#{next(self._numbers)}", None
+        for number in range(1, 5):
+            attempt = step_attempt(attempt=number, idempotency_key=key, checkpoints=checkpoints)
+            with attempt as made, suppress(ConnectionError, HandedOver):
+                return asyncio.run(invoke(self.graph, given, "thread", **options))
+            checkpoints = made.checkpoints
+        pytest.fail("all attempts have failed")
+
+    def question(self, given):
+        return self.give(given)["__interrupt__"][0].value
+
+
+def only(node, state=State, **options):
+    return StateGraph(state).add_node("n", node, **options).add_edge(START, "n")
+
+
+def hosted(host, node):
+    """A graph that executes ``node`` once."""
+
+    async def calls_task(state):
+        return await task(node)(state)
+
+    async def in_call(state):
+        return await fa.compute("all", only(node).compile().ainvoke, state)
+
+    if host == "entrypoint":
+        return entrypoint(InMemorySaver())(node)
+    sending = StateGraph(State).add_node("n", node)
+    builders = {
+        "node": only(node),
+        "send": sending.add_conditional_edges(START, lambda state: [Send("n", state)]),
+        "task": only(calls_task),
+        "subgraph": only(only(node).compile()),
+        "deep subgraph": only(only(only(node).compile()).compile()),
+        "subgraph in a call": only(in_call),
+    }
+    return builders[host].compile(InMemorySaver())
+
+
+HOSTS = ["node", "send", "task", "entrypoint", "subgraph", "deep subgraph", "subgraph in a call"]
+
+
+@pytest.mark.parametrize("host", HOSTS)
+@pytest.mark.parametrize("crashes", [False, True])
+def test_what_was_approved_is_executed(host, crashes, caplog):
+    """Each of two questions shows a result, which is still the same when the node ends."""
+    bank, approved, errors = Bank(), [], dict.fromkeys((1, 2, 3), crashes)
+
+    async def node(state):
+        receipts = []
+        for euros in (1, 2, 3):
+            receipts.append(await fa.compute("pay", bank.pay, euros))
+            if errors.pop(euros, False):
+                raise ConnectionError
+            if euros < 3:
+                interrupt(receipts[-1])
+        approved.extend(receipts[:2])
+        return {}
+
+    steps = Steps(hosted(host, node))
+    questions = [steps.question({"euros": 0}), steps.question(YES)]
+    steps.give(YES)
+    assert (approved, bank.paid, len(bank.requests)) == (questions, [1, 2, 3], 3)
+    assert crashes or not caplog.text
+
+
+@pytest.mark.parametrize("host", ["node", "subgraph"])
+def test_each_turn_of_a_loop_has_its_own_calls(host):
+    """The calls have the same names and arguments."""
+    bank = Bank()
+
+    async def node(state):
+        interrupt(await fa.compute("pay", bank.pay, 5))
+        return {"euros": state["euros"] - 5}
+
+    loop = only(node).add_conditional_edges("n", lambda state: "n" if state["euros"] else END)
+    steps = Steps((loop if host == "node" else only(loop.compile())).compile(InMemorySaver()))
+    assert [steps.question(each) for each in ({"euros": 15}, YES, YES)] == [
+        f"receipt {number}" for number in (1, 2, 3)
+    ]
+    steps.give(YES)
+    assert bank.paid == [5, 5, 5]
+
+
+@pytest.mark.parametrize("state", ["finished", "running", "not begun", "lost"])
+def test_the_tool_beside_an_interrupted_tool_pays_once(state):
+    """A ``ToolNode`` ends at the interrupt, whatever its other tools are doing."""
+    bank, errors = Bank(), [ConnectionError()] * (state == "lost")
+
+    async def pay():
+        bank.pay(5)
+        await asyncio.sleep(0.1 if state in ("running", "lost") else 0)
+        if errors:
+            raise errors.pop()
+
+    @tool
+    async def small() -> str:
+        """Refund a little."""
+        await asyncio.sleep(0.05 if state == "not begun" else 0)
+        await fa.compute("small", pay)
+        return "done"
+
+    @tool
+    async def large() -> str:
+        """Refund a lot."""
+        await fa.compute("look up", asyncio.sleep, 0.02)
+        interrupt("really?")
+        return await fa.compute("large", bank.pay, 500)
+
+    calls = [{"name": name, "args": {}, "id": name} for name in ("small", "large")]
+    steps = Steps(only(ToolNode([small, large]), MessagesState).compile(InMemorySaver()))
+    steps.give({"messages": [AIMessage("", tool_calls=calls)]})
+    steps.give(YES)
+    assert (sorted(bank.paid), len(bank.requests)) == ([5, 500], 2 + (state == "lost"))
+
+
+def test_a_call_that_only_an_earlier_attempt_has_reached_is_kept():
+    """The attempt that is interrupted makes no call at all."""
+    bank = Bank()
+
+    async def node(state):
+        if fa.step_info().attempt == 2:
+            interrupt("really?")
+        await fa.compute("pay", Hidden(bank.pay), 5)
+        if not fa.step_info().idempotency_key.startswith("run:/advance#1"):
+            raise ConnectionError
+
+    steps = Steps(hosted("node", node))
+    steps.give({"euros": 0})
+    steps.give(YES)
+    assert len(bank.requests) == 1
+
+
+def edit(steps, how, values):
+    if how == "command":
+        return steps.give(Command(resume="yes", update=values))
+    config = CONFIG
+    if how == "subgraph's state":
+        config = steps.graph.get_state(CONFIG, subgraphs=True).tasks[0].state.config
+    for _ in range(2):
+        config = steps.graph.update_state(config, values)
+    result = steps.give(YES)
+    return steps.give(YES) if "__interrupt__" in result else result
+
+
+@pytest.mark.parametrize("how", ["command", "state", "subgraph's state"])
+@pytest.mark.parametrize("passed", ["argument", "variable", "state"])
+def test_edited_data_stops_the_graph_and_other_edits_do_not(how, passed):
+    """The call neither gets its old result, nor is it made a second time."""
+    paid = []
+    pay = Hidden(paid.append)
+
+    async def node(state):
+        euros, order = state["euros"], {"euros": state["euros"]}
+        calls = {
+            "argument": (pay, euros),
+            "variable": (lambda: pay(euros),),
+            "state": (lambda: pay(order["euros"]),),
+        }
+        await fa.compute("pay", *calls[passed])
+        interrupt("right?")
+        return {"note": "done"}
+
+    def interrupted():
+        steps = Steps(hosted("subgraph" if how == "subgraph's state" else "node", node))
+        steps.give({"euros": 900})
+        return steps
+
+    assert edit(interrupted(), how, {"note": "checked"})["note"] == "done"
+    with pytest.raises(fa.NonRetryableError, match="put the data into the name"):
+        edit(interrupted(), how, {"euros": 90})
+    assert paid == [900, 900]
+
+
+@pytest.mark.parametrize("cause", ["update_state", "own thread"])
+def test_a_subgraph_that_starts_again_is_stopped(cause):
+    """LangGraph would execute its finished node again."""
+    bank = Bank()
+
+    async def pay(state):
+        await fa.compute("pay", bank.pay, 5)
+
+    async def ask(state):
+        interrupt("right?")
+
+    inner = StateGraph(State).add_sequence([pay, ask]).add_edge(START, "pay")
+    separate = only(pay).compile(InMemorySaver())
+
+    async def with_thread(state):
+        await separate.ainvoke(state, {"configurable": {"thread_id": "inner"}})
+        await ask(state)
+
+    steps = Steps(hosted("node", with_thread if cause == "own thread" else inner.compile()))
+    steps.give({"euros": 0})
+    with pytest.raises(fa.NonRetryableError, match="from scratch"):
+        edit(steps, "state" if cause == "update_state" else "command", {"note": "checked"})
+    assert bank.paid == [5]
+
+
+def test_a_call_that_has_run_a_subgraph_leaves_the_next_subgraph_its_place():
+    """LangGraph numbers a node's subgraphs, so the second could get the first one's state."""
+    bank = Bank()
+
+    async def pay(state):
+        return {"note": await fa.compute("pay", bank.pay, state["euros"])}
+
+    subgraph = only(pay).compile()
+
+    async def node(state):
+        first = await fa.compute("first", subgraph.ainvoke, {"euros": 1})
+        interrupt(first["note"])
+        return await subgraph.ainvoke({"euros": 2})
+
+    steps = Steps(hosted("node", node))
+    steps.give({"euros": 0})
+    assert (steps.give(YES)["note"], bank.paid) == ("receipt 2", [1, 2])
+
+
+@pytest.mark.parametrize("how", ["replay", "branch"])
+def test_going_back_to_a_node_that_has_ended_makes_new_calls(how):
+    """LangGraph's time travel is meant to execute it again."""
+    bank = Bank()
+
+    async def node(state):
+        interrupt(await fa.compute("pay", bank.pay, state["euros"]))
+
+    steps = Steps(hosted("node", node))
+    steps.give({"euros": 5})
+    past = steps.graph.get_state(CONFIG).config
+    steps.give(YES)
+    if how == "branch":
+        past = steps.graph.update_state(past, {"euros": 6})
+    steps.give(None, config=past)
+    assert bank.paid == [5, 6 if how == "branch" else 5]
+
+
+@pytest.mark.parametrize("fails", ["after the answer", "before the first call"])
+def test_a_retry_policy_around_an_interrupted_subgraph(fails):
+    """A subgraph that a retry has started cannot be resumed, so only then does the graph stop."""
+    bank, errors = Bank(), [ConnectionError()]
+
+    async def pay(state):
+        if fails == "before the first call" and errors:
+            raise errors.pop()
+        await fa.compute("pay", bank.pay, 5)
+
+    async def ask(state):
+        interrupt("right?")
+        if errors:
+            raise errors.pop()
+
+    inner = StateGraph(State).add_sequence([pay, ask]).add_edge(START, "pay").compile()
+    steps = Steps(only(inner, retry_policy=AT_ONCE).compile(InMemorySaver()))
+    steps.give({"euros": 0})
+    if fails == "after the answer":
+        assert "__interrupt__" not in steps.give(YES)
+    else:
+        with pytest.raises(fa.NonRetryableError, match="innermost"):
+            steps.give(YES)
+    assert len(bank.requests) == 1
+
+
+def test_an_agent_in_an_interrupted_node_keeps_its_work():
+    """One of its tools asks, after the other has changed ``deps``."""
+    bank = Bank()
+    agent = Agent("test", name="clerk", deps_type=list, capabilities=[Durable()])
+
+    @agent.tool(sequential=True)
+    async def small(context) -> str:
+        context.deps.append(bank.pay(5))
+        return "done"
+
+    @agent.tool_plain(sequential=True)
+    async def large() -> str:
+        await fa.compute("fee", bank.pay, 1)
+        interrupt("really?")
+        return bank.pay(500)
+
+    async def node(state):
+        await agent.run("Refund", deps=(receipts := []))
+        return {"note": receipts[0]}
+
+    steps = Steps(hosted("node", node))
+    steps.give({"euros": 0})
+    assert steps.give(YES)["note"] == "receipt 1"
+    assert [euros for _, euros in bank.requests] == [5, 1, 500]
+
+
+@contextmanager
+def changed_step(**changes):
+    with described_by(evolve(fa.step_info(), **changes)):
+        yield
+
+
+def test_nothing_is_stored_while_older_nodes_may_resume_the_thread():
+    """The attempts of the resuming step would not agree on the keys."""
+    bank = Bank()
+
+    async def node(state):
+        interrupt(await fa.compute("pay", bank.pay, 5))
+
+    graph = hosted("node", node)
+    with step_attempt(), changed_step(level=11):
+        asyncio.run(invoke(graph, {"euros": 0}, "thread"))
+    writes = graph.checkpointer.get_tuple(CONFIG).pending_writes
+    assert [channel for _, channel, _ in writes] == ["__interrupt__"]
+
+
+@pytest.mark.long
+def test_results_beyond_the_limit_of_one_write_are_kept_in_the_cluster(address):
+    """``Saver`` accepts 4 MiB at a time."""
+    made = []
+
+    def scan(page):
+        made.append(page)
+        return bytes([page]) * 1_500_000
+
+    async def node(state):
+        pages = [await fa.compute("scan", Hidden(scan), page) for page in range(4)]
+        interrupt("right?")
+        return {"euros": sum(page[-1] for page in pages)}
+
+    async def give(given, key):
+        async with fa.connect(address) as client:
+            graph = only(node).compile(Saver(client))
+            with step_attempt(idempotency_key=key):
+                return await invoke(graph, given, "large")
+
+    asyncio.run(give({"euros": 0}, "run:/advance#0"))
+    assert asyncio.run(give(YES, "run:/advance#1")) == {"euros": 6}
+    assert made == [0, 1, 2, 3]
