@@ -5,6 +5,8 @@ import sys
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from inspect import CO_COROUTINE
+from itertools import takewhile
 from sys import stdlib_module_names
 from types import FrameType
 from typing import Final
@@ -84,6 +86,14 @@ def is_user(frame: FrameType) -> bool:
         and top != "flowactor"
         and not is_library(frame)
     )
+
+
+def is_in_awaited_library(innermost: FrameType) -> bool:
+    """True if a coroutine of a library is running, rather than the user's code or an ordinary
+    function that this code has called.
+    """
+    inside_user_code = takewhile(lambda frame: not is_user(frame), frames_from(innermost))
+    return any(frame.f_code.co_flags & CO_COROUTINE for frame in inside_user_code)
 
 
 def user_line(innermost: FrameType) -> str:

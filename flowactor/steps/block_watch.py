@@ -4,11 +4,16 @@ A blocked loop cannot report anything itself. So a separate thread samples it fo
 while steps run, without changing it. Each sample is called a *look*. It reads the number of the
 loop's current pass, and the running task, which the code together calls the turn. If successive
 looks find the same turn, that task has not yielded in between.
+
+A library that the user's code has properly awaited is given more time, as long as it keeps moving.
+On its first use, such a library imports modules and builds schemas, which takes seconds on a busy
+machine. The user can do nothing about that.
 """
 
 import asyncio
 from collections.abc import Callable
 from threading import Thread, get_ident
+from types import FrameType
 from typing import Any, Final, Protocol
 
 import trio
@@ -18,7 +23,7 @@ from attrs import define
 # must not start.
 from trio._core._run import GLOBAL_RUN_CONTEXT
 
-from flowactor._support.stack_frames import current_frames, user_line
+from flowactor._support.stack_frames import current_frames, is_in_awaited_library, user_line
 from flowactor._support.thread_errors import keep_running
 from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency.bridge.crossing import Crossing
@@ -43,7 +48,10 @@ class _Block:
     """One task that has not let others run since ``since_ns``.
 
     Attributes:
-        location: the line of user code at the first look.
+        location: the line of user code at the first look that has blamed the step, or else at the
+            first look.
+        position: the instruction at the last look, and when a look has first found it.
+        is_blamed: a look has found the user's own work, or a library that stands still.
         is_known: the loop's ``on_block`` has been called.
         is_reported: ``_report_block`` has handled it, which happens only once it has ended or
             lasted long.
@@ -53,8 +61,19 @@ class _Block:
     since_ns: int
     info: StepInfo
     location: str
+    position: tuple[object, int] = (None, 0)
+    is_blamed: bool = False
     is_known: bool = False
     is_reported: bool = False
+
+    def examine(self, frame: FrameType, now_ns: int) -> None:
+        """Blame the step if this innermost frame of its thread gives a reason."""
+        instruction = (frame.f_code, frame.f_lasti)
+        if instruction != self.position[0]:
+            self.position = (instruction, now_ns)
+        stands_still = now_ns - self.position[1] >= BLOCKED_REPORT_SECONDS * NANOSECONDS
+        if stands_still or not is_in_awaited_library(frame):
+            self.is_blamed, self.location = True, user_line(frame)
 
 
 class WatchedLoop(Protocol):
@@ -202,15 +221,17 @@ class BlockWatch:
                 loop.on_block(step_name)
             if turn != block.turn:  # the task has yielded, so the report can say how long it took
                 loop.block = None
-                if seconds >= BLOCKED_REPORT_SECONDS:
+                if seconds >= BLOCKED_REPORT_SECONDS and block.is_blamed:
                     self._report_block(block, seconds)
             elif seconds >= 10 * BLOCKED_REPORT_SECONDS:
                 self._report_block(block, seconds)  # it may never end
-        if turn is not None and loop.block is None:
-            info = loop.info(turn)
-            frame = current_frames().get(loop.thread)
-            if info is not None and frame is not None:
-                loop.block = _Block(turn, now_ns, info, user_line(frame))
+        if turn is None or (loop.block is not None and loop.block.is_blamed):
+            return
+        info = loop.info(turn)
+        frame = current_frames().get(loop.thread)
+        if info is not None and frame is not None:
+            loop.block = loop.block or _Block(turn, now_ns, info, user_line(frame))
+            loop.block.examine(frame, now_ns)
 
     def _report_block(self, block: _Block, seconds: float) -> None:
         """Send ``StepBlocked`` to the observer, once for each line of code."""

@@ -267,6 +267,38 @@ async def test_a_step_that_blocks_its_loop_is_named(node_of, events, embedded):
     assert 0.5 * LONG_SECONDS < blocked.seconds < 2 * LONG_SECONDS
 
 
+LIBRARY = (
+    """
+import time
+
+async def prepare(seconds):
+    pause = seconds / 40
+"""
+    + "    time.sleep(pause)\n" * 40
+    + """
+async def wait(seconds):
+    time.sleep(seconds)
+"""
+)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("function", "is_reported"), [("prepare", False), ("wait", True)])
+async def test_an_awaited_library_may_be_slow_if_it_moves(function, is_reported, node_of, events):
+    """A library that prepares itself on a busy machine is not the step's fault."""
+    library = {"__name__": "library"}
+    exec(compile(LIBRARY, "site-packages/library.py", "exec"), library)
+
+    @fa.step
+    async def uses_library() -> None:
+        await library[function](1.5)
+
+    async with node_of(fa.App([uses_library]), embedded=False) as node:
+        await node.client.execute(uses_library.run)
+        await trio.sleep(2 * SHORT_SECONDS)  # the watch looks again
+    assert any(isinstance(event, StepBlocked) for event in events) == is_reported
+
+
 @pytest.mark.long
 async def test_slots_bound_what_runs_at_once(node_of):
     """With five slots, two steps run at once that take two each."""
