@@ -730,4 +730,6 @@ Workers of this level can report when the function of a stopped step has ended.
 """
 
 KEPT_GRAPH_CALLS: Final = 12
-"""From this level on, an interrupted LangGraph task keeps its results and its idempotency keys."""
+"""From this level on, an interrupted LangGraph task keeps its results and its idempotency keys. In
+runs that start at this level, the keys of calls in subgraphs also survive a restore.
+"""

@@ -9,6 +9,7 @@ These names are stored in histories, so they do not change. The dashboard never 
 """
 
 import re
+from hashlib import blake2b
 from typing import Final, NamedTuple
 from urllib.parse import unquote
 
@@ -59,6 +60,12 @@ def agent_checkpoint(detail: str) -> AgentCheckpoint | None:
         return AgentCheckpoint(step, scope, agent, rest.rpartition(".")[2].partition(":")[0])
     tool, _, call_id = ("", "", call) if found[0] == "__mcp_server__" else call.partition(":")
     return AgentCheckpoint(step, scope, agent, "call_tool", tool, call_id)
+
+
+def recorded_ids(call_id: str) -> tuple[str, str]:
+    """The forms of a tool call's id in a checkpoint's name. An id that does not fit is a digest."""
+    digest = blake2b(call_id.encode(errors="replace"), digest_size=16).hexdigest()
+    return call_id, f"long-id-{digest}"
 
 
 def checkpoint_title(detail: str) -> str:

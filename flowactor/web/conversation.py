@@ -15,7 +15,7 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from flowactor.client.views.json_shapes import payload
-from flowactor.web.agent_names import AgentCheckpoint, agent_checkpoint
+from flowactor.web.agent_names import AgentCheckpoint, agent_checkpoint, recorded_ids
 from flowactor.web.history_rows import DisplayRows, Row, Value, split_key
 
 _LINE_LENGTH_MAX: Final = 100
@@ -108,13 +108,15 @@ class Answer:
 
     def asks_for(self, call_id: str) -> bool:
         """True if the answer has a tool call with this id."""
-        return any(part.get("tool_call_id") == call_id for part in self._parts("tool-call"))
+        parts = self._parts("tool-call")
+        return any(call_id in recorded_ids(str(part.get("tool_call_id"))) for part in parts)
 
     def calls(self) -> Iterator[ToolCall]:
         """Yield the tool calls in the model's order, whichever finished first."""
         results = dict(self.results)
         for part in self._parts("tool-call"):
-            _, outcome = results.pop(str(part.get("tool_call_id")), ("", None))
+            whole, short = recorded_ids(str(part.get("tool_call_id")))
+            _, outcome = results.pop(whole if whole in results else short, ("", None))
             yield _with_outcome(ToolCall(str(part.get("tool_name")), _arguments(part)), outcome)
         for call_id, (tool, outcome) in results.items():
             yield _with_outcome(ToolCall(tool or call_id, ""), outcome)

@@ -57,6 +57,9 @@ class Stop(GraphBubbleUp):
 class _Calls(Protocol):
     """The calls of one task in this step. ``fa.compute`` provides it."""
 
+    def derive_keys_from(self, address: str) -> None:
+        """Make the idempotency keys independent of LangGraph's ids."""
+
     def resume(self, calls: dict[str, list[bytes]], keys: list[str] | None) -> None:
         """Take over the values of the entries ``call`` and ``keys``."""
 
@@ -106,6 +109,12 @@ class _Task:
         self.calls: _Calls | None = None
         self.has_ended = False
         self.error: BaseException | None = None
+
+    def nesting(self) -> Iterator[tuple["_Task", "_Task"]]:
+        """This task with its caller, then that caller with its own, and so on."""
+        if self.caller is not None:
+            yield self, self.caller
+            yield from self.caller.nesting()
 
     def with_inner_tasks(self) -> Iterator["_Task"]:
         yield self
@@ -216,6 +225,9 @@ class TaskWatcher(BaseCallbackHandler):
         if task is None:
             return None
         task.calls = calls
+        # The address does not tell two other threads apart.
+        if task.caller and not any(inner.has_own_thread for inner, _ in task.nesting()):
+            calls.derive_keys_from(task.address)
         kept = {
             key: value
             for (kind, address, key), value in self._kept.entries.items()
@@ -255,8 +267,7 @@ class TaskWatcher(BaseCallbackHandler):
                     " timestamp or a random id differs, create it inside the function. Or call"
                     " interrupt() in a node of its own",
                 )
-        inner = task
-        while (caller := inner.caller) is not None:
+        for inner, caller in task.nesting():
             if not await self._has_same_numbering(inner, caller):
                 self._refuse(
                     task,
@@ -267,7 +278,6 @@ class TaskWatcher(BaseCallbackHandler):
                     else f"the retry_policy of {caller.name!r} has started its subgraphs and tasks"
                     " from scratch. Move the retry_policy to the innermost nodes or tasks",
                 )
-            inner = caller
 
     async def _has_same_numbering(self, inner: _Task, caller: _Task) -> bool:
         """Compare with the numbering at the first call of an inner task, or record it now."""

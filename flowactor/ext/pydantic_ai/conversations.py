@@ -5,6 +5,7 @@ promise per call.
 """
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import (
     Any,
@@ -14,7 +15,7 @@ from typing import (
 import flowactor as fa
 from flowactor.ext.pydantic_ai.durable import TURN
 from flowactor.ext.pydantic_ai.interfaces import Approval, Prompt, TurnStopped
-from flowactor.ext.pydantic_ai.turns import NEW_DEPS, PendingCall
+from flowactor.ext.pydantic_ai.turns import MAY_WITHDRAW, NEW_DEPS, PendingCall
 from flowactor.extending import (
     decode_value,
     handler_identity,
@@ -37,6 +38,7 @@ def workflow_class(
         def __init__(self) -> None:
             self.conversation = ""
             self.asked: list[tuple[fa.Promise[bool], Approval]] = []
+            self.may_withdraw = False
 
         async def run(self, prompt: Prompt, deps: Any = None, messages: str = "") -> Any:
             self.conversation = messages
@@ -55,6 +57,9 @@ def workflow_class(
                     deps = decode_value(calls.pop()[2]["deps"], deps_hint, "deps")
                 if not calls:
                     return output, deps
+                self.may_withdraw = calls[-1][:2] == MAY_WITHDRAW
+                if self.may_withdraw:
+                    calls.pop()
                 self.asked = [_ask(call) for call in calls]
                 for _, approval in self.asked:
                     if notify is not None:
@@ -114,7 +119,10 @@ def chat_class(agent_run: Any, idle_seconds: float) -> Any:
                 try:
                     output, self.deps = await self._take_turn(prompt)
                 except Exception:
+                    unanswered = self._unanswered()
                     self.conversation, self.asked = before, list[Any]()
+                    if unanswered:
+                        await withdraw_approvals([promise.token for promise in unanswered])
                     raise
                 finally:
                     self.answers += 1
@@ -134,9 +142,23 @@ def chat_class(agent_run: Any, idle_seconds: float) -> Any:
             if self.turn is None:
                 return False
             self.turn.cancel()
+            if unanswered := self._unanswered():  # ``say`` withdraws them
+                await fa.wait_condition(lambda: all(promise.done for promise in unanswered))
             return True
 
+        def _unanswered(self) -> list[fa.Promise[bool]]:
+            """The promises to close if the turn ends now."""
+            return [promise for promise, _ in self.asked if self.may_withdraw and not promise.done]
+
     return Chat
+
+
+@fa.step
+async def withdraw_approvals(tokens: list[str]) -> None:
+    """Reject the promises of a turn that has ended, so that a late answer is refused."""
+    for token in tokens:
+        with suppress(fa.NotFound, fa.AlreadyClosed):
+            await fa.step_client().reject(token, TurnStopped("the turn has ended"))
 
 
 def _ask(call: PendingCall) -> tuple[fa.Promise[bool], Approval]:

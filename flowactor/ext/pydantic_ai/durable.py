@@ -43,9 +43,20 @@ from pydantic_ai.messages import (
 from pydantic_ai.models import Model, ModelRequestParameters
 
 import flowactor as fa
-from flowactor.ext.pydantic_ai.answers import Answers
-from flowactor.ext.pydantic_ai.errors import is_final, is_from_provider, retry_after
-from flowactor.ext.pydantic_ai.records import AgentRecords, is_tool_call, read_records
+from flowactor.ext.pydantic_ai.answers import Answers, Body
+from flowactor.ext.pydantic_ai.errors import (
+    check_mcp_result,
+    is_final,
+    is_from_provider,
+    is_graph_signal,
+    retry_after,
+)
+from flowactor.ext.pydantic_ai.records import (
+    AgentRecords,
+    checkpoint_name,
+    is_tool_call,
+    read_records,
+)
 from flowactor.ext.pydantic_ai.streaming import send_text
 from flowactor.ext.pydantic_ai.units import TOOL_CALLS, keeps_deps, record_unit
 from flowactor.extending import (
@@ -125,6 +136,12 @@ def _answers_of(agent: str) -> Answers | None:
     return run.answers if run.answers.scope == scope else None
 
 
+async def _call_mcp_tool(body: Body, tool: str | None) -> object:
+    result = await body()
+    check_mcp_result(tool or "a tool", result)
+    return result
+
+
 class _Backend(JournalCallableOperationBackend[None]):
     """Executes each of the library's durable units as one ``fa.compute``."""
 
@@ -148,7 +165,10 @@ class _Backend(JournalCallableOperationBackend[None]):
         # Parallel tools start and end in any order, so the name must say which call this is.
         context = next((each for each in cache_key if isinstance(each, RunContext)), None)
         if context is not None:
-            name = f"{name}:{context.tool_call_id or context.run_step}"
+            name = checkpoint_name(name, context.tool_call_id or str(context.run_step))
+        # A dynamic toolset may turn out to be an MCP server.
+        if isinstance(operation_id, ToolsetCallToolId) and operation_id.toolset_kind != "function":
+            body = partial(_call_mcp_tool, body, context and context.tool_name)
         record = partial(record_unit, context)
         if (answers := _answers_of(self._agent)) is None:
             return await record(name, body)
@@ -333,6 +353,8 @@ class Durable(BaseDurabilityCapability[Any]):
         # This cannot be done in ``wrap_run``, which is not allowed to replace the error.
         run = _AGENT_RUN.get()
         if run is None or not isinstance(error, Exception) or checkpoint_scope() is None:
+            raise error
+        if is_graph_signal(error):
             raise error
         if isinstance(error, RunCancelled):
             await run.calls.cancel()

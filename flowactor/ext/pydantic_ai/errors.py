@@ -1,5 +1,6 @@
 """Sorts the errors of a pydantic-ai agent by whether and when a retry can succeed."""
 
+import re
 from http import HTTPStatus
 from typing import Final
 
@@ -16,6 +17,8 @@ from pydantic_ai.exceptions import (
 
 _RETRY_AFTER_SECONDS_MAX: Final = 3600.0
 """The longest wait that a provider can ask for with ``Retry-After``."""
+_RETRY_AFTER_SECONDS_MIN: Final = 1.0
+"""Shorter waits would use up all attempts before the provider has recovered."""
 _REJECTED: Final = (
     HTTPStatus.BAD_REQUEST,
     HTTPStatus.UNAUTHORIZED,
@@ -26,6 +29,30 @@ _REJECTED: Final = (
     HTTPStatus.UNPROCESSABLE_ENTITY,
 )
 """The statuses that are final if the library has not put the error into a category."""
+_LOST_MCP_CALL: Final = re.compile(
+    r"Connection closed"
+    r"|SSE stream (ended|failed).*"
+    r"|HTTP request failed: \w+"
+    r"|Failed to (parse JSON response|send a response that the server is waiting for).*"
+    r"|Server returned an error response"
+    r"|Session (not found|terminated( before the request completed)?)"
+    r"|Not Found: (Session has been terminated|Invalid or expired session ID)"
+    r"|Request '[\w/]+' timed out"
+    r"|Timed out while waiting for response.*",
+    re.DOTALL,
+)
+"""What the MCP SDK reports if a request has no answer from the tool. pydantic-ai passes on only the
+message. The error codes would not help anyway, because servers use the same ones for real errors.
+"""
+
+
+def check_mcp_result(tool: str, result: object) -> None:
+    """Raise if this recordable result of an MCP tool says only that its answer was lost. The model
+    would call the tool again, with a new idempotency key.
+    """
+    match result:
+        case {"kind": "model_retry", "message": str(message)} if _LOST_MCP_CALL.fullmatch(message):
+            raise ConnectionError(f"the MCP server has not answered the call of {tool}: {message}")
 
 
 def is_from_provider(error: BaseException) -> bool:
@@ -33,13 +60,21 @@ def is_from_provider(error: BaseException) -> bool:
     return isinstance(error, ModelAPIError | FallbackExceptionGroup)
 
 
+def is_graph_signal(error: BaseException) -> bool:
+    """True for the exceptions with which LangGraph leaves a node, as for ``interrupt()``."""
+    return any(cls.__name__ == "GraphBubbleUp" for cls in type(error).__mro__)
+
+
 def retry_after(error: BaseException) -> float | None:
-    """The seconds that the provider asks us to wait. With several models, the shortest wait."""
+    """The seconds that the provider asks us to wait. With several models, the shortest wait. None
+    leaves the wait to the retry policy, also if the provider asks for no wait at all.
+    """
     if isinstance(error, FallbackExceptionGroup):
         delays = [retry_after(each) for each in error.exceptions if not is_final(each)]
         known = [delay for delay in delays if delay is not None]
         return min(known) if known and known == delays else None
-    return model_error_retry_after(error, maximum=_RETRY_AFTER_SECONDS_MAX)
+    seconds = model_error_retry_after(error, maximum=_RETRY_AFTER_SECONDS_MAX)
+    return max(seconds, _RETRY_AFTER_SECONDS_MIN) if seconds else None
 
 
 def is_final(error: BaseException) -> bool:

@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from datetime import datetime
 from functools import cached_property
+from hashlib import blake2b
 from typing import Any, Final
 
 import flowactor as fa
@@ -26,6 +27,8 @@ NOTE: Final = "flowactor"
 CheckpointKey = tuple[str, int]
 """The name of a checkpoint, and its number among the checkpoints with that name."""
 
+_NAME_BYTES_MAX: Final = 1024
+"""The longest name that ``fa.compute`` accepts. Stored names depend on this number."""
 _ANSWER: Final = re.compile(r"(.+?)__model\.request(?:_stream)?(?:\..*)?:(\d+)", re.DOTALL)
 _TOOL: Final = re.compile(r"(.+?)__(?:[a-z]+_toolset|mcp_server)__.*?\.call_tool:(.*)", re.DOTALL)
 _REFUSED: Final = re.compile(r"(.+)__refused_answers:(\d+)", re.DOTALL)
@@ -90,7 +93,8 @@ class AgentRecords:
 
     def calls_with(self, tool: str, call_id: str) -> list[CheckpointKey]:
         """The records of this call. Some models use the same id in several answers."""
-        return [*self._calls.get(f"{tool}:{call_id}", ()), *self._calls.get(call_id, ())]
+        endings = (end for form in forms_of_id(call_id) for end in (f"{tool}:{form}", form))
+        return [each for ending in endings for each in self._calls.get(ending, ())]
 
     def pending_answers(self, scope: CheckpointScope) -> Iterator[Answer]:
         """The answers that this attempt has not reached."""
@@ -138,6 +142,17 @@ class AgentRecords:
                     self.bases.add(answer.note["base"])
         for checkpoint_key in skipped:
             scope.skip(*checkpoint_key)
+
+
+def forms_of_id(call_id: str) -> tuple[str, str]:
+    """The two ways in which a checkpoint's name may contain a call's id: whole, or as a digest."""
+    return call_id, "long-id-" + blake2b(call_id.encode(), digest_size=16).hexdigest()
+
+
+def checkpoint_name(operation: str, call_id: str) -> str:
+    """The name of a unit's checkpoint. Some gateways put kilobytes of data into a call's id."""
+    whole, short = (f"{operation}:{form}" for form in forms_of_id(call_id))
+    return whole if len(whole.encode()) <= _NAME_BYTES_MAX else short
 
 
 def is_tool_call(name: str) -> bool:

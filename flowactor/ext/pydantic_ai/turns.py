@@ -37,6 +37,12 @@ NEW_DEPS: Final = ("", CHANGES)
 """The id and tool of a last entry that is not a call: it holds the ``deps`` for the next step, if
 they have changed. So the step's result has the same type as in the histories of older runs.
 """
+MAY_WITHDRAW: Final = ("", "flowactor.withdraw")
+"""The id and tool of another such entry, before ``NEW_DEPS``. It lets a chat withdraw these
+approvals. That takes a step which older histories lack, and older nodes could not replay.
+"""
+WITHDRAWAL_LEVEL: Final = 12
+"""From this level on, all nodes understand ``MAY_WITHDRAW``."""
 
 
 async def run_agent(

@@ -32,6 +32,7 @@ from flowactor.ext.pydantic_ai.deps import (
     encode_changes,
     snapshot,
 )
+from flowactor.ext.pydantic_ai.records import forms_of_id
 from flowactor.extending import (
     checkpoint_scope,
 )
@@ -74,9 +75,8 @@ class ToolCalls:
         self._scope: Final = checkpoint_scope()
         # Identifies the response, because a model may use a tool call id in several responses.
         self._id: Final = f"{context.run_step} {response and response.timestamp.isoformat()}"
-        self._call_ids: Final = (
-            [call.tool_call_id for call in response.tool_calls] if response else []
-        )
+        calls = response.tool_calls if response else []
+        self._call_ids: Final = [call.tool_call_id or str(context.run_step) for call in calls]
         # The state of ``deps`` that the next changes are compared with. None if it must be taken.
         self._before: DepsSnapshot | None = None
         self._running: Final[set[str]] = set()
@@ -94,13 +94,13 @@ class ToolCalls:
         if self._has_restored or self._scope is None:
             return
         self._has_restored = True
-        results: list[object] = []
-        for call_id in self._call_ids:
-            # Peek at the result that an earlier attempt recorded for this call. The suffix must
-            # match the name that ``_Backend.execute`` gives to its checkpoint.
-            results += self._scope.upcoming(f":{call_id}")
-        records = [each[CHANGES] for each in results if _has_changes(each)]
-        for record in sorted(records, key=lambda record: record["number"]):
+        # Peek at the results that earlier attempts have recorded for these calls. One id may end
+        # with another, so a result can be found twice.
+        endings = (f":{form}" for call_id in self._call_ids for form in forms_of_id(call_id))
+        results = (result for ending in endings for result in self._scope.upcoming(ending))
+        found = (each[CHANGES] for each in results if _has_changes(each))
+        records = {(record["number"], record["response"]): record for record in found}
+        for _, record in sorted(records.items()):
             # Skip the records of another response that has used the same tool call id.
             if record["response"] == self._id:
                 before = snapshot(self._deps) if record["unfinished"] else None
@@ -159,7 +159,7 @@ def _tool_calls(context: RunContext[Any] | None) -> ToolCalls | None:
     is not a tool call, or if there are no ``deps`` to record.
     """
     known = TOOL_CALLS.get(None)
-    if known is None or context is None or context.deps is None or not context.tool_call_id:
+    if known is None or context is None or context.deps is None or context.tool_call_id is None:
         return None
     if context.run_step not in known:
         responses = (each for each in reversed(context.messages) if isinstance(each, ModelResponse))

@@ -14,6 +14,7 @@ import attrs
 from pydantic_ai import (
     Agent,
     DeferredToolRequests,
+    UnexpectedModelBehavior,
     UsageLimits,
 )
 from pydantic_ai.durable_exec import (
@@ -32,7 +33,14 @@ from flowactor.ext.pydantic_ai.interfaces import (
     OutputT,
     Prompt,
 )
-from flowactor.ext.pydantic_ai.turns import NEW_DEPS, PendingCall, outputs_in, run_agent
+from flowactor.ext.pydantic_ai.turns import (
+    MAY_WITHDRAW,
+    NEW_DEPS,
+    WITHDRAWAL_LEVEL,
+    PendingCall,
+    outputs_in,
+    run_agent,
+)
 from flowactor.ext.pydantic_ai.units import keeps_deps
 from flowactor.extending import (
     encode_value,
@@ -129,6 +137,8 @@ def _build(
             output, messages, calls = await run_agent(
                 agent, usage_limits, prompt, deps, messages, answers
             )
+        if calls and idle_seconds and fa.step_info().level >= WITHDRAWAL_LEVEL:
+            calls.append((*MAY_WITHDRAW, {}))
         # Changed deps matter only if another step follows: after approvals, or in a chat.
         if (calls or idle_seconds) and before is not None and snapshot(deps) != before:
             stored = encode_value(deps, deps_hint, "the changed deps")
@@ -140,7 +150,11 @@ def _build(
     turn.__annotations__ |= {"deps": deps_hint, "return": returned}
     policy = fa.RetryPolicy(maximum_attempts=durable.maximum_attempts) if retry is None else retry
     if isinstance(policy, fa.RetryPolicy):  # otherwise ``fa.step`` refuses it
-        final = (*policy.non_retryable_error_types, *NON_RETRYABLE_ERRORS)
+        # ``Durable`` judges ``UnexpectedModelBehavior``, because some of its kinds are temporary.
+        always_final = (
+            each for each in NON_RETRYABLE_ERRORS if each is not UnexpectedModelBehavior
+        )
+        final = (*policy.non_retryable_error_types, *always_final)
         policy = attrs.evolve(policy, non_retryable_error_types=final)
     step = fa.step(name=name, loop="asyncio", retry=policy, **step_options)(turn)
     cls = workflow_class(step, notify, deps_hint)

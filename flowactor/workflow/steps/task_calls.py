@@ -44,6 +44,14 @@ class TaskCalls:
             await self.before_call(key.removeprefix(self._scope.prefix), *digests)
             self._digests[key] = digests
 
+    def derive_keys_from(self, address: str) -> None:
+        """Replace the task's name in its keys. The name of an inner task depends on random ids,
+        which differ after a restore.
+        """
+        if self._scope.level >= KEPT_GRAPH_CALLS:
+            outer, slash, _ = self._scope.key_prefix.removesuffix("/").rpartition("/")
+            self._scope.key_prefix = f"{outer}{slash}{address}/"
+
     def resume(self, calls: dict[str, list[bytes]], keys: list[str] | None) -> None:
         """Continue with what ``export`` has returned in an earlier step."""
         self._kept = calls

@@ -16,3 +16,9 @@ def pytest_collection_modifyitems(items):
     for item in items:
         if item.path.parent == Path(__file__).parent:
             item.own_markers[:] = [mark for mark in item.own_markers if mark.name != "trio"]
+
+
+@pytest.fixture
+def _short_waits(monkeypatch):
+    """Let a provider ask for a wait of a millisecond."""
+    monkeypatch.setattr("flowactor.ext.pydantic_ai.errors._RETRY_AFTER_SECONDS_MIN", 0)

@@ -28,6 +28,11 @@ class Desk:
     lookups: int = 0
 
 
+def _call_id(number: int) -> str:
+    """Like some providers, it uses the same ids in every response. Some are too long for a name."""
+    return f"call/{number}" + "signature" * 200 * (number == 0)
+
+
 def _fail_if_due(name: str) -> None:
     if FAILURES[name] > 0:
         FAILURES[name] -= 1
@@ -39,9 +44,8 @@ def _next_turn(messages):
 
 
 async def _answer(messages, _info):
-    """Like some providers, it uses the same call ids in every response."""
     text, calls = _next_turn(messages)
-    parts = [ToolCallPart(*call, f"call/{number}") for number, call in enumerate(calls)]
+    parts = [ToolCallPart(*call, _call_id(number)) for number, call in enumerate(calls)]
     return ModelResponse([TextPart(text), *parts] if text else parts)
 
 
@@ -53,7 +57,7 @@ async def _stream(messages, _info):
             await asyncio.sleep(0.05)
             _fail_if_due("model")
     for number, (name, arguments) in enumerate(calls):
-        yield {number: DeltaToolCall(name, json.dumps(arguments), tool_call_id=f"call/{number}")}
+        yield {number: DeltaToolCall(name, json.dumps(arguments), tool_call_id=_call_id(number))}
 
 
 def desk_app(*, stream: bool) -> fa.App:

@@ -271,6 +271,7 @@ def test_an_mcp_tool_is_called_once(node):
 
 
 @pytest.mark.parametrize("start", ["workflow", "own step"])
+@pytest.mark.usefixtures("_short_waits")
 def test_attempts_are_limited_by_default(node, start):
     """Even in a step whose policy has no limit. The workflow waits as long as the provider asks."""
     run = node.client.start(*((Costly.run, "hi") if start == "workflow" else (own_step.run,)))

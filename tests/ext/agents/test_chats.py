@@ -69,7 +69,13 @@ async def approve(approval: object) -> None:
     await fa.step_client().resolve(approval.token, True)
 
 
+@fa.step
+async def bounce(approval: object) -> None:
+    raise fa.NonRetryableError("no such address")
+
+
 Chat = chat_workflow(agent, notify=approve)
+Unheard = chat_workflow(agent, name="unheard", notify=bounce)
 Patient = chat_workflow(agent, name="patient", notify=announce)
 Brief = chat_workflow(agent, name="brief", idle_timeout=0.01)
 
@@ -77,7 +83,7 @@ Brief = chat_workflow(agent, name="brief", idle_timeout=0.01)
 @pytest.fixture
 def node(tmp_path):
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
-    with fa.sync.Node(fa.App([Chat, Brief, Patient]), config) as node:
+    with fa.sync.Node(fa.App([Chat, Brief, Patient, Unheard]), config) as node:
         yield node
 
 
@@ -96,12 +102,18 @@ def test_a_chat_keeps_its_messages_and_deps(node, monkeypatch):
 
 @pytest.mark.parametrize("prompt", ["brew", "pay"])
 def test_a_turn_can_be_stopped(node, prompt):
-    """It is running a tool, or waiting for an approval. The earlier turns and deps are kept."""
+    """It is running a tool, or waiting for an approval. That approval is then refused, and the
+    earlier turns and deps are kept.
+    """
     chat = node.client.start(Patient.run, Basket())
     assert (chat.update(Patient.say, "order"), chat.update(Patient.stop)) == ("1 cups", False)
     with ThreadPoolExecutor() as pool:
         turn = pool.submit(chat.update, Patient.say, prompt, timeout=60)
-        assert (EVENTS.get(timeout=60), chat.update(Patient.stop)) == ("began", True)
+        assert EVENTS.get(timeout=60) == "began"
+        approvals = chat.query(Patient.approvals)
+        assert (len(approvals), chat.update(Patient.stop)) == (prompt == "pay", True)
+        assert not chat.describe().calls.promises
+        assert not any(node.client.resolve(each.token, True) for each in approvals)
         assert isinstance(turn.exception().__cause__, TurnStopped)
     if prompt == "brew":
         assert EVENTS.get(timeout=60) == "stopped"
@@ -109,6 +121,14 @@ def test_a_turn_can_be_stopped(node, prompt):
     assert [chat.update(Patient.say, text) for text in ("hi", "order")] == ["5", "2 cups"]
     chat.cancel()
     assert chat.wait(60).status is fa.RunStatus.CANCELLED
+
+
+def test_a_turn_that_fails_closes_its_approvals(node):
+    """The step that should notify the approver has failed."""
+    chat = node.client.start(Unheard.run, Basket())
+    with pytest.raises(fa.UpdateFailed, match="no such address"):
+        chat.update(Unheard.say, "pay")
+    assert not chat.describe().calls.promises
 
 
 def test_an_idle_chat_ends(node):

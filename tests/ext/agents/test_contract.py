@@ -291,6 +291,7 @@ def test_a_cancellation_during_the_wait_for_a_sibling_stays_a_cancellation(strea
 
 
 @pytest.mark.parametrize("host", ["workflow", "step"])
+@pytest.mark.usefixtures("_short_waits")
 def test_progress_renews_the_attempts(host, tmp_path):
     """Each request is throttled twice, but the last one always. It gets three attempts."""
     requests = []
@@ -298,7 +299,7 @@ def test_progress_renews_the_attempts(host, tmp_path):
     async def respond(messages, _):
         requests.append(page := len(messages) // 2)
         if page == 3 or requests.count(page) < 3:
-            raise status(429, **{"retry-after": "0"})
+            raise status(429, **{"retry-after-ms": "1"})
         return ModelResponse([ToolCallPart("pay", {"cents": page})])
 
     desk = Desk()

@@ -131,6 +131,23 @@ def test_what_was_approved_is_executed(host, crashes, caplog):
     assert crashes or not caplog.text
 
 
+@pytest.mark.parametrize("host", HOSTS)
+def test_a_restored_cluster_makes_the_calls_with_the_same_keys(host):
+    """LangGraph's checkpoints and tasks get other ids the second time."""
+    bank = Bank()
+
+    async def node(state):
+        interrupt(await fa.compute("pay", bank.pay, 1))
+        await fa.compute("pay", bank.pay, 2)
+        return {}
+
+    for _ in range(2):
+        steps = Steps(hosted(host, node))
+        steps.give({"euros": 0})
+        steps.give(YES)
+    assert (bank.paid, len(bank.requests)) == ([1, 2], 4)
+
+
 @pytest.mark.parametrize("host", ["node", "subgraph"])
 def test_each_turn_of_a_loop_has_its_own_calls(host):
     """The calls have the same names and arguments."""

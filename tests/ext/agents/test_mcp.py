@@ -1,0 +1,87 @@
+"""A call whose answer an MCP server has lost is repeated with its key. Real errors are not."""
+
+import secrets
+import sys
+
+import pytest
+from fastmcp.client.transports import StdioTransport
+from pydantic_ai import Agent
+from pydantic_ai.mcp import MCPToolset
+from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
+from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.toolsets import DynamicToolset
+
+import flowactor as fa
+from flowactor.ext.pydantic_ai import Durable, agent_workflow
+
+pytestmark = [pytest.mark.long, pytest.mark.processes]
+
+SERVER = """
+import asyncio, os, signal, sys
+from pathlib import Path
+from mcp.server.mcpserver import Context, MCPServer
+from mcp.shared.exceptions import MCPError
+
+server, notes, trouble = MCPServer("shop"), Path(sys.argv[1]), sys.argv[2]
+
+@server.tool()
+async def refund(context: Context) -> str:
+    is_first = not notes.exists()
+    with notes.open("a") as file:
+        print(context.request_context.meta["idempotency_key"], file=file)
+    if is_first and trouble == "error":
+        raise ConnectionError("Connection closed")
+    if is_first and trouble == "rejection":
+        raise MCPError(-32000, "no such order")
+    if is_first:
+        if trouble != "timeout":
+            os.kill(os.getpid(), signal.SIGTERM)
+        await asyncio.sleep(60)
+    return "refunded"
+
+server.run()
+"""
+
+
+async def respond(messages, _):
+    if messages[-1].parts[0].content == "refunded":
+        return ModelResponse([TextPart("done")])
+    return ModelResponse([ToolCallPart("refund", {}, secrets.token_hex(8))])
+
+
+async def with_key(context, call_tool, name, arguments):
+    key = fa.step_info().idempotency_key
+    return await call_tool(name, arguments, metadata={"idempotency_key": key})
+
+
+@pytest.mark.parametrize(
+    ("trouble", "is_dynamic", "keys"),
+    [
+        ("stop", False, 1),
+        ("stop", True, 1),
+        pytest.param("timeout", False, 1, marks=pytest.mark.soak),
+        ("error", False, 2),
+        ("rejection", False, 2),
+    ],
+)
+def test_only_a_lost_answer_is_retried(trouble, is_dynamic, keys, tmp_path):
+    """After a real error, the model makes a call of its own, which has a new key."""
+    notes = tmp_path / "notes"
+    arguments = ["-c", SERVER, str(notes), trouble]
+    transport = StdioTransport(
+        sys.executable, arguments, keep_alive=False, log_file=tmp_path / "log"
+    )
+    seconds = 5 if trouble == "timeout" else 60
+    shop = MCPToolset(
+        transport, id="shop", process_tool_call=with_key, init_timeout=60, read_timeout=seconds
+    )
+    toolset = DynamicToolset(lambda _: shop, id="shops") if is_dynamic else shop
+    agent = Agent(FunctionModel(respond), name="a", toolsets=[toolset], capabilities=[Durable()])
+    workflow = agent_workflow(
+        agent, retry=fa.RetryPolicy(initial_interval=0.01, maximum_attempts=4)
+    )
+    config = fa.NodeConfig(data=tmp_path / "node", listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App([workflow]), config) as node:
+        assert node.client.execute(workflow.run, "Refund my order") == "done"
+    sent = notes.read_text().split()
+    assert (len(sent), len(set(sent))) == (2, keys)
