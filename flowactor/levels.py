@@ -733,3 +733,8 @@ KEPT_GRAPH_CALLS: Final = 12
 """From this level on, an interrupted LangGraph task keeps its results and its idempotency keys. In
 runs that start at this level, the keys of calls in subgraphs also survive a restore.
 """
+
+UNKNOWN_OUTCOMES: Final = 12
+"""From this level on, a fork that keeps its keys accounts for every call whose outcome is unknown,
+and asks which key to use where it cannot tell.
+"""

@@ -45,6 +45,7 @@ from flowactor.levels import (
     SEARCHABLE_CONTEXTS,
     STABLE_KEYS,
     TASKS,
+    UNKNOWN_OUTCOMES,
     UPDATES,
 )
 from flowactor.machine.events import EarlierCall, RunEvent
@@ -86,6 +87,20 @@ class Likeness(enum.Enum):
     """It has other values, but an operator has chosen the earlier result."""
 
 
+@record(2472)
+@frozen
+class KeyChoice:
+    """The idempotency key of a fork's call that may repeat an ``UnknownCall``. Since level 12.
+
+    Attributes:
+        unknown: the index of the call that it accounts for, or -1 if it is another call.
+        key: the key that it keeps. Empty if it has a new one.
+    """
+
+    unknown: int
+    key: str
+
+
 @record(2001)
 @frozen
 class CallNote:
@@ -102,6 +117,7 @@ class CallNote:
     is_handling: bool = False
     earlier: int = -1
     likeness: Likeness = Likeness.EQUAL
+    choice: KeyChoice | None = since(UNKNOWN_OUTCOMES, default=None)
 
 
 @record(21)
@@ -136,6 +152,8 @@ class ScheduleStep:
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
+        if self.note is not None and self.note.choice is not None:
+            return UNKNOWN_OUTCOMES
         if self.retry.retries_errors:
             return AT_MOST_ONCE_ATTEMPTS
         if self.is_job:
@@ -246,7 +264,7 @@ class Send:
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
         if self.note is not None:
-            return CHECKED_RETRIES
+            return CHECKED_RETRIES if self.note.choice is None else UNKNOWN_OUTCOMES
         is_new = self.earlier or self.given or self.attributes
         return REUSED_CALLS if is_new else getattr(self.message, "level", MESSAGES)
 
@@ -280,6 +298,7 @@ class MarkUndo:
         covered: the calls of ``saga.step``, if the saga has no other compensations. Each has the
             path of its task, the number of branches that the task had started, and the number of
             commands before and after it. If this is empty, all calls of the block may be undone.
+        with_undo: the calls of ``saga.step`` in the same form, if the saga has other compensations.
     """
 
     scope: tuple[int, ...]
@@ -291,10 +310,15 @@ class MarkUndo:
     site: str = field(default="", eq=False)
     sealed_error: Failure | None = since(SEALED_VALUES, default=None)
     covered: tuple[tuple[tuple[int, ...], int, int, int], ...] = since(REUSED_CALLS, default=())
+    with_undo: tuple[tuple[tuple[int, ...], int, int, int], ...] = since(
+        UNKNOWN_OUTCOMES, default=()
+    )
 
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
+        if self.with_undo:
+            return UNKNOWN_OUTCOMES
         return REUSED_CALLS if self.covered else FAITHFUL_FORKS
 
 

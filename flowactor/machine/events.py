@@ -29,6 +29,7 @@ from flowactor.levels import (
     STABLE_KEYS,
     TASK_NAMES,
     TRACES,
+    UNKNOWN_OUTCOMES,
 )
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import Done, Rejected, RunStatus
@@ -158,6 +159,40 @@ class KeptKey:
     context: Payload = b""
 
 
+@record(2470)
+@frozen
+class UnknownCall:
+    """A call of a fork's origin that may have had its effect. Since level 12.
+
+    Attributes:
+        kept: its key and its arguments. The key of a failed update is the identity of its message,
+            in hexadecimal. It is empty if the call cannot be repeated under the same key.
+        target: the workflow id to which an update was sent; empty for a step.
+        first_key: as in ``EarlierCall``.
+        doubt: why keeping its key may be wrong. Empty if nothing suggests that.
+    """
+
+    kept: KeptKey
+    target: str = ""
+    first_key: str = ""
+    doubt: str = ""
+
+
+@record(2471)
+@frozen
+class UnknownCalls:
+    """The calls that a fork with ``keys="keep"`` must account for. Since level 12.
+
+    Attributes:
+        known: digests of the origin's names of calls, and of its other calls with these names.
+        may_ask: False if the caller has chosen a matching that never asks.
+    """
+
+    calls: tuple[UnknownCall, ...]
+    known: tuple[NotPayload, ...]
+    may_ask: bool
+
+
 @record(736)
 @frozen
 class Forked:
@@ -167,8 +202,8 @@ class Forked:
     ``resumed`` lists the calls of steps that the origin left unfinished and the fork resumes, each
     with the prefix of its first idempotency key. Below level 7, that is the id of the run that
     first attempted it. ``earlier`` has the origin's calls after the fork point. The origin's code
-    has already handled the first ``replayed`` events of the fork's inbox. ``kept_keys`` is empty
-    unless the fork was started with ``keys="keep"``.
+    has already handled the first ``replayed`` events of the fork's inbox. ``kept_keys`` and
+    ``unknown`` are set only if the fork was started with ``keys="keep"``.
     """
 
     workflow_id: str
@@ -179,6 +214,18 @@ class Forked:
     earlier: tuple[EarlierCall, ...] = since(REUSED_CALLS, default=())
     replayed: int = since(CHECKED_RETRIES, default=0)
     kept_keys: tuple[KeptKey, ...] = since(KEPT_KEYS, default=())
+    unknown: UnknownCalls | None = since(UNKNOWN_OUTCOMES, default=None)
+
+
+class Subject(enum.Enum):
+    """What a retry has asked about. Since level 12."""
+
+    RESULT = 0
+    """Whether a call gets the result of a finished call."""
+    KEY = 1
+    """Whether a call gets the idempotency key of a call whose outcome is unknown."""
+    NEW_KEY = 2
+    """Whether a call may run although it cannot have that key."""
 
 
 @record(2000)
@@ -188,7 +235,7 @@ class CallDecided:
 
     Attributes:
         call: the key of the call, as people see it.
-        reuses: it gets the earlier result. Otherwise it is executed.
+        reuses: it gets the earlier result or key. Otherwise it is executed with a new key.
         is_for_remaining: it also holds for the later calls of that step outside a repair.
         run_id: the run that has asked. Its forks may inherit the event, but only to draw the same
             random values.
@@ -198,6 +245,7 @@ class CallDecided:
     reuses: bool
     is_for_remaining: bool
     run_id: str
+    subject: Subject = since(UNKNOWN_OUTCOMES, default=Subject.RESULT)
 
 
 @record(1988)

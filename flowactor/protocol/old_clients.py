@@ -30,7 +30,7 @@ from flowactor.codec import records
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads.compact_form import without_short_models
 from flowactor.codec.payloads.forms import with_payloads
-from flowactor.codec.record_layouts import without_later_fields
+from flowactor.codec.record_layouts import level_of_fields, without_later_fields
 from flowactor.errors import NotFound, Refused
 from flowactor.identity import RunId, StepKey
 from flowactor.levels import (
@@ -123,8 +123,9 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory, level: 
         stored = list(map(without_logs, stored))
     # Keep the fields of level 6 for now. Some cannot be dropped, and cause a refusal below.
     rows = [_at_level(row, max(level, FAITHFUL_FORKS)) for row in stored]
-    events = (row.event for row in rows if isinstance(row, Arrived))
-    if level < CHECKED_RETRIES and any(isinstance(event, CallDecided) for event in events):
+    events = (row.event for row in stored if isinstance(row, Arrived))
+    decisions = (event for event in events if isinstance(event, CallDecided))
+    if any(level < max(CHECKED_RETRIES, level_of_fields(each)) for each in decisions):
         return Rejected(
             Refused.__name__,
             f"the history of {asked.workflow_id!r} has a decision about a call of a retry, which"
@@ -192,6 +193,8 @@ def _at_level(record: T, level: int) -> T:
         given = evolve(given, commands=tuple(_at_level(each, level) for each in kept))
     elif isinstance(given, Arrived | BeginMessage):
         given = evolve(given, event=_at_level(given.event, level))
+    elif isinstance(given, ScheduleStep | Send) and given.note:
+        given = evolve(given, note=without_later_fields(given.note, level))
     elif isinstance(given, RunStarted) and given.alert:
         given = evolve(given, alert=without_later_fields(given.alert, level))
     return cast("T", without_later_fields(given, level))

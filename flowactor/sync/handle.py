@@ -25,7 +25,7 @@ from flowactor.client.forks.planning import (
     step_name,
     with_cause,
 )
-from flowactor.client.forks.relatives import check_retry
+from flowactor.client.forks.relatives import check_relatives
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import (
     InvalidInput,
@@ -354,6 +354,10 @@ class WorkflowHandle(Generic[R]):
         get new keys, which gets past a refusal that the service has cached. The default is new
         keys, with a warning if such a step may already have had its effect.
 
+        A fork that keeps its keys never repeats such a call with another key, or with a key whose
+        effect may have been undone, unless you ``decide`` so. It is parked before that call, or
+        refused if its matching is ``"arguments"``.
+
         Raises:
             AlreadyExists: the id has an open run, or now belongs to another run.
             NotFound: the run has not called the step ``before``, or ``repair`` has not failed.
@@ -392,10 +396,10 @@ class WorkflowHandle(Generic[R]):
         check_forkable(view)
         origin, answers = read_origin(self._sender, view.workflow_id, view.run_id)
         origin = with_cause(origin, repair)
-        # Only a retry checks its relatives. ``newest`` is the latest run in its chain of forks,
-        # ``joins`` has the runs that continue its children, and ``failed`` the children to retry.
-        newest, joins, failed = (
-            (None, {}, []) if step else self._sender.run(check_retry, view, origin, name, keys)
+        # ``newest`` is the latest run in a retry's chain of forks, ``joins`` has the runs that
+        # continue its children, and ``failed`` the children to retry.
+        newest, joins, failed, undone_above = self._sender.run(
+            check_relatives, view, origin, step, name, keys
         )
         forks: list[ForkRun] = []
         for child in failed:
@@ -407,7 +411,16 @@ class WorkflowHandle(Generic[R]):
             joins[child.workflow_id] = forks[-1].run_id
         ids = (name, RunId(self._sender.entropy.token_hex(16)))
         own = fork_request(
-            origin, step, *ids, version, view.filing, answers, joins, matching=matching, keys=keys
+            origin,
+            step,
+            *ids,
+            version,
+            view.filing,
+            answers,
+            joins,
+            matching=matching,
+            keys=keys,
+            undone_above=undone_above,
         )
         return [*forks, evolve(own, continues=newest)]
 
@@ -425,13 +438,14 @@ class WorkflowHandle(Generic[R]):
 
         Args:
             choice: ``"reuse"`` gives the call the earlier result that the run's ``reason`` names,
-                and ``"rerun"`` executes it.
+                and ``"rerun"`` executes it. If the question is about an idempotency key,
+                ``"reuse"`` keeps that key, and ``"rerun"`` uses a new one.
             call: only decide if the doubtful call has this key, such as ``"pay#2"``, or this step.
             remaining: make the same choice for the later calls of that step, except directly after
                 a call that had failed.
 
         Raises:
-            InvalidInput: the choice is ``"reuse"``, but no earlier result fits the call.
+            InvalidInput: the choice is ``"reuse"``, but no earlier result or key fits the call.
         """
         return self.control(decision_named(choice), call=call, remaining=remaining)
 

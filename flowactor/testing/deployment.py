@@ -74,7 +74,8 @@ class DeploymentReport:
     Attributes:
         checked: the number of open runs replayed, plus the number of actors whose state was read.
         would_park: runs that work now but that the new code cannot continue.
-        stay_parked: parked runs that the new code cannot continue either.
+        stay_parked: parked runs that the new code cannot continue either, including retries
+            that wait for an answer.
         could_resume: parked runs that are compatible with the new code.
         missing_actors: how many keyed actors exist of each type that the app lacks.
         stopped_schedules: the schedules that would keep requesting code that the app lacks, and the
@@ -136,7 +137,8 @@ def _by_cause(results: Iterable[Replayed], prefix: str) -> Iterator[str]:
     for result in results:
         assert result.info is not None
         version = describe_version(result.info.version)
-        kind = f"{result.info.workflow_type} {version}: {result.verdict.value}"
+        state = "waiting for an answer" if result.verdict is Verdict.OK else result.verdict.value
+        kind = f"{result.info.workflow_type} {version}: {state}"
         cause = result.mismatch.cause if result.mismatch else _OWN_VALUES.sub("", result.problem)
         groups.setdefault((kind, cause), []).append(result)
     ordered = sorted(groups.items(), key=lambda item: -len(item[1]))
@@ -218,8 +220,8 @@ async def check_deployment(
     return DeploymentReport(
         checked=checked,
         would_park=tuple(result for result in notable if result.status != RunStatus.PARKED.value),
-        stay_parked=tuple(result for result in parked if result.verdict is not Verdict.OK),
-        could_resume=tuple(result for result in parked if result.verdict is Verdict.OK),
+        stay_parked=tuple(result for result in parked if result.problem),
+        could_resume=tuple(result for result in parked if not result.problem),
         missing_actors=missing,
         stopped_schedules=_stopped_schedules(app, schedules),
         unreadable=unreadable,

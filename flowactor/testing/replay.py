@@ -9,7 +9,6 @@ import enum
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from os import PathLike
 from pathlib import Path
 
@@ -89,7 +88,8 @@ class Replayed:
         activations: the number of recorded activations.
         position: the first activation that differs, counted from 0.
         mismatch: the recorded and the issued command, if they differ.
-        problem: the explanation in one line, or in several if it shows both sides.
+        problem: the explanation in one line, or in several if it shows both sides. With the
+            verdict ``OK``, it is the question of a retry that waits for an answer.
     """
 
     source: str
@@ -111,7 +111,9 @@ class Replayed:
             return escaped_message(f"{escaped(self.source)}: {self.verdict.value}: {self.problem}")
         origin = f", {self.source}" if self.source else ""
         who = f"{self.info.workflow_id} ({self.info.workflow_type} v{self.info.version}{origin})"
-        verdict = f"{self.verdict.value}: {self.problem}" if self.problem else "ok"
+        verdict = f"{self.verdict.value}: {self.problem}"
+        if self.verdict is Verdict.OK:
+            verdict = self.problem or "ok"
         return f"{escaped(who)}: {escaped_message(verdict)}"
 
 
@@ -271,8 +273,11 @@ def _replay(
         if divergence is None and history.status == "open" and (unread := unread_events(rows)):
             # These events wait in the run's inbox. Check only that the code can accept them.
             now_ns = past[-1].now_ns if past else info.started_ns
-            with suppress(UndecidedCall):  # a retry that waits for an operator
-                interpreter.activate(now_ns, unread)
+            interpreter.activate(now_ns, unread)
+    except (
+        UndecidedCall
+    ) as question:  # the code agrees with the history, but the retry cannot go on
+        return evolve(result, problem=f"it waits for an answer: {question}")
     except (UnreadableValue, UnhandledSignal) as error:
         return evolve(result, verdict=Verdict.MISMATCH, problem=str(error))
     finally:

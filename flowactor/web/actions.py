@@ -24,7 +24,8 @@ from flowactor.client.forks.planning import Matching
 from flowactor.errors import DeadlineExceeded, InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.actors.lifecycle import DELETED, IDLE
-from flowactor.machine.forks.decisions import doubtful_call, is_about_end, offers_reuse
+from flowactor.machine.events import Subject
+from flowactor.machine.forks.decisions import doubtful_call, is_about_end, offers_reuse, subject_of
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import (
     CONTROLS,
@@ -243,6 +244,23 @@ _DECISION: Final = (
     ActionField("call", "Call", "its key or its step; empty for any doubtful call"),
     ActionField("option", "Also for the later calls of this step", checked="remaining"),
 )
+_ABOUT_KEYS: Final = {
+    ReuseCall.command: (
+        "Keep the key",
+        (
+            "Run the call with the idempotency key of the earlier call, so that the service acts"
+            " only once. Choose this if it is the same work, and nothing has undone that call."
+        ),
+    ),
+    RerunCall.command: (
+        "Use a new key",
+        (
+            "Run the call with a new idempotency key, so that the service acts again. Choose this"
+            " if the earlier call was undone, or if this is other work."
+        ),
+    ),
+}
+"""The title and the help of each decision, if the question is about an idempotency key."""
 
 
 async def _control(control: type[RunControl], handle: WorkflowHandle[Any], form: Form) -> bool:
@@ -303,6 +321,9 @@ def for_run(action: Action, run: RunView) -> Action:
     if is_about_end(run.reason):
         text = "Let the retry complete, although it has left out the finished calls named above."
         return attrs.evolve(action, title="Complete anyway", help=text, fields=(call,))
+    if subject_of(run.reason) is not Subject.RESULT:
+        title, text = _ABOUT_KEYS[action.name]
+        action = attrs.evolve(action, title=title, help=text)
     return attrs.evolve(action, fields=(call, *others))
 
 

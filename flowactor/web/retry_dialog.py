@@ -15,7 +15,6 @@ from attrs import frozen
 
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.attended import preview
-from flowactor.client.forks.keys import about_look_alikes
 from flowactor.errors import FlowactorError
 from flowactor.web.panels import RunPageData
 from flowactor.web.visit import Visit
@@ -46,7 +45,7 @@ class RetryDialog:
     Attributes:
         unexplained: the failed steps that the visitor can choose to repair.
         is_deferred: the history is long, so the dialog only has a link to the lists.
-        problem: why there are no lists, or a warning about them.
+        problem: why there are no lists.
     """
 
     lists: tuple[CallList, ...] = ()
@@ -76,6 +75,7 @@ def _planned(origin: ExportedHistory, repair: str) -> RetryDialog:
     plan = preview(origin, repair)
     groups = (
         ("repeated", "Runs again", plan.repeated),
+        ("doubtful", "May have been undone, so it asks you before it keeps the key", plan.doubtful),
         ("cleanup", "Cleanup that runs again if it is reached", plan.cleanup),
         ("closing", "Asks you first, unless the step declares after_repair", plan.closing),
         ("reused", "Reuses from after the failure", plan.reused),
@@ -86,5 +86,4 @@ def _planned(origin: ExportedHistory, repair: str) -> RetryDialog:
         for name, title, calls in groups
         if calls
     )
-    warning = about_look_alikes(plan.look_alikes) if plan.look_alikes else ""
-    return RetryDialog(tuple(lists), tuple(plan.unexplained), problem=warning)
+    return RetryDialog(tuple(lists), tuple(plan.unexplained))

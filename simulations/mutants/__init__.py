@@ -249,6 +249,7 @@ RULES: Final = (
     "held_run_stands_still",
     "fork_keeps_results",
     "fork_keeps_original_keys",
+    "retry_accounts_for_unknown_outcomes",
     "retry_reuses_finished_work",
     "result_stays_with_its_call",
     "descendant_repairs_its_ancestors",

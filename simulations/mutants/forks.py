@@ -25,6 +25,7 @@ from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
 from simulations.scenarios import (
     a_retry_accounts_for_its_work,
+    a_retry_asks_for_its_key,
     a_retry_keeps_its_keys,
     a_saga_is_retried,
     two_retries_at_once,
@@ -132,6 +133,16 @@ def fork_forgets_original_keys(
 )
 def fork_forgets_kept_keys(original: Original, lineage: Any, fork: str, kept: Any) -> None:
     """A retry that was asked to keep its keys pays again under a new key."""
+
+
+@mutant(
+    Lineage.kept_key_of,
+    rule="retry_accounts_for_unknown_outcomes",
+    workload=scripted(a_retry_asks_for_its_key.STORY),
+)
+def retry_ignores_the_chosen_key(original: Original, lineage: Any, run_id: str, call: Any) -> Any:
+    """A voided payment keeps its key although the operator has asked for a new one."""
+    return original(lineage, run_id, evolve(call, note=None))
 
 
 @mutant(Updates.inherit, rule="fork_inherits_its_start", workload=FORKS)

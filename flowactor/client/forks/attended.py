@@ -16,7 +16,6 @@ from flowactor.client.bulk import BulkOperation
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.finished_work import RunWork
-from flowactor.client.forks.keys import UnfinishedSteps
 from flowactor.client.forks.planning import (
     Matching,
     later_calls,
@@ -24,14 +23,15 @@ from flowactor.client.forks.planning import (
     unexplained_failures,
     with_cause,
 )
+from flowactor.client.forks.unknown_outcomes import UnknownOutcomes
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.selection import Selection
 from flowactor.errors import Refused
-from flowactor.identity import StepKey
 from flowactor.levels import ACCOUNTED_RETRIES
 from flowactor.machine.events import CallRole, EarlierCall
 from flowactor.protocol.requests import DescribeCluster
 from flowactor.protocol.views import ClusterView
+from flowactor.workflow.engine.retries.kept_keys import as_earlier
 
 T = TypeVar("T")
 
@@ -79,7 +79,7 @@ class RetryPreview:
         reused: the later calls whose results the retry takes.
         closing: the later calls that ran without the failed work.
         unexplained: the steps whose failed calls are only repeated with ``repair``.
-        look_alikes: the calls that may get new idempotency keys even if the retry keeps its keys.
+        doubtful: the calls that may have been undone, so that the retry asks which key to use.
     """
 
     kept: list[EarlierCall]
@@ -88,7 +88,7 @@ class RetryPreview:
     reused: list[EarlierCall]
     closing: list[EarlierCall]
     unexplained: list[str]
-    look_alikes: list[StepKey]
+    doubtful: list[EarlierCall]
 
 
 def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
@@ -115,6 +115,8 @@ def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
             cleanup.append(call)
         elif effect.key not in settled:
             repeated.append(call)
+    unknown = UnknownOutcomes(origin, work)
+    listed = unknown.for_fork(unknown.point_before(point), may_ask=True)
     return RetryPreview(
         kept,
         repeated,
@@ -124,5 +126,5 @@ def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
         unexplained=list(
             dict.fromkeys(name for _, name, _ in unexplained_failures(history, point))
         ),
-        look_alikes=UnfinishedSteps(origin, work).look_alikes(later),
+        doubtful=[as_earlier(call) for call in listed.calls if call.doubt] if listed else [],
     )

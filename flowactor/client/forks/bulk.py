@@ -95,6 +95,7 @@ class BulkForks:
         bulk = self._bulk
         origin, answers = await read_origin(self._sender, workflow_id, run_id)
         origin = self._with_cause(origin)
+        undone_above = await self._relatives.undone_above(view, origin)
         plan = partial(
             fork_request,
             origin,
@@ -106,21 +107,24 @@ class BulkForks:
             answers,
             matching=bulk.option or "checked",
             keys=self._keys,
+            undone_above=undone_above,
         )
         if is_forked or origin.status == "open":
             return plan()  # an earlier attempt has sent it, or it is refused
         if not is_retry:
             fork = plan()
             await self._fork_children(_awaited_children(fork), (*above, workflow_id))
+            await self._relatives.check_restarts(origin, bulk.name)
             return fork
         newest = await self._relatives.check_forks(view)
-        children = {send.target: None for send in restarted_children(origin)}
+        starts = restarted_children(origin, self._keys, undone_above)
+        children = {send.target: None for send in starts}
         # These children must not run before the fork has reached them, so they are not forked here.
         later = children_after(origin, "")
         await self._fork_children([x for x in children if x not in later], (*above, workflow_id))
         # ``joins`` has the runs that now continue the children's work, so it is read after their
         # forks. The retry claims ``newest``, the latest run of its family, against other retries.
-        joins, keeping_keys = await self._relatives.children(origin)
+        joins, keeping_keys = await self._relatives.children(origin, undone_above)
         # These children are not selected, but the fork would start them again with new keys.
         for child in keeping_keys:
             if not await self._start_fork(child, (*above, workflow_id)):

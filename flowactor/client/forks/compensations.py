@@ -18,6 +18,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from flowactor.client.forks.effects import ForkPoint, RecordedEffect, effects_in, issued_in
+from flowactor.codec.payloads.api import decode_payload
 from flowactor.errors import InvalidInput
 from flowactor.identity import StepKey, describe_key
 from flowactor.machine.commands import (
@@ -32,6 +33,7 @@ from flowactor.machine.commands import (
 from flowactor.machine.events import ReplyReceived, RunEvent, StepCompleted, StepEnded
 from flowactor.machine.messages.kinds import Wanted
 from flowactor.workflow import Activated
+from flowactor.workflow.steps.stopped_wait import wait_for_stopped_steps
 
 _NAMES_MAX: Final = 5
 
@@ -62,10 +64,20 @@ class _Saga(NamedTuple):
         if not self.mark.covered:
             is_in_block = self.contains(effect.key) and effect.number >= self.mark.first
             return is_in_block and effect.position < self.failed
-        return any(
-            first <= effect.number < stop and _is_within(effect.key, scope, spawned)
-            for scope, spawned, first, stop in self.mark.covered
-        )
+        return _is_in_ranges(effect, self.mark.covered)
+
+    def has_undo_for(self, effect: RecordedEffect) -> bool:
+        """True if this call was made by ``saga.step``, which gives it its own compensation."""
+        return _is_in_ranges(effect, self.mark.covered or self.mark.with_undo)
+
+
+def _is_in_ranges(
+    effect: RecordedEffect, ranges: Iterable[tuple[tuple[int, ...], int, int, int]]
+) -> bool:
+    return any(
+        first <= effect.number < stop and _is_within(effect.key, scope, spawned)
+        for scope, spawned, first, stop in ranges
+    )
 
 
 def _is_within(key: StepKey, scope: tuple[int, ...], spawned: int) -> bool:
@@ -81,15 +93,35 @@ def _is_within(key: StepKey, scope: tuple[int, ...], spawned: int) -> bool:
 
 
 class Compensations:
-    """The sagas of one history that have compensated, in the order they started to do so."""
+    """The sagas of one history that have compensated, in the order they started to do so.
+
+    Attributes:
+        waits: the built-in steps in which they have waited for their stopped steps.
+    """
 
     def __init__(self, history: Sequence[Activated]) -> None:
         self._sagas: Final[list[_Saga]] = []
         self._completed: Final = {
             event.step for one in history for event in one.events if type(event) is StepCompleted
         }
+        self._replied: Final = {
+            event.key: position
+            for position, one in enumerate(history)
+            for event in one.events
+            if type(event) is ReplyReceived
+        }
         issued = issued_in(history)
         self._effects: Final = effects_in(issued)
+        self.waits: Final = {
+            x.key for x in self._effects if x.key[1] == wait_for_stopped_steps.name
+        }
+        self._still_running: Final = {
+            name
+            for one in history
+            for event in one.events
+            if type(event) is StepCompleted and event.step in self.waits
+            for name in decode_payload(event.result, list[str], wait_for_stopped_steps.name)
+        }
         marks = [
             (position, command)
             for position, activated in enumerate(history)
@@ -194,11 +226,40 @@ class Compensations:
             if saga.covers(effect)
         }
 
-    def compensations(self) -> set[StepKey]:
-        """The calls that the compensations have made."""
+    def with_own_undo(self) -> set[StepKey]:
+        """The calls that their own ``undo=`` has compensated."""
+        covered = {
+            effect.key
+            for saga in self._sagas
+            for effect in self._between(saga.first, saga.failed + 1)
+            if saga.has_undo_for(effect)
+        }
+        return covered - self.overtaken()
+
+    def overtaken(self) -> set[StepKey]:
+        """The calls that may have acted after their compensation. A saga does not wait for children
+        and updates, and waits for a step only until its ``cancel_timeout``.
+        """
         return {
             effect.key
             for saga in self._sagas
+            for effect in self._between(saga.first, saga.failed + 1)
+            if saga.covers(effect) and not self._had_ended(effect, saga.failed)
+        }
+
+    def _had_ended(self, effect: RecordedEffect, position: int) -> bool:
+        if effect.is_step:
+            return describe_key(effect.key) not in self._still_running
+        return self._replied.get(effect.key, position + 1) <= position
+
+    def compensations(self, *, only_exact: bool = False) -> set[StepKey]:
+        """The calls that the compensations have made. With ``only_exact``, a saga counts only if
+        each of its compensations belongs to a step. The ``waits`` always count.
+        """
+        return self.waits | {
+            effect.key
+            for saga in self._sagas
+            if saga.mark.covered or not only_exact
             for effect in self._between(saga.failed, saga.finished)
             if saga.contains(effect.key) and effect.number >= saga.mark.first
         }

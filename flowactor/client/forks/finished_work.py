@@ -84,6 +84,8 @@ class RunWork:
     Attributes:
         effects: the steps and the messages, in order.
         outcomes: the outcomes of the calls that have completed.
+        every, completed: the same calls and keys, including compensations and undone calls.
+        history, events, replies, sagas: what the run has recorded. ``events`` includes unread ones.
         doubtful: completed calls that count as compensated only because they are in a saga's block.
         cleanup: the completed calls that cleaned up after the run's error. A retry repeats them.
         checkpointed: the steps that have checkpoints.
@@ -99,12 +101,15 @@ class RunWork:
         left_out = sagas.undone() | sagas.compensations()
         self._run_id: Final = run.run_id
         self._level: Final = next((e.level for e in events if isinstance(e, RunStarted)), 1)
-        self._replies: Final = {e.key: e for e in events if isinstance(e, ReplyReceived)}
+        self.replies: Final = {e.key: e for e in events if isinstance(e, ReplyReceived)}
         self._answers: Final = {e.key: e.answer for e in events if isinstance(e, MessageAnswered)}
-        self._every: Final = every  # unlike ``effects``, with compensations and undone calls
-        self._history: Final = history
+        self.every: Final = every
+        self.sagas: Final = sagas
+        self.events: Final = events
+        self.history: Final = history
         self._undone: Final = sagas.undone() - sagas.compensations()
         outcomes = dict(self._outcomes(every, events))
+        self.completed: Final = outcomes.keys()
         self.effects: Final = [each for each in every if each.key not in left_out]
         self.outcomes: Final = {k: v for k, v in outcomes.items() if k not in left_out}
         in_doubt = sagas.undone(only_doubtful=True)
@@ -133,22 +138,23 @@ class RunWork:
             if isinstance(event, StepCompleted):
                 yield event.step, Outcome(RunStatus.COMPLETED, event.result)
         for send in (each.command for each in effects):
-            if not isinstance(send, Send) or self._is_refused(send):
+            if not isinstance(send, Send) or self.is_refused(send):
                 continue
             if isinstance(send.message, StartChild | SendUpdate):
-                reply = self._replies.get(send.key)
+                reply = self.replies.get(send.key)
                 if reply and reply.outcome.status is RunStatus.COMPLETED:
                     yield send.key, reply.outcome
             elif send.wanted is not Wanted.NONE and not isinstance(send.message, AwaitEnd):
                 yield send.key, Outcome(RunStatus.COMPLETED)  # it is delivered even after the end
 
-    def _is_refused(self, send: Send) -> bool:
+    def is_refused(self, send: Send) -> bool:
+        """True if the target has not accepted this message."""
         return isinstance(self._answers.get(send.key), Rejected)
 
     def calls(self) -> list[RecordedEffect]:
         """The calls that a retry may make again, including those that a saga has undone."""
         keys = {each.key for each in self.effects} | self._undone
-        return [each for each in self._every if each.key in keys and _is_matched(each)]
+        return [each for each in self.every if each.key in keys and _is_matched(each)]
 
     def described(self, effect: RecordedEffect) -> EarlierCall:
         """A call with its arguments and its context, for display."""
@@ -156,11 +162,11 @@ class RunWork:
 
     def has_started(self, child: Send) -> bool:
         """True if the history proves that this child has existed."""
-        return child.key in self._replies or child.key in self._answers
+        return child.key in self.replies or child.key in self._answers
 
     def runs_of(self, child: Send) -> set[str]:
         """The ids of the runs that the history knows as this child."""
-        reply = self._replies.get(child.key)
+        reply = self.replies.get(child.key)
         # If this run is a fork that has repeated a kept start, no reply may have told the new id.
         restarted = id_of_message(self._run_id, child.key)
         return {restarted, *(each.run_id for each in (child, child.earlier, reply) if each)}
@@ -171,7 +177,7 @@ class RunWork:
             send
             for send in (each.command for each in self.effects)
             if isinstance(send, Send) and isinstance(send.message, StartChild)
-            if send.key not in self.outcomes and not self._is_refused(send)
+            if send.key not in self.outcomes and not self.is_refused(send)
         ]
 
     def finished(self, *, only_own: bool = False) -> list[StepKey]:
@@ -200,7 +206,7 @@ class RunWork:
         if not self._is_checked:
             return False
         next_occurrence = Counter[object]()
-        for key in (each.key for each in self._every if each.is_step):
+        for key in (each.key for each in self.every if each.is_step):
             path, name, occurrence = key
             expected = next_occurrence[path, name]
             if key in keys and occurrence != expected:
@@ -253,7 +259,7 @@ class RunWork:
         calls |= self._with_roles(calls, point)
         later = [
             calls[x.number]
-            for x in self._every
+            for x in self.every
             if x.position >= point.position and x.number in calls
         ]
         later += self._unclaimed_as_checked()
@@ -271,7 +277,7 @@ class RunWork:
 
     def _unclaimed_as_checked(self) -> list[EarlierCall]:
         """The unclaimed calls, in the form in which a checked retry gets them."""
-        used_keys = {each.key for each in self._every}
+        used_keys = {each.key for each in self.every}
         calls = []
         for call in self.unclaimed:
             # An unchecked call has no record of its uniqueness. ``checked_calls`` counts it later.
@@ -288,7 +294,7 @@ class RunWork:
         """
         settled = self.settled_before(point)
         pending = []
-        for effect in self._every:
+        for effect in self.every:
             call = calls.get(effect.number)
             if call is None or effect.position >= point.position or effect.key in self.outcomes:
                 continue
@@ -318,12 +324,12 @@ class RunWork:
         """
         repeated = {
             key: position
-            for key, position in failed_calls(self._history).items()
+            for key, position in failed_calls(self.history).items()
             if not point.reaches(position) and key not in self.outcomes
         }
         made = {
             x.number: MadeCall(calls[x.number], x.command.site, x.position, repeated.get(x.key))
-            for x in self._every
+            for x in self.every
             if x.number in calls
         }
         roles = zip(made, roles_of(list(made.values())), strict=True)
@@ -356,9 +362,9 @@ class RunWork:
 
     def settled_before(self, point: ForkPoint) -> set[StepKey]:
         """The calls whose end the fork keeps."""
-        received = self._history[: point.received]
+        received = self.history[: point.received]
         events = [event for one in received for event in one.events]
-        commands = (each for one in self._history[: point.position] for each in one.commands)
+        commands = (each for one in self.history[: point.position] for each in one.commands)
         return {
             *(x.step for x in events if isinstance(x, StepEnded | StepCompleted)),
             *(x.key for x in events if isinstance(x, ReplyReceived)),
@@ -369,7 +375,7 @@ class RunWork:
         """The children that start again, and so need their messages again."""
         starts = [
             (x.key, x.command.target)
-            for x in self._every
+            for x in self.every
             if _is_child(x) and isinstance(x.command, Send)
         ]
         completed = {target for key, target in starts if key in self.outcomes}
@@ -385,11 +391,11 @@ class RunWork:
         if isinstance(call, ScheduleStep):
             first_key = first_key or key_prefix_of(self._run_id, self._level, call)
             return EarlierCall(0, call.step, call.arguments, outcome, first_key=first_key)
-        reply = self._replies.get(call.key)
+        reply = self.replies.get(call.key)
         run_id = ""
         if isinstance(call.message, StartChild):
             run_id = reply.run_id if reply and outcome else joins.get(call.target, "")
-        elif isinstance(call.message, SendUpdate) and not (reply or self._is_refused(call)):
+        elif isinstance(call.message, SendUpdate) and not (reply or self.is_refused(call)):
             # An unanswered update may have been applied, so the retry must send the same id.
             first_key = call.message.id or first_key or id_of_message(self._run_id, call.key)
         else:

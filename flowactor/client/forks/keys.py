@@ -11,21 +11,21 @@ the second key.
 
 **A change must preserve** these rules (``tests/features/repair/test_kept_keys.py``):
 
-- A call that has completed, or that a saga has compensated, never passes on its key.
+- A call that has completed, or that a saga has compensated, never passes on its key here.
+  ``unknown_outcomes`` lists those about which the fork must ask.
 - A key is passed on with its arguments, which ``workflow.engine.retries.kept_arguments`` compares.
 - The keys depend only on the origin's history, so a retry that is repeated after a restore gets the
   same keys.
 """
 
 import logging
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, Literal
 
 from attrs import evolve
 
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks.finished_work import RunWork, names_of
+from flowactor.client.forks.finished_work import RunWork
 from flowactor.identity import RunId, StepKey
 from flowactor.levels import STABLE_KEYS
 from flowactor.machine.commands import CancelStep, ScheduleStep
@@ -33,7 +33,6 @@ from flowactor.machine.events import EarlierCall, Forked, KeptKey, RunEvent, Run
 from flowactor.machine.execution.call_identities import digest_of, key_of_step, key_prefix_of
 from flowactor.machine.forks.lineage import key_sources
 from flowactor.machine.forks.plan import ForkPlan
-from flowactor.workflow.engine.replay import unread_events
 
 Keys = Literal["keep", "new"]
 """Which idempotency keys a fork gives to the steps that it resumes."""
@@ -49,52 +48,36 @@ class UnfinishedSteps:
 
     Attributes:
         calls: their commands, in order.
+        forked: the run's own ``Forked`` event, if it is a fork.
     """
 
     def __init__(self, run: ExportedHistory, work: RunWork) -> None:
         self._run_id: Final = run.run_id
         self._work: Final = work
-        self._history: Final = run.activations()
-        self._events: Final = [
-            *(event for activated in self._history for event in activated.events),
-            *unread_events(run.rows),
-        ]
+        self._history: Final = work.history
+        self._events: Final = work.events
         self._level: Final = next(e.level for e in self._events if isinstance(e, RunStarted))
+        forks = (event for event in self._events if isinstance(event, Forked))
+        self.forked: Final = next((event for event in forks if event.run_id == run.run_id), None)
         self.calls: Final = {
             effect.key: effect.command
             for effect in work.effects
             if isinstance(effect.command, ScheduleStep) and effect.key not in work.outcomes
         }
 
-    def with_unknown_outcome(self) -> list[StepKey]:
-        """The calls that may have had their effect."""
-        ends = {event.step: event for event in self._events if isinstance(event, StepEnded)}
-        return [step for step, call in self.calls.items() if not _was_refused(call, ends.get(step))]
-
     def last_keys(self) -> list[KeptKey]:
         """The key that each call had last. If the run is a fork, this includes the calls that it
         would have resumed, but has not reached.
         """
-        forks = (event for event in self._events if isinstance(event, Forked))
-        forked = next((event for event in forks if event.run_id == self._run_id), None)
-        inherited = {(x.step, x.first_key): x for x in forked.kept_keys} if forked else {}
-        resumed = dict(forked.resumed) if forked else {}
-        ended_earlier = self._ended_before(forked) if forked else set()
+        forked = self.forked
         keys = []
         used = set[StepKey]()  # the step keys of its calls, and of the calls that these repeat
-        for caller, call in self._calls_with_callers():
-            step = call.step
-            used |= {step, call.earlier.key} if call.earlier else {step}
-            if step not in self.calls:
-                continue
-            sources = key_sources(call, is_listed=step in resumed or step in ended_earlier)
-            if kept := next(filter(None, map(inherited.get, sources)), None):
-                key = kept.key
-            else:
-                run_id = caller if step in ended_earlier else self._run_id
-                key = self._key(step, key_prefix_of(run_id, self._level, call))
-            context = call.note.context if call.note else b""
-            keys.append(_kept_key(step, key, call.arguments, context))
+        for call, key in self.keys_of_calls():
+            used |= {call.step, call.earlier.key} if call.earlier else {call.step}
+            if call.step in self.calls:
+                keys.append(key)
+        inherited = {(x.step, x.first_key): x for x in forked.kept_keys} if forked else {}
+        resumed = dict(forked.resumed) if forked else {}
         unclaimed = filter(_is_resumable, self._work.unclaimed)
         unreached = {(x.key, x.first_key): (x.arguments, x.context) for x in unclaimed}
         for step, first_key in resumed.items():
@@ -102,19 +85,30 @@ class UnfinishedSteps:
                 unreached.setdefault((step, first_key), (b"", b""))
         for (step, prefix), (arguments, context) in unreached.items():
             kept = inherited.get((step, prefix)) or inherited.get((step, ""))
-            kept = kept or _kept_key(step, self._key(step, prefix), arguments, context)
+            kept = kept or kept_key(step, self._key(step, prefix), arguments, context)
             keys.append(evolve(kept, first_key=prefix if step in used else ""))
             used.add(step)
         return keys
 
-    def look_alikes(self, later: Sequence[EarlierCall]) -> list[StepKey]:
-        """The later calls that may have had an effect, and that equal another call in their task. A
-        retry recognizes calls by their arguments, so it may take these calls for new ones.
-        """
-        unknown = set(self.with_unknown_outcome())
-        counts = Counter((call.step[:2], call.arguments) for _, call in self._calls_with_callers())
-        calls = (call for call in later if _is_resumable(call) and call.key in unknown)
-        return [call.key for call in calls if counts[call.key[:2], call.arguments] > 1]
+    def keys_of_calls(self) -> Iterator[tuple[ScheduleStep, KeptKey]]:
+        """Yield each call of a step with the key that it had last. Completed calls have none."""
+        forked = self.forked
+        inherited = {(x.step, x.first_key): x for x in forked.kept_keys} if forked else {}
+        resumed = dict(forked.resumed) if forked else {}
+        ended_earlier = self._ended_before(forked) if forked else set()
+        for caller, call in self._calls_with_callers():
+            step = call.step
+            if step in self._work.completed:
+                yield call, KeptKey(step, "")
+                continue
+            if call.note and call.note.choice:
+                key = call.note.choice.key
+            else:
+                sources = key_sources(call, is_listed=step in resumed or step in ended_earlier)
+                key = next((kept.key for kept in map(inherited.get, sources) if kept), "")
+            run_id = caller if step in ended_earlier else self._run_id
+            key = key or self._key(step, key_prefix_of(run_id, self._level, call))
+            yield call, kept_key(step, key, call.arguments, call.note.context if call.note else b"")
 
     def _key(self, step: StepKey, prefix: str) -> str:
         if self._level < STABLE_KEYS:  # the prefix is a run id
@@ -143,7 +137,8 @@ class UnfinishedSteps:
         )
 
 
-def _kept_key(step: StepKey, key: str, arguments: bytes, context: bytes) -> KeptKey:
+def kept_key(step: StepKey, key: str, arguments: bytes, context: bytes) -> KeptKey:
+    """A key, with the values for which it was used."""
     digest = arguments and digest_of(payload=arguments)
     return KeptKey(step, key, digest, arguments=arguments, context=context)
 
@@ -157,43 +152,13 @@ def _ended_in(events: Sequence[RunEvent], commands: Sequence[object]) -> set[Ste
     return {x.step for x in (*events, *commands) if isinstance(x, StepEnded | CancelStep)}
 
 
-def _was_refused(call: ScheduleStep, end: StepEnded | None) -> bool:
-    """True if the call's only attempt has raised an error that the program declares as final.
-
-    Any other error may have come after the effect. Its class does not tell, because every library
-    has its own classes for timeouts and server errors.
-    """
-    if end is None or end.attempts > 1 or end.failure.retryable:
-        return False
-    error_type = end.failure.error_type
-    if error_type.startswith("flowactor."):  # the others are timeouts and lost attempts
-        return error_type == "flowactor.errors.NonRetryableError"
-    return not (call.is_task or call.retry.at_most_once)  # any error of these may count as final
-
-
-def with_keys(plan: ForkPlan, steps: UnfinishedSteps, keys: Keys | None) -> ForkPlan:
-    """Apply the option ``keys``, and warn about new keys that the caller has not asked for."""
-    if keys == "new":
-        return plan
-    forked = next(event for event in plan.inbox if isinstance(event, Forked))
+def with_kept_keys(plan: ForkPlan, steps: UnfinishedSteps) -> ForkPlan:
+    """Give the steps that a fork resumes the keys that they had last."""
+    forked = plan.forked
     resumed = {step for step, _ in forked.resumed}
     resumed |= {call.key for call in plan.own_earlier if call.first_key}
-    unknown = steps.with_unknown_outcome()
-    if keys is None:
-        if at_risk := [step for step in unknown if step in resumed]:
-            warn_of_new_keys(forked.origin_id, names_of(at_risk))
-        return plan
     # A failure that the fork keeps passes on its key too, because a later retry may repair it.
     passed_on = resumed | _ended_in(plan.events, plan.commands)
-    if at_risk := [step for step in unknown if step not in passed_on]:
-        logging.getLogger("flowactor").warning(
-            "the fork of %r does not resume %s, which may have had an effect. It starts these calls"
-            " from scratch, with new idempotency keys",
-            forked.origin_id,
-            names_of(at_risk),
-        )
-    if alike := steps.look_alikes(plan.own_earlier):
-        logging.getLogger("flowactor").warning("%s: %s", forked.origin_id, about_look_alikes(alike))
     # The fork's replay compares the arguments of the calls that it copies.
     copied = {call.step for call in plan.commands if isinstance(call, ScheduleStep)}
     kept = tuple(
@@ -201,28 +166,26 @@ def with_keys(plan: ForkPlan, steps: UnfinishedSteps, keys: Keys | None) -> Fork
         for key in steps.last_keys()
         if key.step in passed_on
     )
-    inbox = (evolve(forked, kept_keys=kept) if event is forked else event for event in plan.inbox)
-    return evolve(plan, inbox=tuple(inbox))
+    return plan.with_forked(evolve(forked, kept_keys=kept))
 
 
-def without_kept_arguments(plan: ForkPlan) -> ForkPlan:
-    """Shrink a plan by leaving only the digests of the arguments that belong to its kept keys."""
+def without_kept_arguments(plan: ForkPlan, *, only_unknown: bool = False) -> ForkPlan:
+    """Shrink a plan by leaving only the digests of the arguments that belong to its kept keys, or
+    only of those that belong to its calls of unknown outcome.
+    """
 
     def shrunk(event: RunEvent) -> RunEvent:
         if not isinstance(event, Forked):
+            return event
+        if unknown := event.unknown:
+            calls = (evolve(x, kept=evolve(x.kept, arguments=b"")) for x in unknown.calls)
+            event = evolve(event, unknown=evolve(unknown, calls=tuple(calls)))
+        if only_unknown:
             return event
         return evolve(event, kept_keys=tuple(evolve(x, arguments=b"") for x in event.kept_keys))
 
     kept = tuple(evolve(one, events=tuple(map(shrunk, one.events))) for one in plan.kept)
     return evolve(plan, kept=kept, inbox=tuple(map(shrunk, plan.inbox)))
-
-
-def about_look_alikes(calls: Sequence[StepKey]) -> str:
-    """The warning about the result of ``look_alikes``."""
-    return (
-        f"The retry may be unable to keep the idempotency keys of {names_of(calls)}, because other"
-        " calls have the same arguments. Check whether these calls have had their effect."
-    )
 
 
 def warn_of_new_keys(workflow_id: str, calls: str) -> None:

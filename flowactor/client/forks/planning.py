@@ -63,7 +63,13 @@ from flowactor.client.forks.checkpoints import inherited_checkpoints, with_resum
 from flowactor.client.forks.compensations import Compensations, OldCompensations
 from flowactor.client.forks.effects import ForkPoint, check_repeats
 from flowactor.client.forks.finished_work import RunWork, names_of
-from flowactor.client.forks.keys import Keys, UnfinishedSteps, with_keys, without_kept_arguments
+from flowactor.client.forks.keys import (
+    Keys,
+    warn_of_new_keys,
+    with_kept_keys,
+    without_kept_arguments,
+)
+from flowactor.client.forks.unknown_outcomes import UnknownOutcomes
 from flowactor.codec.records import encode
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import AlreadyExists, InvalidInput, NotFound
@@ -76,7 +82,13 @@ from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.decisions import is_named
 from flowactor.machine.forks.failed_calls import call_failed_by, failed_calls, repair_advice
-from flowactor.machine.forks.plan import ForkedFrom, ForkPlan, KeptActivation, without_earlier
+from flowactor.machine.forks.plan import (
+    ForkedFrom,
+    ForkPlan,
+    KeptActivation,
+    calls_to_decide,
+    without_earlier,
+)
 from flowactor.machine.forks.plan_values import packed
 from flowactor.machine.history import Arrived, Held, Opened, Released
 from flowactor.machine.messages.kinds import (
@@ -95,7 +107,8 @@ from flowactor.machine.retention.attributes import Filing
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.protocol.run_views import RunView
 from flowactor.workflow import Activated, Step, members_of
-from flowactor.workflow.engine.replay import activations, unread_events
+from flowactor.workflow.engine.replay import unread_events
+from flowactor.workflow.engine.retries.kept_keys import NEVER_ASKS
 from flowactor.workflow.engine.run_updates import refusals_in
 
 _FAILURE: Final = "@failure"
@@ -211,10 +224,11 @@ def fork_request(
     *,
     matching: str = "checked",
     keys: Keys | None = None,
+    undone_above: str = "",
 ) -> ForkRun:
     """The request for a fork with these ids. ``version`` 0 is the origin's version. ``answers``
     are the stored answers of the origin's updates. ``joins`` has the run that continues each
-    unfinished child, by workflow id.
+    unfinished child, by workflow id. ``undone_above`` is for ``UnknownOutcomes``.
 
     Raises:
         InvalidInput, NotFound: the run cannot be forked, or not at that point.
@@ -222,11 +236,14 @@ def fork_request(
     """
     info = origin.info
     forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
-    plan = _with_answers(_plan(origin, before, forked, joins, matching, keys), origin, answers)
+    plan = _plan(origin, before, forked, joins, matching, keys, undone_above)
+    plan = _with_answers(plan, origin, answers)
     # Refuse to repeat an at-most-once call, unless ``before`` asks for that.
     check_repeats(origin.rows, plan, before)
     computed = sum(len(each.value) for each in plan.checkpoints)
     plan = _as_sent(plan)
+    if plan.has_unknown_calls and len(encode(plan)) > FORK_BYTES_MAX:
+        plan = without_kept_arguments(plan, only_unknown=True)
     if plan.keeps_keys and len(encode(plan)) > FORK_BYTES_MAX:
         plan = without_kept_arguments(plan)
     if (size := len(encode(plan))) > FORK_BYTES_MAX:
@@ -309,18 +326,27 @@ def _children_in(history: Sequence[Activated]) -> list[Send]:
     return [send for send in sends if isinstance(send.message, StartChild)]
 
 
-def restarted_children(origin: ExportedHistory) -> list[Send]:
+def restarted_children(origin: ExportedHistory, keys: Keys | None, undone_above: str) -> list[Send]:
     """The starts that a retry may send again, although their child has neither completed nor been
     compensated. Raises like ``fork_request``.
     """
-    if not (children := RunWork(origin).unfinished_children()):
+    work = RunWork(origin)
+    if not (children := work.unfinished_children()):
         return []
-    history = origin.activations()
-    point = fork_point(history, origin.status, "")
+    point = fork_point(work.history, origin.status, "")
+    if keys == "keep":
+        point = UnknownOutcomes(origin, work, undone_above).point_before(point)
+    later, pending = starts_around(origin, work.history, point)
+    return [send for send in children if send.key in later or send.key in pending]
+
+
+def starts_around(
+    origin: ExportedHistory, history: Sequence[Activated], point: ForkPoint
+) -> tuple[set[StepKey], set[StepKey]]:
+    """The starts of children after a fork point, and the messages that are pending there."""
     waits = _Waits(origin.run_id)
     waits.inbox_at(point, history, origin)  # this fills ``waits.sends``
-    later = {send.key for send in _children_in(history[point.position :])}
-    return [send for send in children if send.key in later or send.key in waits.sends]
+    return {send.key for send in _children_in(history[point.position :])}, set(waits.sends)
 
 
 def kept_starts(origin: ExportedHistory) -> set[StepKey]:
@@ -557,13 +583,19 @@ def _plan(
     joins: Mapping[str, RunId],
     matching: str,
     keys: Keys | None,
+    undone_above: str,
 ) -> ForkPlan:
     """Split the history into the activations that the fork keeps and the events in its inbox."""
-    history = list(activations(origin.rows))
     work = RunWork(origin)
+    history = work.history
+    unknown = UnknownOutcomes(origin, work, undone_above)
     if before:
-        point = fork_point(history, origin.status, before)
-        earlier = later_calls(history, work, point, joins, matching="")
+        chosen = fork_point(history, origin.status, before)
+    else:
+        chosen = retry_point(history, origin.status, work)
+    point = unknown.point_before(chosen) if keys == "keep" else chosen
+    if before:
+        earlier = _calls_kept_by(work, chosen, point)
         if undone := kept_but_compensated(history, origin.status, point):
             _warn(
                 "a fork of %r before %r keeps the result of %r, which a saga may have compensated."
@@ -571,9 +603,8 @@ def _plan(
                 *(forked.origin_id, before, describe_key(undone)),
             )
     else:
-        point = retry_point(history, origin.status, work)
         earlier = later_calls(history, work, point, joins, matching)
-        _check_unexplained(forked.origin_id, history, point, matching)
+        _check_unexplained(forked.origin_id, history, chosen, matching)
         _report(forked.origin_id, work, point, earlier)
     waits = _Waits(origin.run_id)
     # This also fills the attributes of ``waits``, which ``copied`` and the plan read below.
@@ -604,8 +635,58 @@ def _plan(
         until_ns=_delayed_until_ns(origin),
     )
     plan = with_resumed_steps(origin.rows, history, point, plan)
-    plan = with_keys(plan, UnfinishedSteps(origin, work), keys)
+    plan = _with_keys(plan, unknown, point, keys, may_ask=matching != "arguments")
     return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
+
+
+def _calls_kept_by(
+    work: RunWork, chosen: ForkPoint, point: ForkPoint
+) -> tuple[events.EarlierCall, ...]:
+    """The earlier calls of a fork with ``before``. If its point was moved back from the ``chosen``
+    one, it must still reuse the calls in between.
+    """
+    if point == chosen:
+        return later_calls(work.history, work, point, {}, matching="")
+    between = {each.key for each in work.every if each.position < chosen.position}
+    calls = (
+        evolve(call, outcome=None, first_key="")
+        if call.outcome and call.key in chosen.redo
+        else call
+        for call in later_calls(work.history, work, point, {}, "checked")
+        if call.key in between
+    )
+    return tuple(evolve(call, number=at) for at, call in enumerate(calls))
+
+
+def _with_keys(
+    plan: ForkPlan, unknown: UnknownOutcomes, point: ForkPoint, keys: Keys | None, *, may_ask: bool
+) -> ForkPlan:
+    """Apply the option ``keys``, and warn about new keys that the caller has not asked for.
+
+    Raises:
+        InvalidInput: the fork would have to ask about a key, but may not.
+    """
+    origin_id = plan.origin.workflow_id
+    if keys is None:
+        at_risk = [each.key for each in unknown.repeated_at(point)]
+        if at_risk := at_risk + [each.kept.step for each in unknown.inherited]:
+            warn_of_new_keys(origin_id, names_of(at_risk))
+    if keys != "keep":
+        return plan
+    plan = with_kept_keys(plan, unknown.steps)
+    forked = evolve(plan.forked, unknown=unknown.for_fork(point, may_ask=may_ask))
+    if undecided := calls_to_decide(forked):
+        names = names_of([call.kept.step for call in undecided])
+        why = undecided[0].doubt or "the fork does not resume it"
+        problem = f"{names} may have had an effect, but {why}"
+        if not may_ask:
+            raise InvalidInput(f"{origin_id!r} cannot keep its keys: {problem}. {NEVER_ASKS}")
+        _warn(
+            "the retry of %r is parked before it repeats a call, until you choose reuse to keep the"
+            " idempotency key or rerun for a new one: %s",
+            *(origin_id, problem),
+        )
+    return plan.with_forked(forked)
 
 
 def retry_point(history: Sequence[Activated], status: str, work: RunWork) -> ForkPoint:
@@ -710,7 +791,9 @@ def _report(
         )
     if again := [x.key for x in work.effects if x.key in work.cleanup and not point.keeps(x)]:
         _warn(
-            "the retry of %r may repeat %s, which the run called to clean up after its error",
+            "the retry of %r may repeat %s, which the run called to clean up after its error."
+            " If that has undone a completed step, terminate the retry, and fork the failed run"
+            " with before= that step",
             *(workflow_id, names_of(again)),
         )
     known = {*reused, *again}
@@ -780,6 +863,8 @@ class _Waits:
         return tuple(self._copy_of(command, joins) for command in issued)
 
     def _copy_of(self, command: commands.Command, joins: Mapping[str, RunId]) -> commands.Command:
+        if isinstance(command, ScheduleStep | Send) and command.note and command.note.choice:
+            command = evolve(command, note=evolve(command.note, choice=None))  # it was the origin's
         if isinstance(command, Send) and isinstance(command.message, StartChild):
             run_id = joins.get(command.target)
             if run_id and command.key in self.sends:

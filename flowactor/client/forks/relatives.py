@@ -13,11 +13,15 @@ completed the child's work or is still doing it. Or the child is retried first, 
 beginning if it had finished nothing. In any other case the retry is refused.
 
 A child that starts from the beginning gets new idempotency keys. So a retry with ``keys="keep"``
-also retries a child that has only attempted a step.
+also retries a child that has only attempted a step. If it cannot, and the outcome of one of the
+child's calls is unknown, the fork is refused. The retry of a child also reads its ancestors,
+because their cleanup may have undone its work.
 """
 
 from collections.abc import Collection
 from typing import Final, NamedTuple
+
+import trio
 
 from flowactor.client.calls.histories import read_history
 from flowactor.client.connection.request_sender import RequestSender, expect
@@ -26,12 +30,15 @@ from flowactor.client.forks.finished_work import RunWork, names_of
 from flowactor.client.forks.keys import Keys, UnfinishedSteps, warn_of_new_keys
 from flowactor.client.forks.planning import (
     era_of,
+    fork_point,
     kept_starts,
     restarted_children,
     resumable_children,
+    starts_around,
 )
-from flowactor.errors import InvalidInput, NotFound
-from flowactor.identity import RunId, StepKey
+from flowactor.client.forks.unknown_outcomes import UnknownOutcomes
+from flowactor.errors import Forbidden, InvalidInput, NotFound
+from flowactor.identity import ACTOR_VERSION, RunId, StepKey
 from flowactor.machine.commands import Send
 from flowactor.machine.forks.plan import ForkedFrom
 from flowactor.machine.messages.kinds import ParentClose, StartChild
@@ -60,6 +67,9 @@ class Relatives:
     def __init__(self, sender: RequestSender, keys: Keys | None) -> None:
         self._keys: Final = keys
         self._sender: Final = sender
+        # ``UnknownOutcomes.undone_children`` of the parents that have been read, by run id.
+        self._undone_children: Final[dict[str, dict[str, str]]] = {}
+        self._reading: Final = trio.Lock()
 
     async def find(self, workflow_id: str, run_id: str = "") -> RunView | None:
         """Describe a run, if it exists."""
@@ -131,10 +141,63 @@ class Relatives:
 
         return not await keys_of(fork) <= await keys_of(origin)
 
+    # -- ancestors --------------------------------------------------------------------------------
+
+    async def undone_above(self, run: RunView, history: ExportedHistory) -> str:
+        """Name a call by which an ancestor may have undone the work of a run.
+
+        The result is empty if that does not matter, because the run has no key to keep.
+        """
+        is_related = run.family.parent or run.repair.forked_from
+        if self._keys != "keep" or not is_related:
+            return ""
+        if not UnknownOutcomes(history, RunWork(history)).names():
+            return ""
+        seen = set[str]()
+        child: RunView | None = run
+        while child and child.run_id not in seen:
+            seen.add(child.run_id)
+            if not (parent_id := child.family.parent):  # for a fork, only its origin has one
+                origin = child.repair.forked_from
+                child = await self.find(origin.workflow_id, origin.run_id) if origin else None
+                continue
+            try:
+                child, cleanup = await self._parent_of(child)
+            except (NotFound, Forbidden):
+                return f"{parent_id!r}, whose history cannot be read,"
+            if cleanup:
+                return f"{cleanup} in {parent_id!r}"
+        return ""
+
+    async def _parent_of(self, child: RunView) -> tuple[RunView | None, str]:
+        """The newest run of the parent that has started a child, and its cleanup after that.
+
+        Raises:
+            NotFound, Forbidden: the parent cannot be read.
+        """
+        answer = await self._sender.send_read(DescribeRun(child.family.parent, ""), 0)
+        parent: RunView | None = expect(answer, RunView)
+        seen = set[str]()
+        while parent and parent.version != ACTOR_VERSION and parent.run_id not in seen:
+            seen.add(parent.run_id)
+            async with self._reading:
+                if (undone := self._undone_children.get(parent.run_id)) is None:
+                    undone = (await self._unknown_in(parent)).undone_children()
+                    self._undone_children[parent.run_id] = undone
+            origin = parent.repair.forked_from
+            if child.workflow_id in undone or origin is None:
+                return parent, undone.get(child.workflow_id, "")
+            parent = await self.find(origin.workflow_id, origin.run_id)
+        return None, ""
+
+    async def _unknown_in(self, run: RunView) -> UnknownOutcomes:
+        history = await read_history(self._sender, run.workflow_id, run.run_id, opened=True)
+        return UnknownOutcomes(history, RunWork(history))
+
     # -- children ---------------------------------------------------------------------------------
 
     async def children(
-        self, origin: ExportedHistory, resumable: Collection[StepKey] = ()
+        self, origin: ExportedHistory, undone_above: str, resumable: Collection[StepKey] = ()
     ) -> tuple[dict[str, RunId], list[RunView]]:
         """Decide what becomes of the unfinished children of a retry.
 
@@ -149,7 +212,7 @@ class Relatives:
         joins: dict[str, RunId] = {}
         failed: dict[str, RunView] = {}
         work = RunWork(origin)
-        starts = restarted_children(origin)
+        starts = restarted_children(origin, self._keys, undone_above)
         # These children would start again at once, so retrying them first changes no order.
         keeping_keys = kept_starts(origin) if starts and self._keys == "keep" else set()
         for send in starts:
@@ -180,7 +243,37 @@ class Relatives:
                     failed[send.target] = child
                 else:
                     self._check_new_keys(origin.info.workflow_id, send.target, attempted)
+        await self.check_restarts(origin, "")
         return joins, list(failed.values())
+
+    async def check_restarts(self, origin: ExportedHistory, before: str) -> None:
+        """Check the unfinished children that start from the beginning whatever they have done,
+        because of ``before``, or because a saga may or may not have undone them.
+
+        Raises:
+            InvalidInput: keys are to be kept, and one of these children would lose a key.
+        """
+        work = RunWork(origin)
+        if self._keys == "new" or not (starts := UnknownOutcomes(origin, work).children()):
+            return
+        point = fork_point(work.history, origin.status, before)
+        later, pending = starts_around(origin, work.history, point)
+        compensated = work.sagas.undone()
+        for start in starts:
+            send = start.command
+            assert isinstance(send, Send), "only a message starts a child"
+            if start.key not in later | pending or not (before or start.key in compensated):
+                continue
+            child = await self.find(send.target)
+            is_continued = child and (child.status.is_open or child.status is RunStatus.COMPLETED)
+            if start.key in pending and is_continued:
+                continue  # the fork waits for that run
+            attempted = await self._attempted(send, {origin.run_id})
+            if child and is_continued and (child.repair.forked_from or not child.status.is_open):
+                attempted.append(_Attempted(child.workflow_id, [start.key]))
+            self._check_new_keys(
+                origin.info.workflow_id, send.target, attempted, may_retry=start.key in pending
+            )
 
     async def _attempted(self, start: Send, seen: set[RunId]) -> list[_Attempted]:
         """List the child and its descendants, as far as they have unfinished steps."""
@@ -189,25 +282,35 @@ class Relatives:
         if not child or child.workflow_type != start.message.workflow_type or child.run_id in seen:
             return []
         seen.add(child.run_id)
-        history = await read_history(self._sender, child.workflow_id, child.run_id, opened=True)
-        work = RunWork(history)
-        steps = UnfinishedSteps(history, work)
-        found = [_Attempted(child.workflow_id, steps.with_unknown_outcome())] if steps.calls else []
-        for send in work.unfinished_children():
-            found += await self._attempted(send, seen)
+        unknown = await self._unknown_in(child)
+        found = []
+        if (names := unknown.names()) or unknown.steps.calls:
+            found.append(_Attempted(child.workflow_id, names))
+        for each in unknown.children():
+            assert isinstance(each.command, Send), "only a message starts a child"
+            found += await self._attempted(each.command, seen)
         return found
 
-    def _check_new_keys(self, parent_id: str, child_id: str, attempted: list[_Attempted]) -> None:
-        """Refuse or warn if a child that starts from the beginning may repeat an effect."""
+    def _check_new_keys(
+        self, parent_id: str, child_id: str, attempted: list[_Attempted], *, may_retry: bool = True
+    ) -> None:
+        """Refuse or warn if a child that starts from the beginning may repeat an effect.
+
+        ``may_retry`` means that the parent's fork would wait for a retry of the child instead.
+        """
         run = next((each for each in attempted if each.unknown), None)
         if run is None:
             return
         calls = f"{names_of(run.unknown)} in {run.workflow_id!r}"
         if self._keys == "keep":
+            advice = 'Check for that effect and undo it. Then retry with keys="new"'
+            if may_retry:
+                advice = (
+                    'Retry the child first, once it has ended, or choose new keys with keys="new"'
+                )
             raise InvalidInput(
                 f"the retry would start the child {child_id!r} from the beginning, and so use new"
-                f" idempotency keys for {calls}, which may already have had an effect. Retry the"
-                ' child first, once it has ended, or choose new keys with keys="new"'
+                f" idempotency keys for {calls}, which may already have had an effect. {advice}"
             )
         warn_of_new_keys(parent_id, calls)
 
@@ -256,22 +359,46 @@ class Relatives:
         return ""
 
 
-async def check_retry(
-    sender: RequestSender, run: RunView, origin: ExportedHistory, fork_id: str, keys: Keys | None
-) -> tuple[ForkedFrom | None, dict[str, RunId], list[RunView]]:
-    """Check the relatives of a run before a fork without ``before``. Returns the results of
-    ``Relatives.check_forks`` and ``Relatives.children``.
+class Checked(NamedTuple):
+    """What the relatives of a run mean for its fork.
+
+    Attributes:
+        newest: the result of ``Relatives.check_forks``.
+        joins, failed: the results of ``Relatives.children``.
+        undone_above: the result of ``Relatives.undone_above``.
+    """
+
+    newest: ForkedFrom | None
+    joins: dict[str, RunId]
+    failed: list[RunView]
+    undone_above: str
+
+
+async def check_relatives(
+    sender: RequestSender,
+    run: RunView,
+    origin: ExportedHistory,
+    before: str,
+    fork_id: str,
+    keys: Keys | None,
+) -> Checked:
+    """Check the relatives of a run before it is forked.
 
     Raises:
-        InvalidInput: the retry would repeat their work.
+        InvalidInput: the fork would repeat their work.
     """
-    if origin.status in ("open", RunStatus.COMPLETED.value):  # this fork is not a retry
-        return None, {}, []
     relatives = Relatives(sender, keys)
+    undone_above = await relatives.undone_above(run, origin)
+    unrelated = Checked(None, {}, [], undone_above)
+    if before:
+        await relatives.check_restarts(origin, before)
+    if before or origin.status in ("open", RunStatus.COMPLETED.value):  # this fork is not a retry
+        return unrelated
     if fork_id == run.workflow_id and run.repair.replaced_by and await relatives.find(fork_id):
-        return None, {}, []  # the cluster refuses an id that belongs to another run
+        return unrelated  # the cluster refuses an id that belongs to another run
     newest = await relatives.check_forks(run)
-    return newest, *await relatives.children(origin, resumable_children(origin))
+    joins, failed = await relatives.children(origin, undone_above, resumable_children(origin))
+    return Checked(newest, joins, failed, undone_above)
 
 
 def _fork_of(run: RunView) -> _ForkIds | None:

@@ -162,6 +162,8 @@ def _arrival(event: events.RunEvent) -> _Entry:
         case events.CallDecided():
             choice = "reuse" if event.reuses else "rerun"
             remaining = " and the remaining calls of its step" if event.is_for_remaining else ""
+            if event.subject is not events.Subject.RESULT:
+                choice = "reuse the key for" if event.reuses else "rerun with a new key:"
             return "call_decided", f"{choice} {event.call}{remaining}", b""
         case events.SignalReceived():
             return "signal_received", event.name, event.arguments

@@ -44,6 +44,7 @@ from flowactor.protocol.requests import Answer, Request
 from flowactor.protocol.selection import SelectRuns
 from flowactor.workflow import Activated, Call, RunInfo, WorkflowDefinition, replay
 from flowactor.workflow.engine.interpreter import Interpreter
+from flowactor.workflow.engine.retries.kept_keys import UnaccountedCall
 
 
 async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> Answer:
@@ -166,14 +167,19 @@ def _check_progress(
     """
     failed = failed_calls(fork.plan.kept)
     # ``is_strict`` asks for this check even if no call has failed.
-    if not (failed or fork.is_strict):
+    unknown = fork.plan.forked.unknown
+    if not (failed or fork.is_strict or (unknown and not unknown.may_ask)):
         return
     if fork.plan.kept:  # a run's time must not go backwards
         now_ns = max(now_ns, fork.plan.kept[-1].now_ns)
     try:
         first = interpreter.activate(now_ns, list(values.inbox()))
+    except UnaccountedCall as call:  # the caller has asked for a retry without questions
+        raise InvalidInput(call.without_values) from None
     except DeterminismViolation:
         return  # the retry will be parked, and show this as its reason
+    if not (failed or fork.is_strict):
+        return
     has_failed = any(isinstance(command, FailRun) for command in first.commands)
     has_called = any(isinstance(command, ScheduleStep | Send) for command in first.commands)
     # ``unread_from`` is set if the run ended with undelivered signals. The activation would then be

@@ -11,9 +11,13 @@ So the constants below are a stored format: rewording them would break runs that
 import re
 from typing import Final
 
+from flowactor.machine.events import Subject
+
 _ASKS: Final = "the retry needs a decision about "
 _OFFERS: Final = "Choose reuse to give it the result of "
 _ACCEPTS: Final = "Choose reuse to accept that and let the retry complete."
+_MAY_REPEAT: Final = "It has not run, because it may repeat a call whose outcome is unknown."
+_OFFERS_KEY: Final = "Choose reuse to keep the idempotency key,"
 END: Final = "its end"
 """Takes the place of a call's key in the question whether a retry may complete. Since level 10."""
 # An optional task path, a name and an optional count, as in "1.2/pay#3".
@@ -35,6 +39,28 @@ def question_about_end(left_out: str) -> str:
         " That work has happened, but the result of the retry would not include it.\n"
         f"{_ACCEPTS} If the work should not have happened, undo it first, or terminate the retry."
     )
+
+
+def question_about_key(call: str, why: str, values: str = "", *, offers_key: bool) -> str:
+    """The reason for parking a retry before a call that may repeat an effect. Since level 12."""
+    choices = (
+        "Choose rerun to execute it with a new idempotency key, if it is other work, or if the"
+        " earlier call had no effect or was undone. Otherwise terminate this retry."
+    )
+    if offers_key:
+        choices = (
+            f"{_OFFERS_KEY} if it is the same work and nothing has undone it. Choose rerun to use a"
+            " new key, if the earlier call was undone or this is other work."
+        )
+    return f"{_ASKS}{call}\n{_MAY_REPEAT}\n{choices}\n{why}{values}"
+
+
+def subject_of(reason: str) -> Subject:
+    """What the question of a parked run is about."""
+    _, _, explanation = reason.partition("\n")
+    if explanation.startswith(f"{_MAY_REPEAT}\n{_OFFERS_KEY}"):
+        return Subject.KEY
+    return Subject.NEW_KEY if explanation.startswith(_MAY_REPEAT) else Subject.RESULT
 
 
 def is_about_end(reason: str) -> bool:
@@ -62,7 +88,9 @@ def is_named(call: str, name: str) -> bool:
 
 
 def offers_reuse(reason: str) -> bool:
-    """True if there is an earlier result for the doubtful call, or finished work to accept."""
+    """True if there is an earlier result or key for the doubtful call, or work to accept."""
+    if (subject := subject_of(reason)) is not Subject.RESULT:
+        return subject is Subject.KEY
     if is_about_end(reason):
         return True
     return bool(doubtful_call(reason)) and f"\n{_OFFERS}" in reason

@@ -14,9 +14,9 @@ alone. ``needs_decision`` makes it ask before it reuses this call. ``first_key``
 recognize an unfinished call.
 
 **What a change must preserve.** ``ForkPlan.level`` must cover every field that is in use, or older
-nodes could not read the log. It tests the highest level first: ``KEPT_KEYS`` is 11,
-``ACCOUNTED_RETRIES`` is 10, ``COPIED_DELTAS`` and ``CHECKED_RETRIES`` are 9, and ``REUSED_CALLS``
-is 8.
+nodes could not read the log. It tests the highest level first: ``UNKNOWN_OUTCOMES`` is 12,
+``KEPT_KEYS`` is 11, ``ACCOUNTED_RETRIES`` is 10, ``COPIED_DELTAS`` and ``CHECKED_RETRIES`` are 9,
+and ``REUSED_CALLS`` is 8.
 """
 
 from typing import Any, Final, TypeVar, cast
@@ -36,9 +36,18 @@ from flowactor.levels import (
     REPAIR,
     REUSED_CALLS,
     STEP_CHECKPOINTS,
+    UNKNOWN_OUTCOMES,
 )
 from flowactor.machine.commands import AnswerUpdate, Command, ScheduleStep, Send
-from flowactor.machine.events import CallRole, EarlierCall, Forked, Origin, RunEvent, RunStarted
+from flowactor.machine.events import (
+    CallRole,
+    EarlierCall,
+    Forked,
+    Origin,
+    RunEvent,
+    RunStarted,
+    UnknownCall,
+)
 from flowactor.machine.history import Checkpoint
 
 T = TypeVar("T")
@@ -112,6 +121,8 @@ class ForkPlan:
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
+        if self.has_unknown_calls:
+            return UNKNOWN_OUTCOMES
         if self.keeps_keys:
             return KEPT_KEYS
         if any(call.role is not CallRole.NONE for call in self.earlier):
@@ -139,6 +150,22 @@ class ForkPlan:
         return any(isinstance(event, Forked) and event.kept_keys for event in self.events)
 
     @property
+    def has_unknown_calls(self) -> bool:
+        """True if this fork, or an earlier one in its history, accounts for unknown outcomes."""
+        return any(isinstance(event, Forked) and event.unknown for event in self.events)
+
+    @property
+    def forked(self) -> Forked:
+        """The fork's own event. A plan from a client may lack it, and then has an empty one."""
+        own = (event for event in self.inbox if isinstance(event, Forked))
+        return next(own, Forked("", RunId(""), "", RunId("")))
+
+    def with_forked(self, forked: Forked) -> "ForkPlan":
+        """The plan with another ``forked``."""
+        inbox = (forked if isinstance(event, Forked) else event for event in self.inbox)
+        return evolve(self, inbox=tuple(inbox))
+
+    @property
     def earlier(self) -> list[EarlierCall]:
         """The calls of the origin, or of its origins, that the fork is told about."""
         sources = (e.origin if isinstance(e, RunStarted) else e for e in self.events)
@@ -158,6 +185,10 @@ class ForkPlan:
         A feature stays if the fork would otherwise repeat finished work, or skip a decision that an
         operator must make. The result then still needs a higher level, and the cluster refuses it.
         """
+        if level < UNKNOWN_OUTCOMES and self.has_unknown_calls:
+            if calls_to_decide(self.forked) or not self.forked.unknown:
+                return self
+            return self.with_forked(evolve(self.forked, unknown=None)).for_level(level)
         needs_decision = any(call.needs_decision for call in self.earlier)
         if level >= ACCOUNTED_RETRIES or needs_decision or self.keeps_keys:
             return self
@@ -189,6 +220,17 @@ class ForkPlan:
         """The position of the first activation: 0, unless the origin has continued as new."""
         first = self.events[0]
         return first.position if isinstance(first, RunStarted) else 0
+
+
+def calls_to_decide(forked: Forked) -> list[UnknownCall]:
+    """The calls that a fork asks about even if its code is unchanged."""
+    kept = {each.key for each in forked.kept_keys}
+    return [
+        call
+        for call in (forked.unknown.calls if forked.unknown else ())
+        # An update without an answer is recognized by its id, which ``first_key`` holds.
+        if call.doubt or not (call.first_key if call.target else call.kept.key in kept)
+    ]
 
 
 def without_roles(part: T) -> T:

@@ -26,7 +26,7 @@ from flowactor.levels import (
 )
 from flowactor.limits import INBOX_ITEMS_MAX
 from flowactor.machine.actors.refusals import NEVER_ENDS
-from flowactor.machine.events import CallDecided, CancelRequested
+from flowactor.machine.events import CallDecided, CancelRequested, Subject
 from flowactor.machine.forks import decisions
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 from flowactor.machine.requests import rules
@@ -196,6 +196,8 @@ class _Decision(_Control):
         call = self._call_of(run)
         if call and self.reuses and not decisions.offers_reuse(run.reason):
             text = f"no earlier result fits {call}: use rerun, or terminate the run"
+            if decisions.subject_of(run.reason) is Subject.NEW_KEY:
+                text = f"{call} cannot keep the earlier key: use rerun, or terminate the run"
             return Rejected("InvalidInput", text)
         # Here the retry asks whether it may complete, so there is no call to execute.
         if call and not self.reuses and decisions.is_about_end(run.reason):
@@ -214,7 +216,8 @@ class _Decision(_Control):
         """Add the decision to the inbox, and resume the run."""
         if not (call := self._call_of(run)):
             return False
-        state.live.enqueue(run, CallDecided(call, self.reuses, self.remaining, run.run_id))
+        subject = decisions.subject_of(run.reason)
+        state.live.enqueue(run, CallDecided(call, self.reuses, self.remaining, run.run_id, subject))
         state.ownership.resume(run)
         return True
 
@@ -222,24 +225,25 @@ class _Decision(_Control):
 @record(2002)
 @frozen
 class ReuseCall(_Decision):
-    """Give the doubtful call of a parked retry the earlier result, without executing it.
+    """Give the doubtful call of a parked retry the earlier result or idempotency key.
 
     The reason of the parked run names both calls. Choose this if they are the same piece of work,
-    for example the same payment with a new timestamp.
+    for example the same payment with a new timestamp. If the earlier call had finished, this one is
+    not executed. If its outcome is unknown, this one is executed with the same key.
     """
 
     command = "reuse"
-    done = "the earlier result is reused"
+    done = "the earlier result or key is reused"
     reuses = True
 
 
 @record(2003)
 @frozen
 class RerunCall(_Decision):
-    """Execute the doubtful call of a parked retry, instead of reusing an earlier result.
+    """Execute the doubtful call of a parked retry, as new work with a new idempotency key.
 
-    The reason of the parked run names the call. Choose this if it is new work, for example a call
-    that the failed item never reached.
+    The reason of the parked run names the call. Choose this for a call that the failed item never
+    reached, for example, or for a payment that the failed run has voided.
     """
 
     command = "rerun"

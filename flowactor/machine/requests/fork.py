@@ -43,6 +43,7 @@ from flowactor.machine.forks.plan import (
     ForkPlan,
     ForkStart,
     KeptActivation,
+    calls_to_decide,
 )
 from flowactor.machine.forks.plan_values import PlanValues
 from flowactor.machine.history import Arrived
@@ -113,6 +114,8 @@ class ForkRun:
     @property
     def feature(self) -> str:
         """The feature that a refusal names if the level is too low."""
+        if self.plan.has_unknown_calls and calls_to_decide(self.plan.forked):
+            return 'a retry that must ask which idempotency keys to keep (instead of keys="new")'
         if self.plan.keeps_keys:
             return KEEPING_KEYS
         if any(call.needs_decision for call in self.plan.earlier):

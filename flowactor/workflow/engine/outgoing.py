@@ -190,6 +190,9 @@ class RunOutbox:
         if sent:
             # If the task is handling an error, remember that this message is part of the cleanup.
             self._scheduler.note_call(key)
+            kept_keys = self._scheduler.kept_keys
+            if kept_keys and calls_code and self._scheduler.recorded is None:
+                command = kept_keys.message(command)
         # The size decides where an activation ends, which must not depend on the context.
         size = len(without_context(payload_of(message))) + len(getattr(message, "reason", ""))
         if isinstance(message, StartChild) and self._scheduler.level >= CHILDREN_IN_PORTIONS:

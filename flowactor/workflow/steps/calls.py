@@ -22,7 +22,7 @@ from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
 from flowactor.codec.payloads.json_like import MissingCode
 from flowactor.errors import ConfigurationError, InvalidInput, RetryAfter, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, describe_key
-from flowactor.levels import COMPACT_VALUES, FAITHFUL_FORKS, REUSED_CALLS
+from flowactor.levels import COMPACT_VALUES, FAITHFUL_FORKS, REUSED_CALLS, UNKNOWN_OUTCOMES
 from flowactor.limits import CODE_WAIT_SECONDS_MAX
 from flowactor.machine.commands import MarkUndo
 from flowactor.machine.failures import Failure, Frame
@@ -453,7 +453,9 @@ class SagaMarks:
             is_exact = scheduler.level >= REUSED_CALLS and not self._covers_block
             # An empty tuple tells a fork that any call of the block may have been compensated.
             covered = tuple(self._covered) if is_exact else ()
-            scheduler.marks += (evolve(self._mark, covered=covered),)
+            is_mixed = self._covers_block and scheduler.level >= UNKNOWN_OUTCOMES
+            with_undo = tuple(self._covered) if is_mixed else ()
+            scheduler.marks += (evolve(self._mark, covered=covered, with_undo=with_undo),)
 
     def compensated(self) -> None:
         """Record that the compensations have ended."""

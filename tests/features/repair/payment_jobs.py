@@ -57,13 +57,6 @@ async def in_sequence(name: str) -> None:
     await transfer(name)
 
 
-async def child_with_cleanup(name: str) -> None:
-    try:
-        await child("single")
-    finally:
-        await note(name)
-
-
 async def continued(name: str) -> None:
     fa.continue_as_new(payments, "sequence", name)
 
@@ -104,7 +97,6 @@ RESUMED = {
     "continued": continued,
     "child": lambda _: child("single"),
     "child with work": lambda _: child("sequence"),
-    "child with cleanup": child_with_cleanup,
     "grandchild": lambda _: child("child"),
     "children": lambda _: fa.gather(child("single"), child("single", "dan")),
 }

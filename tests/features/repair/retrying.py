@@ -33,6 +33,15 @@ async def settled(run):
     return status
 
 
+def wait_for_question(run):
+    for _ in range(1500):
+        if reason := run.describe().reason:
+            return reason
+        with suppress(fa.DeadlineExceeded):
+            run.wait(0.02)
+    return ""
+
+
 @contextmanager
 def without_a_process():
     """Prepare for ``execute_script``, and yield a folder for the journals."""

@@ -10,7 +10,6 @@ import trio
 import flowactor as fa
 from flowactor.client.forks.attended import begin_forks, with_matching
 from flowactor.levels import KEPT_KEYS
-from flowactor.web.retry_dialog import _planned
 from tests.cluster.harness import cluster
 from tests.features.repair.payment_jobs import (
     APP,
@@ -25,6 +24,7 @@ from tests.features.repair.payment_jobs import (
     transfer,
     two_time_out,
 )
+from tests.features.repair.retrying import settled
 
 __all__ = ["two_time_out"]
 
@@ -122,16 +122,24 @@ async def test_a_later_repair_finds_the_key_of_a_handled_failure(tmp_path, autoj
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("shape", "before"), [("compensated", None), ("sequence", "transfer#0")])
-async def test_calls_that_start_from_scratch_get_new_keys(
-    tmp_path, autojump_clock, caplog, shape, before
-):
-    """The bank would take them for the refunded or completed payment."""
+async def test_a_compensated_call_gets_a_new_key(tmp_path, autojump_clock):
+    """The bank would take it for the refunded payment."""
     async with cluster(tmp_path, APP, 1) as nodes:
-        run = await failed(nodes.client(1).start(payments, shape))
-        await failed(run.fork(before, keys="keep"))
-    assert set(choices_seen() + choices_seen("ann")) == {"new"}
-    assert ("does not resume transfer#1" in caplog.text) == bool(before)
+        run = await failed(nodes.client(1).start(payments, "compensated"))
+        await failed(run.fork(keys="keep"))
+    assert choices_seen() == ("new",)
+
+
+@pytest.mark.long
+async def test_before_asks_about_a_later_call_of_unknown_outcome(tmp_path, autojump_clock):
+    """The completed call that it names runs again with a new key, without a question."""
+    async with cluster(tmp_path, APP, 1) as nodes:
+        run = await failed(nodes.client(1).start(payments, "sequence"))
+        run = await run.fork("transfer#0", keys="keep")
+        assert await settled(run) is fa.RunStatus.PARKED
+        assert await run.decide("reuse", call="transfer#1")
+        await run.wait()
+    assert (choices_seen("ann"), choices_seen()) == (("new",), ("keep",))
 
 
 @pytest.mark.long
@@ -169,15 +177,14 @@ async def test_warnings(tmp_path, autojump_clock, caplog, shape):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("shape", ["equal calls", "batch"])
-async def test_calls_that_look_alike_get_a_warning(tmp_path, autojump_clock, caplog, shape):
-    """A retry cannot tell which of them it repeats. The dialog says so beforehand."""
+async def test_calls_that_look_alike_keep_their_own_keys(tmp_path, autojump_clock):
+    """A retry cannot tell which of them it repeats, so it may have to ask."""
     async with cluster(tmp_path, APP, 1) as nodes:
-        run = await failed(nodes.client(1).start(payments, shape))
-        dialog = _planned(await run.export(), "")
-        await run.fork(keys="keep")
-    for text in (dialog.problem, caplog.text):
-        assert ("may be unable to keep" in text) == (shape == "equal calls")
+        run = await failed(nodes.client(1).start(payments, "equal calls"))
+        run = await run.fork(keys="keep")
+        while await settled(run) is fa.RunStatus.PARKED:
+            await run.decide("reuse")
+    assert KEYS["bob"][3:] == KEYS["bob"][:3]
 
 
 @pytest.mark.long

@@ -14,6 +14,7 @@ import flowactor as fa
 from flowactor.cli.commands import bulk
 from tests.cli.conftest import Commands
 from tests.features.repair import closing_jobs, invoice_jobs, payment_jobs, sagas
+from tests.features.repair.retrying import wait_for_question
 from tests.features.repair.workflows import APP, BROKEN, Line
 from tests.web.conftest import Visitor
 
@@ -241,15 +242,6 @@ def test_a_fork_with_another_id_marks_its_origin(node):
     with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
         assert "repaired by copy-2</a>" in visitor.get("/?status=failed").text
         assert "Repaired by" in visitor.get("/run?id=marked").text
-
-
-def wait_for_question(run):
-    for _ in range(1500):
-        if reason := run.describe().reason:
-            return reason
-        with suppress(fa.DeadlineExceeded):
-            run.wait(0.02)
-    return ""
 
 
 @pytest.mark.long

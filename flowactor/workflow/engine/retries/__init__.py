@@ -9,7 +9,8 @@ single step are a different subject: see ``machine.execution.steps``.
 - ``earlier_calls`` applies the rule while the code runs. ``calls_by_arguments`` is the simpler rule
   that compares only arguments.
 - ``retry_questions`` asks an operator about a doubtful call.
-- ``kept_arguments`` guards the idempotency keys that a retry keeps.
+- ``kept_keys`` accounts for the calls whose outcome is unknown, and ``kept_arguments`` ensures that
+  a kept idempotency key has its old arguments.
 
 Suppose that a payroll pays and then mails Ann, Bob and Cid, and that paying Bob has failed.
 

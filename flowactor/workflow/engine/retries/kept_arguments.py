@@ -32,24 +32,17 @@ class KeptArguments:
         self._resumed: Final = {step for step, _ in forked.resumed}
         self._conflict: tuple[ScheduleStep, KeptKey, Signature | None] | None = None
 
-    def adopted(self, call: ScheduleStep, signature: Signature | None) -> bytes | None:
-        """The recorded arguments, if they replace a new call's arguments. Notes any conflict."""
-        if call.earlier and call.earlier.outcome:  # its body does not run
-            return None
+    def key_of(self, call: ScheduleStep) -> KeptKey | None:
+        """The key that a new call gets because it resumes a call of the origin, if any."""
         sources = key_sources(call, is_listed=call.step in self._resumed)
-        kept = next(filter(None, map(self._keys.get, sources)), None)
-        if kept is not None and _has_other_context(call, kept):
+        return next(filter(None, map(self._keys.get, sources)), None)
+
+    def adopted(self, call: ScheduleStep, kept: KeptKey, signature: Signature | None) -> bytes:
+        """The arguments that a call must use with this key. Notes any conflict."""
+        arguments = arguments_for(kept, call, signature)
+        if arguments is None:
             self._conflict = self._conflict or (call, kept, signature)
-            return None
-        if kept is None or kept.arguments == call.arguments:
-            return None
-        if kept.arguments:
-            if is_same_call(signature, kept.arguments, call.arguments):
-                return kept.arguments
-        elif kept.digest == digest_of(payload=call.arguments):
-            return None
-        self._conflict = self._conflict or (call, kept, signature)
-        return None
+        return call.arguments if arguments is None else arguments
 
     def check(self) -> None:
         """Raise ``UndecidedCall`` if a call would use a kept key with other arguments."""
@@ -66,6 +59,17 @@ class KeptArguments:
             problem = f"the earlier arguments {why}"
             found = findings.Finding(problem, problem)
         raise UndecidedCall(_reason(call.step, found), _reason(call.step, found.without_values()))
+
+
+def arguments_for(kept: KeptKey, call: ScheduleStep, signature: Signature | None) -> bytes | None:
+    """The arguments with which a call can use a kept key. None if its values differ."""
+    if _has_other_context(call, kept):
+        return None
+    if not kept.arguments:
+        return call.arguments if kept.digest == digest_of(payload=call.arguments) else None
+    if kept.arguments == call.arguments or is_same_call(signature, kept.arguments, call.arguments):
+        return kept.arguments
+    return None
 
 
 def _has_other_context(call: ScheduleStep, kept: KeptKey) -> bool:

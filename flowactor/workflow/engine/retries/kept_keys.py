@@ -1,0 +1,273 @@
+"""Ensures that a fork with ``keys="keep"`` never repeats a call of unknown outcome unasked.
+
+Suppose that a bank has charged a card, but its answer was lost. Other modules decide which of the
+fork's calls resumes that call, and gets its idempotency key. They can miss it, for example if a
+deploy has renamed the step. And the key is wrong if the failed run has voided the charge since.
+
+So every call that the fork executes passes this check, whatever those modules have decided::
+
+    the call                                                       it
+    gets the key of an unknown call, and there is no doubt         runs, and accounts for that call
+    gets such a key despite a doubt, or equals an unknown call     asks
+    is a new call of a step that has an unknown call               asks
+    has a name that the origin never called, and all the values    asks
+        of an unknown call
+    is anything else                                               runs
+
+An operator answers "reuse" to keep the key, or "rerun" for a new one. The key is only offered for
+equal arguments (``kept_arguments``). As for other questions, the activation is discarded and the
+run is parked. The answer is recorded in the call's note, from which a replay and later retries read
+it. ``client.forks.unknown_outcomes`` lists the unknown calls.
+
+``tests/features/repair/test_bank.py`` judges the result by the ledger of a bank.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
+
+from attrs import evolve
+
+from flowactor.codec.payloads.context_envelope import without_context
+from flowactor.identity import describe_key
+from flowactor.machine.commands import CallNote, Command, KeyChoice, ScheduleStep, Send
+from flowactor.machine.events import CallDecided, EarlierCall, Forked, Subject, UnknownCall
+from flowactor.machine.execution.call_identities import digest_of
+from flowactor.machine.forks.decisions import parts_of, question_about_key
+from flowactor.machine.messages.kinds import SendUpdate, payload_of
+from flowactor.workflow.engine.retries.earlier_calls import UndecidedCall
+from flowactor.workflow.engine.retries.item_values import values_of_payload
+from flowactor.workflow.engine.retries.kept_arguments import KeptArguments, arguments_for
+from flowactor.workflow.engine.retries.retry_questions import shown_call
+from flowactor.workflow.engine.signatures import Signature
+
+_Call = TypeVar("_Call", ScheduleStep, Send)
+
+NEVER_ASKS: Final = (
+    'A retry with matching="arguments" never asks which idempotency key to use. Retry with'
+    ' matching="checked" to be asked, or with keys="new" if the earlier call had no effect or was'
+    " undone"
+)
+
+
+class UnaccountedCall(UndecidedCall):
+    """A retry that may not ask has reached a call that may repeat one of unknown outcome."""
+
+
+class _Suspicion(NamedTuple):
+    """A new call may repeat the unknown call with this index.
+
+    ``arguments`` are those with which it can keep the key, or None if it cannot.
+    """
+
+    number: int
+    arguments: bytes | None
+
+
+def as_call(command: ScheduleStep | Send) -> EarlierCall:
+    """The name, the values and the target of a step or a message."""
+    context = command.note.context if command.note else b""
+    if isinstance(command, ScheduleStep):
+        return EarlierCall(-1, command.step, command.arguments, context=context)
+    arguments = command.given or payload_of(command.message)
+    return EarlierCall(-1, command.key, arguments, target=command.target)
+
+
+def as_earlier(unknown: UnknownCall) -> EarlierCall:
+    """Like ``as_call``, for a call of the origin."""
+    kept = unknown.kept
+    return EarlierCall(-1, kept.step, kept.arguments, target=unknown.target, context=kept.context)
+
+
+def name_digest(call: EarlierCall) -> bytes:
+    """Stands for the name of a call in ``UnknownCalls.known``."""
+    return digest_of(*call.kind)
+
+
+def call_digest(call: EarlierCall) -> bytes:
+    """Stands for a call with its values in ``UnknownCalls.known``."""
+    return digest_of(*call.kind, call.target, call.context, payload=call.arguments)
+
+
+class KeptKeys:
+    """Checks the calls of one fork, and records in each call which key it has been given.
+
+    The interpreter calls ``begin`` before each activation, and ``check`` after it. In between, it
+    passes each new call through ``step`` or ``message``, except in a replay.
+    """
+
+    def __init__(self, forked: Forked) -> None:
+        unknown = forked.unknown
+        self._run_id: Final = forked.run_id
+        self._arguments: Final = KeptArguments(forked)
+        self._unaccounted: Final = dict(enumerate(unknown.calls if unknown else ()))
+        self._by_key: Final = {call.kept.key: at for at, call in self._unaccounted.items()}
+        self._known: Final = frozenset(unknown.known if unknown else ())
+        self._may_ask: Final = unknown is not None and unknown.may_ask
+        self._decisions: dict[str, CallDecided] = {}  # of this activation, by the call's name
+        self._for_remaining: Final[dict[tuple[str, Subject], CallDecided]] = {}
+        self._question: UndecidedCall | None = None
+
+    def begin(self, decisions: Sequence[CallDecided], recorded: Sequence[Command] | None) -> None:
+        """Prepare for an activation with these decisions. A replay has its ``recorded`` calls."""
+        self._decisions = {each.call: each for each in decisions if each.run_id == self._run_id}
+        for decision in self._decisions.values():
+            if decision.is_for_remaining:
+                _, name = parts_of(decision.call)
+                self._for_remaining[name, decision.subject] = decision
+        for command in recorded or ():
+            if isinstance(command, ScheduleStep | Send) and command.note and command.note.choice:
+                self._unaccounted.pop(command.note.choice.unknown, None)
+
+    def check(self) -> None:
+        """Raise ``UndecidedCall`` if this activation must not be recorded."""
+        self._arguments.check()
+        if self._question:
+            raise self._question
+
+    def unaccounted(self) -> list[UnknownCall]:
+        """The unknown calls that the fork has not repeated so far."""
+        return list(self._unaccounted.values())
+
+    def step(self, call: ScheduleStep, signature: Signature | None) -> ScheduleStep:
+        """Return the command for a new call of a step, with its key and its arguments."""
+        if call.earlier and call.earlier.outcome:  # its body does not run
+            return call
+        kept = self._arguments.key_of(call)
+        number = self._by_key.get(kept.key, -1) if kept else -1
+        resumed = self._unaccounted.get(number)
+        suspicion: _Suspicion | None = None
+        if resumed and resumed.doubt:
+            suspicion = _Suspicion(number, arguments_for(resumed.kept, call, signature))
+        elif not resumed:
+            suspicion = self._suspicion(call, signature, is_resumed=kept is not None)
+        if suspicion:
+            return self._decided(call, suspicion)
+        if kept:
+            call = evolve(call, arguments=self._arguments.adopted(call, kept, signature))
+        return self._noted(call, KeyChoice(number, resumed.kept.key)) if resumed else call
+
+    def message(self, send: Send) -> Send:
+        """Like ``step``, for a message to another run."""
+        earlier = send.earlier
+        if not self._unaccounted or (earlier and earlier.is_reused):
+            return send
+        # The receiver recognizes an unanswered update by its id.
+        given_id = send.message.id if isinstance(send.message, SendUpdate) else ""
+        if update_id := given_id or (earlier.first_key if earlier else ""):
+            for number, unknown in self._unaccounted.items():
+                is_same = (unknown.target, unknown.first_key) == (send.target, update_id)
+                if is_same and not unknown.doubt:
+                    return self._noted(send, KeyChoice(number, ""))
+        suspicion = self._suspicion(send, None, is_resumed=False)
+        return self._decided(send, suspicion) if suspicion else send
+
+    def _suspicion(
+        self, command: ScheduleStep | Send, signature: Signature | None, *, is_resumed: bool
+    ) -> _Suspicion | None:
+        """Find the unknown call that a new call may repeat, and prefer one whose key it can keep.
+
+        A call that ``is_resumed`` has the key of another call, so only an equal call is suspect.
+        """
+        if not self._unaccounted:
+            return None
+        call = as_call(command)
+        first = None
+        for number in self._similar_to(call):
+            arguments = _arguments_with_key(self._unaccounted[number], command, signature)
+            if arguments is not None:
+                return _Suspicion(number, arguments)
+            first = first or _Suspicion(number, None)
+        is_other_call = is_resumed or call_digest(call) in self._known
+        return None if is_other_call else first
+
+    def _similar_to(self, call: EarlierCall) -> Iterator[int]:
+        """The unknown calls with the same name. If the name is new, those whose values it has."""
+        is_new = name_digest(call) not in self._known
+        values = _argument_values(call) if is_new else set()
+        for number, unknown in self._unaccounted.items():
+            earlier = as_earlier(unknown)
+            if earlier.kind == call.kind:
+                yield number
+            elif is_new:
+                earlier_values = _argument_values(earlier)
+                is_hidden = not earlier.arguments  # they did not fit into the fork
+                if is_hidden or (earlier_values <= values if earlier_values else not values):
+                    yield number
+
+    def _decided(self, command: _Call, suspicion: _Suspicion) -> _Call:
+        """Apply the operator's decision about a suspect call, or ask for one."""
+        call = as_call(command)
+        unknown = self._unaccounted[suspicion.number]
+        subject = Subject.NEW_KEY if suspicion.arguments is None else Subject.KEY
+        _, name, _ = call.key
+        decision = self._decisions.get(describe_key(call.key))
+        if decision is None or decision.subject is not subject:
+            decision = self._for_remaining.get((name, subject))
+        if decision is None:
+            self._question = self._question or self._ask(call, unknown, subject)
+            return command
+        if decision.reuses and suspicion.arguments is not None:
+            kept = _with_key(command, unknown, suspicion.arguments)
+            return self._noted(kept, KeyChoice(suspicion.number, unknown.kept.key))
+        if isinstance(command, Send):
+            command = evolve(command, earlier=None)  # so that it gets a new id
+        # "Rerun" may also mean that this is other work. The unknown call may then still follow.
+        is_same_place = call.key == unknown.kept.step and (subject is Subject.KEY or unknown.doubt)
+        return self._noted(command, KeyChoice(suspicion.number if is_same_place else -1, ""))
+
+    def _noted(self, command: _Call, choice: KeyChoice) -> _Call:
+        self._unaccounted.pop(choice.unknown, None)
+        return evolve(command, note=evolve(command.note or CallNote(), choice=choice))
+
+    def _ask(self, call: EarlierCall, unknown: UnknownCall, subject: Subject) -> UndecidedCall:
+        name = describe_key(call.key)
+        why = f"The failed run's {describe_key(unknown.kept.step)} may have had its effect, "
+        if unknown.doubt:
+            why += f"but {unknown.doubt}."
+        else:
+            why += "and the retry cannot tell whether this call repeats it."
+        values = f"\nThis call is: {shown_call(call)}"
+        if unknown.kept.arguments:
+            values += f"\nThe earlier call was: {shown_call(as_earlier(unknown))}"
+        if not self._may_ask:
+            text = f"the retry has not run {name}. {why} {NEVER_ASKS}."
+            return UnaccountedCall(text + values, text)
+        offers_key = subject is Subject.KEY
+        return UndecidedCall(
+            question_about_key(name, why, values, offers_key=offers_key),
+            question_about_key(name, why, offers_key=offers_key),
+        )
+
+
+def _argument_values(call: EarlierCall) -> set[str]:
+    return set(values_of_payload(without_context(call.arguments)))
+
+
+def _arguments_with_key(
+    unknown: UnknownCall, command: ScheduleStep | Send, signature: Signature | None
+) -> bytes | None:
+    """The arguments with which a new call can keep an unknown call's key. None if it cannot."""
+    if isinstance(command, ScheduleStep):
+        return None if unknown.target else arguments_for(unknown.kept, command, signature)
+    call = as_call(command)
+    is_equal = (call.kind, call.target) == (as_earlier(unknown).kind, unknown.target)
+    is_equal = is_equal and digest_of(payload=call.arguments) == unknown.kept.digest
+    has_own_id = isinstance(command.message, SendUpdate) and command.message.id
+    has_key = unknown.first_key or (unknown.kept.key and not has_own_id)
+    return call.arguments if is_equal and has_key else None
+
+
+def _with_key(command: _Call, unknown: UnknownCall, arguments: bytes) -> _Call:
+    """Make a call look to its receiver like the unknown call."""
+    call = as_call(command)
+    # ``first_key`` gives a step its ``original_key``, and an unanswered update its id.
+    earlier = EarlierCall(-1, call.key, b"", target=call.target, first_key=unknown.first_key)
+    changes: dict[str, Any] = {"earlier": earlier}
+    if isinstance(command, Send):
+        # The idempotency keys of a handler derive from the identity of its message.
+        changes["identity"] = bytes.fromhex(unknown.kept.key)
+    else:
+        changes["arguments"] = arguments
+        if command.earlier is not None and command.earlier.first_key:  # it is already resumed
+            del changes["earlier"]
+    return evolve(command, **changes)

@@ -1,0 +1,211 @@
+"""Generated orders fail and are retried, and the ledger of a bank judges the result.
+
+The operator accepts the dashboard's defaults, and follows the advice of each refusal. To answer a
+question, they look into the ledger. To run many seeds and print the share of retries that ask:
+
+    python -m tests.features.repair.test_bank 0 1000
+"""
+
+import logging
+import re
+import sys
+import tempfile
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+
+import pytest
+import trio
+import trio.testing
+from trio._core import _run as trio_run
+
+import flowactor as fa
+from flowactor.machine.events import Subject
+from flowactor.machine.forks.decisions import doubtful_call, offers_reuse, subject_of
+from tests.cluster.harness import cluster
+from tests.features.repair.bank_orders import (
+    APP,
+    BANK,
+    EDITS,
+    GUARDS,
+    PAYERS,
+    Program,
+    orders_of,
+    purchase,
+)
+from tests.features.repair.retrying import settled
+
+ROUNDS = 4
+DEFAULTS = {"keys": "keep", "matching": "strict"}
+
+
+def generated(rng):
+    guard, is_parallel = rng.choice(list(GUARDS)), rng.random() < 0.5
+    payer = rng.choice(["step", "step", *PAYERS])
+    has_deadline = rng.random() < 0.25
+    # A retry does not know that an ``except`` block has voided a payment that had completed, so the
+    # operator must pass ``before=``. In a batch, that would repeat the later orders.
+    may_be_batch = not (guard == "except" and (is_parallel or has_deadline))
+    orders = 3 if may_be_batch and rng.random() < 0.25 else 1
+    return Program(guard, payer, is_parallel, has_deadline, orders)
+
+
+class Operator:
+    """Repairs one purchase, and counts what happens."""
+
+    def __init__(self, client, name, program, counts):
+        self.client, self.name, self.program, self.counts = client, name, program, counts
+        self.has_asked = False
+
+    async def quiet(self, workflow_id):
+        """Answer the questions of a run and its children, until it ends or only a deploy helps."""
+        run = self.client.get_handle(workflow_id)
+        for _ in range(100):
+            with suppress(fa.DeadlineExceeded):
+                await run.wait(6)
+            await trio.sleep(4)  # for requests that are still on their way to the bank
+            self.check_ledger()
+            parked = [x async for x in self.client.select(status="parked")]
+            answered = [
+                await self.answer(self.client.get_handle(each.workflow_id))
+                for each in parked
+                if doubtful_call(each.reason)
+            ]
+            if not any(answered) and (parked or await settled(run) is not fa.RunStatus.PARKED):
+                return (await run.describe()).status
+        pytest.fail("the questions do not end")
+
+    async def answer(self, run):
+        """Returns False if neither answer is right, so that the run keeps waiting."""
+        reason = (await run.describe()).reason
+        call, subject = doubtful_call(reason), subject_of(reason)
+        self.has_asked = True
+        self.counts[f"questions about {subject.name.lower()}"] += 1
+        orders = re.findall(rf"'({self.name}\.\d)'", reason)
+        is_paid = re.search("charge|pay", call) and orders and BANK.paid(orders[0])
+        if not is_paid:
+            return await run.decide("reuse" if call == "its end" else "rerun")
+        may_reuse = len(set(orders)) == 1 and offers_reuse(reason)
+        if subject is Subject.RESULT:
+            return may_reuse and await run.decide("reuse")
+        if may_reuse and self.has_charged_last(orders[0]):
+            return await run.decide("reuse")
+        BANK.void(orders[0])  # the question advises a new key only if the effect was undone
+        return await run.decide("rerun")
+
+    def has_charged_last(self, order):
+        """True if the payment that stands is the order's latest one."""
+        keys = [key for key, each in BANK.charges.items() if each == order]
+        return keys[-1] not in BANK.undone
+
+    async def retry(self, workflow_id, **options):
+        """Returns False if the retry is refused without advice that leads further."""
+        try:
+            await self.client.get_handle(workflow_id).fork(**(DEFAULTS | options))
+        except (fa.InvalidInput, fa.DeterminismViolation) as refusal:
+            self.has_asked = True
+            return not options and await self.follow(workflow_id, str(refusal))
+        return True
+
+    async def follow(self, workflow_id, advice):
+        if "Retry the child first" in advice:
+            child = re.search("the child '(.*?)'", advice)[1]
+            if not await self.retry(child):
+                return False
+            return await self.quiet(child) is not fa.RunStatus.COMPLETED or await self.retry(
+                workflow_id
+            )
+        if "Check for that effect and undo it" in advice and self.program.orders == 1:
+            BANK.void(f"{self.name}.0")
+            return await self.retry(workflow_id, keys="new")
+        if step := re.search("retry with repair='(.*?)'", advice):
+            return await self.retry(workflow_id, repair=step[1])
+        self.counts[f"refused: {re.sub(r'order[-. 0-9]*', '', advice):.70}"] += 1
+        return False
+
+    def options(self):
+        """The reference says to pass ``before=`` if an ``except`` block may undo finished work."""
+        program = self.program
+        may_undo = program.guard == "except" and (program.is_parallel or program.has_deadline)
+        is_undone = may_undo and BANK.charges and not BANK.paid(f"{self.name}.0")
+        return {"before": "prepare"} if is_undone else {}
+
+    def check_ledger(self):
+        for order in orders_of(self.name, self.program):
+            assert BANK.most_paid[order] <= 1, f"{order} was paid twice"
+            assert BANK.paid(order) or order not in BANK.shipped, f"{order} was shipped unpaid"
+
+
+async def repair(client, seed, counts):
+    rng = Random(seed)
+    program, name = generated(rng), f"order-{seed}"
+    edit = rng.choice(list(EDITS)) if program.payer == "step" and rng.random() < 0.4 else ""
+    operator = Operator(client, name, program, counts)
+    BANK.reset(rng)
+    BANK.trouble = 0.85
+    await client.start(purchase, name, program, id=name)
+    status = await operator.quiet(name)
+    BANK.edit = edit
+    for later_rounds in reversed(range(ROUNDS)):
+        if status is not fa.RunStatus.FAILED:
+            break
+        BANK.trouble = 0.6 if later_rounds > 1 else 0
+        operator.has_asked = False
+        is_retried = await operator.retry(name, **operator.options())
+        status = await operator.quiet(name)
+        is_plain = program[:2] == ("none", "step") and program.orders == 1 and not edit
+        assert not (is_plain and operator.has_asked), "a plain retry has asked"
+        counts["retries"] += 1
+        counts["retries that ask"] += operator.has_asked
+        counts["plain retries"] += is_plain
+        if not is_retried:
+            break
+    counts[status.value] += 1
+    if status is fa.RunStatus.COMPLETED:
+        assert [BANK.paid(order) for order in orders_of(name, program)] == [1] * program.orders
+    await terminate_open_runs(client)
+
+
+async def terminate_open_runs(client):
+    async for run in client.select(type=["purchase", "payment"], status=["running", "parked"]):
+        with suppress(fa.AlreadyClosed):
+            await client.get_handle(run.workflow_id).terminate()
+    await trio.sleep(10)
+
+
+async def campaign(folder, seeds):
+    counts = Counter()
+    async with cluster(folder, APP, 1, seconds=1_000_000) as nodes:
+        for seed in seeds:
+            try:
+                await repair(nodes.client(1), seed, counts)
+            except AssertionError as error:
+                where = f"seed {seed}: {generated(Random(seed))}, edit {BANK.edit!r}"
+                counts[f"WRONG: {error}; {where}"] += 1
+                await terminate_open_runs(nodes.client(1))
+    return counts
+
+
+@pytest.mark.long
+async def test_each_order_is_paid_once_or_waits(tmp_path, autojump_clock):
+    """Most orders complete, so the product does not pass by refusing everything."""
+    counts = await campaign(tmp_path, range(50))
+    assert [label for label in counts if label.startswith("WRONG")] == []
+    assert counts["completed"] >= 38, counts
+
+
+if __name__ == "__main__":
+    logging.disable(logging.CRITICAL)
+    first, count = map(int, sys.argv[1:])
+    totals = Counter()
+    trio_run._ALLOW_DETERMINISTIC_SCHEDULING = True
+    for start in range(first, first + count, 25):
+        with tempfile.TemporaryDirectory() as path:
+            seeds = range(start, min(start + 25, first + count))
+            trio_run._r.seed(start)
+            clock = trio.testing.MockClock(autojump_threshold=0)
+            totals += trio.run(campaign, Path(path), seeds, clock=clock)
+    for label, number in sorted(totals.items()):
+        print(f"{number:6} {label}")  # noqa: T201
+    sys.exit(any(label.startswith("WRONG") for label in totals))
