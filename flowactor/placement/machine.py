@@ -128,6 +128,9 @@ class ManagementMachine:
         self._stored_nodes: Final = NodeRows(rows)
         self._departed: dict[NodeId, None] = {}  # those in memory, in the order of their departure
         self._archive_departed()
+        # These held every node that has ever joined, and a dict does not shrink when items leave.
+        for large in (self.topology.nodes, self._written, self._departed):
+            _shrink(large)
         self._changed = False  # an entry has been applied since then
         self._replies: list[tuple[SessionId, int, ManagementReply]] = []
         self._notices: list[ManagementNotice] = []
@@ -355,3 +358,9 @@ def _differing(before: dict[K, V], after: dict[K, V]) -> tuple[K, ...]:
     """Return the keys whose values differ, in order."""
     keys = sorted({*before, *after})
     return tuple(key for key in keys if before.get(key) != after.get(key))
+
+
+def _shrink(mapping: dict[Any, Any]) -> None:
+    items = list(mapping.items())
+    mapping.clear()
+    mapping.update(items)

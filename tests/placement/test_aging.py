@@ -1,5 +1,7 @@
 """The management group of an old or large cluster: departed nodes, new machines and sized moves."""
 
+import sys
+
 import pytest
 
 from flowactor.levels import NEW_MACHINES_WAIT
@@ -169,6 +171,8 @@ def test_departed_nodes_leave_memory_and_stay_known():
         assert each.topology.origin == origin
         assert all(map(each.topology.has_departed, range(4, node + 1)))
         assert not each.topology.has_departed(node + 1)
+    loaded = ManagementMachine(rows).topology.nodes
+    assert sys.getsizeof(loaded) < sys.getsizeof(dict.fromkeys(range(node)))
     assert "was node 4, which is left for good" in cluster.admit("disk 4").message
     assert cluster.request(RemoveNode(4)) == Done(changed=False)
     cluster.check()
