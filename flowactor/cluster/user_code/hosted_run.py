@@ -74,10 +74,9 @@ from flowactor.workflow import (
     Mismatch,
     StepCall,
     activations,
-    compare,
     replay,
 )
-from flowactor.workflow.engine.interpreter import UnhandledSignal, UnreadableValue
+from flowactor.workflow.engine.interpreter import ShiftedCall, UnhandledSignal, UnreadableValue
 from flowactor.workflow.engine.python_versions import PYTHON
 from flowactor.workflow.engine.readings import MISSING_CODE
 from flowactor.workflow.engine.replay import unread_events
@@ -109,10 +108,11 @@ def opened_rows(rows: Iterable[bytes], sealer: Sealer) -> Iterator[HistoryRecord
 def without_values(problem: object) -> str:
     """Describe why code cannot follow its history, without showing any user's value."""
     if mismatch := Mismatch.behind(problem):
-        sides = converted((mismatch.recorded, mismatch.produced), _HIDING)
-        return str(
-            Mismatch(mismatch.index, *sides, mismatch.python, mismatch.finding.without_values())
-        )
+        recorded, produced = converted((mismatch.recorded, mismatch.produced), _HIDING)
+        finding = mismatch.finding.without_values()
+        return str(evolve(mismatch, recorded=recorded, produced=produced, finding=finding))
+    if isinstance(problem, ShiftedCall):
+        return str(problem)
     summary = f"the code does not match what is stored ({type(problem).__name__})"
     if isinstance(problem, UnreadableValue) and problem.lacks_code:
         summary = MISSING_CODE
@@ -189,10 +189,7 @@ class HostedRun:
             self._diverged = str(doubt)
             return Diverged(str(doubt), doubt.without_values)
         except UnreadableValue as error:
-            verb = "call" if error.lacks_code else "read"
-            return self._diverge(
-                error, f".\nDeploy code that can {verb} it, and the run continues."
-            )
+            return self._diverge(error, f".\n{error.remedy}")
 
     def _answer(self, ticket: Ticket, request: Request) -> Answer | None:
         match request:
@@ -296,9 +293,7 @@ class HostedRun:
         activation = interpreter.activate(
             advance.now_ns, events, advance.last_turn, advance.loop_turns, commands
         )
-        mismatch = compare(
-            commands, activation.commands, interpreter.reread, advance.python, interpreter.examine
-        )
+        mismatch = interpreter.mismatch(commands, activation.commands, advance.python)
         if mismatch is not None:
             return self._diverge(mismatch)
         before = self._continues

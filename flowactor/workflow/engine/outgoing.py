@@ -36,6 +36,7 @@ from flowactor.machine.messages.kinds import (
 from flowactor.machine.replies import Done, Rejected
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.retries.earlier_calls import as_recorded
+from flowactor.workflow.engine.retries.item_values import ANY_TARGET
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
 
@@ -58,6 +59,7 @@ class SentMessage:
         waiting: the tasks to wake when its answer or its reply arrives.
         earlier: in a fork, the same message of its origin.
         note: what a later fork must know to recognize the message, besides its arguments.
+        target: the receiver's workflow id, or ``ANY_TARGET`` for a child whose id is generated.
         has_reply: a reply is expected after the answer.
         answer, reply: None until they arrive.
     """
@@ -70,6 +72,7 @@ class SentMessage:
         "note",
         "reply",
         "signature",
+        "target",
         "waiting",
     )
 
@@ -77,11 +80,17 @@ class SentMessage:
         self.signature: Final = signature
         self.compared_by = signature
         self.has_reply: Final = has_reply
+        self.target = ANY_TARGET
         self.earlier: EarlierCall | None = None
         self.note: CallNote | None = None
         self.answer: Done | Rejected | None = None
         self.reply: ReplyReceived | None = None
         self.waiting: Final[dict[Task, None]] = {}
+
+    def described(self, key: StepKey) -> str:
+        """Name the message and its receiver, without its position."""
+        _, name, _ = key
+        return name if self.target == ANY_TARGET else f"{name} for {self.target!r}"
 
     def __deepcopy__(self, _: object) -> Self:
         """A query gets copies of handles, but not of the tasks behind them."""
@@ -130,6 +139,7 @@ class RunOutbox:
 
         ``AwaitEnd`` only waits for the end of a run, so it has no effect to reuse.
         """
+        sent.target = target
         if not isinstance(message, AwaitEnd):
             arguments = payload_of(message)
             scheduler = self._scheduler
@@ -176,13 +186,15 @@ class RunOutbox:
         # In a fork, this tells the state machine which earlier outcome to reuse. ``as_recorded``
         # strips the arguments, which the message already has.
         earlier = as_recorded(sent.earlier) if (sent := self._sent.get(key)) else None
+        site = call_sites.here(task.site)
         if sent and self._scheduler.recorded:
-            message = self._adopted(key, message, sent)
+            message = self._adopted(key, message, sent, site)
+        elif sent and (reworded := self._scheduler.reworded) and self._scheduler.recorded is None:
+            reworded.check(sent.described(key), without_context(payload_of(message)), site)
         # The node may later fill in defaults for a call by name. ``given`` keeps the arguments as
         # the code passed them, so that a replay can compare those.
         is_untyped = sent and sent.signature is None and self._scheduler.level >= COMPLETED_CALLS
         given = payload_of(message) if is_untyped else b""
-        site = call_sites.here(task.site)
         note = sent.note if sent else None
         # A replay does not compare ``site`` (the source line), ``identity``, ``earlier`` or
         # ``note``.
@@ -200,7 +212,7 @@ class RunOutbox:
             size = max(size, ACTIVATION_BYTES_MAX // ACTIVATION_CHILDREN_MAX)
         self._scheduler.emit(command, size)
 
-    def _adopted(self, key: StepKey, message: Any, sent: SentMessage) -> Any:
+    def _adopted(self, key: StepKey, message: Any, sent: SentMessage, site: str) -> Any:
         """In a replay, give a message its recorded arguments if they differ acceptably."""
         replayed = self._scheduler.replayed
         old = replayed.next
@@ -210,6 +222,8 @@ class RunOutbox:
         if sent.signature is None and produced == without_parameters(produced):
             recorded = without_parameters(recorded)  # the node has added the names
         if recorded != produced and replayed.may_adopt(sent.compared_by, recorded, produced):
+            if sent.compared_by and sent.compared_by.may_change:
+                self._scheduler.note_reworded(sent.described(key), recorded, produced, site)
             return evolve(message, arguments=recorded)
         return message
 

@@ -18,7 +18,7 @@ from flowactor.machine.events import RunEvent, RunStarted
 from flowactor.machine.history import Arrived, HistoryRecord
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.workflow.definition import WorkflowDefinition
-from flowactor.workflow.engine.command_matching import Mismatch, compare
+from flowactor.workflow.engine.command_matching import Mismatch
 from flowactor.workflow.engine.context import CallUserCode, call_directly
 from flowactor.workflow.engine.interpreter import Interpreter, UnreadableValue
 from flowactor.workflow.engine.python_versions import python_advice
@@ -155,13 +155,7 @@ def _follow(
             if advice := python_advice(activated.python):
                 error.args = (f"{error}. {advice.removesuffix('.')}",)
             raise
-        mismatch = compare(
-            activated.commands,
-            activation.commands,
-            interpreter.reread,
-            activated.python,
-            interpreter.examine,
-        )
+        mismatch = interpreter.mismatch(activated.commands, activation.commands, activated.python)
         if mismatch is not None:
             return Divergence(position, mismatch)
     return None

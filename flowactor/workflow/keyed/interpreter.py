@@ -38,7 +38,6 @@ from flowactor.machine.commands import BeginMessage, Command
 from flowactor.machine.events import RunEvent, is_actor_message
 from flowactor.machine.history import Arrived, HistoryRecord
 from flowactor.machine.operations import Advance, Consumed, InboxRef
-from flowactor.workflow.engine.command_matching import compare
 from flowactor.workflow.engine.context import CallUserCode, call_directly
 from flowactor.workflow.engine.interpreter import UnreadableValue
 from flowactor.workflow.engine.scheduler import RunInfo
@@ -173,7 +172,7 @@ class ActorInterpreter:
         produced = message.activate(advance.now_ns, events, recorded=recorded).commands
         if self._rows.lost is not None:
             raise self._rows.lost
-        if mismatch := compare(recorded, produced, message.reread, advance.python, message.examine):
+        if mismatch := message.mismatch(recorded, produced, advance.python):
             raise mismatch.as_error(f"{self._info.workflow_id}, in {message.name}")
 
     def _begin(self, begin: BeginMessage, *, validates: bool) -> MessageInterpreter:

@@ -336,3 +336,153 @@ def test_an_alias_is_suggested_for_a_renamed_model_in_an_argument(monkeypatch, h
     monkeypatch.setitem(globals(), "Receipt", now)
     driver.fail_over()
     assert driver.run() == "Payment(cents=5)"
+
+
+@fa.step(may_change=["text"])
+async def mail(to: str, text: str) -> None:
+    pass
+
+
+@fa.workflow(may_change=["text"])
+async def letter(to: str, text: str) -> None:
+    pass
+
+
+def series(texts, send=mail):
+    async def body():
+        for text in texts:
+            await send("ann", text)
+
+    return body
+
+
+def redeploy(driver, texts):
+    driver.definition = definition_of(flow(series(texts)))
+    driver.fail_over()
+
+
+def after_mails(texts, count):
+    """A run that has sent ``count`` mails, and is sending the next."""
+    driver = Driver(flow(series(texts)))
+    for _ in range(count):
+        driver.execute()
+    return driver
+
+
+@pytest.mark.parametrize("texts", ["AXBCD", "XABCD", "ACD", "BACD"])
+def test_a_declaration_does_not_hide_a_shifted_call(texts):
+    """The replay of an insertion, a removal or a swap parks the run, and suggests a patch."""
+    with pytest.raises(fa.DeterminismViolation, match=r"step mail have probably shifted.*patched"):
+        redeploy(after_mails("ABCD", 2), texts)
+
+
+def test_a_call_that_would_repeat_a_taken_record_parks_the_run():
+    """The replay cannot know it yet, because the inserted call has taken the last record."""
+    driver = after_mails("ABC", 1)
+    redeploy(driver, "AXBC")
+    with pytest.raises(fa.DeterminismViolation, match="probably shifted") as caught:
+        driver.execute()
+    assert without_values(caught.value) == str(caught.value)
+
+
+@pytest.mark.parametrize("has_own_id", [False, True])
+def test_shifted_children_are_noticed_unless_their_ids_differ(has_own_id):
+    """Calls with equal arguments for different receivers are different calls."""
+
+    def starting(texts):
+        return lambda: fa.gather(
+            *(
+                fa.execute_child(letter, "ann", text, id=f"c{at}" if has_own_id else None)
+                for at, text in enumerate(texts)
+            )
+        )
+
+    if has_own_id:
+        assert deployed(starting("AB"), starting("BA")).status == "running"
+    else:
+        with pytest.raises(fa.DeterminismViolation, match="start letter have probably shifted"):
+            deployed(starting("AB"), starting("BA"))
+
+
+def test_a_loop_survives_a_rewording_and_its_rollback():
+    """Its calls equal each other, and equal the records of the same release."""
+    driver = after_mails("AZAZAZAZAZ", 1)
+    for text in "BABA":
+        redeploy(driver, f"{text}Z" * 5)
+        driver.execute()
+        driver.execute()
+    driver.execute()
+    assert driver.status == "completed"
+
+
+def suggested_patch(old, new):
+    return re.search(r'fa.patched\("(add-mail[^"]*)"\)', str(mismatch(old, new)))[1]
+
+
+def test_a_suggested_patch_has_a_new_name():
+    """It differs from an earlier patch for the same step, even one that the run has not reached."""
+
+    async def original():
+        await fa.sleep(1)
+
+    async def edited():
+        await mail("ann", "first")
+        await fa.sleep(1)
+
+    first = suggested_patch(original, edited)
+    assert first == suggested_patch(original, edited)
+
+    async def edited_before_the_patch():
+        await mail("ann", "second")
+        await fa.sleep(1)
+        if fa.patched(first):
+            await mail("ann", "first")
+
+    assert suggested_patch(original, edited_before_the_patch) != first
+
+    def guarded(*names):
+        """The same code with other data, so only the run knows which names are in use."""
+
+        async def body():
+            for name in names:
+                await mail("ann", "text") if name is None else fa.patched(name)
+            await fa.sleep(1)
+
+        return body
+
+    first = suggested_patch(guarded(), guarded(None))
+    assert suggested_patch(guarded(first), guarded(first, None)) != first
+
+
+def test_old_code_suggests_no_fix_for_a_run_that_has_taken_a_patch():
+    """Its node is about to be replaced. A check of the same code still suggests the fixes."""
+
+    async def new():
+        has_patch = fa.patched("greet")
+        await fa.sleep(1)
+        await (mail("ann", "hello") if has_patch else fa.sleep(1))
+
+    async def old():
+        await fa.sleep(1)
+        await fa.sleep(1)
+
+    driver = Driver(flow(new))
+    driver.fire()
+    driver.definition = definition_of(flow(old))
+    with pytest.raises(fa.DeterminismViolation, match=r"'greet'.*needs no fix") as caught:
+        driver.fail_over()
+    assert "fa.patched" not in str(caught.value) + without_values(caught.value)
+    assert "remove-mail" in "".join(Mismatch.behind(caught.value).fixes())
+
+
+def test_a_patch_that_the_code_has_not_reached_is_not_taken_for_a_newer_one():
+    """A call that was added before an existing patch still gets its suggestion."""
+
+    async def patched():
+        await fa.sleep(2 if fa.patched("longer") else 1)
+
+    async def edited():
+        await mail("ann", "hello")
+        await patched()
+
+    assert suggested_patch(patched, edited)
