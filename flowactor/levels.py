@@ -738,3 +738,8 @@ UNKNOWN_OUTCOMES: Final = 12
 """From this level on, a fork that keeps its keys accounts for every call whose outcome is unknown,
 and asks which key to use where it cannot tell.
 """
+
+CHECKED_INPUTS: Final = 12
+"""From this level on, delayed and queued runs are parked after a deploy whose code cannot read
+their input, and recover while they still wait.
+"""

@@ -137,3 +137,49 @@ async def test_a_run_whose_replay_killed_the_process_wakes(tmp_path, autojump_cl
             patch.setattr(TrackedCalls, "suspects", (Suspect(run.run_id, "", 1),))
             await deploy(c, GOOD)
         assert [x.workflow_id async for x in c.client(1).select() if x.owner] == ["7"]
+
+
+def app_with_input(*, is_broken):
+    if is_broken:
+
+        @fa.workflow(name="trial")
+        async def trial(number: int, language: str) -> None:
+            pass
+
+    else:
+
+        @fa.workflow(name="trial")
+        async def trial(number: int) -> None:
+            pass
+
+    return fa.App([trial], queues=[fa.Queue("q", concurrency=1)])
+
+
+@pytest.mark.parametrize("is_dormant", [False, True])
+@pytest.mark.parametrize(("wait", "nodes"), [("delay", 1), ("queue", 1), ("queue", 3)])
+async def test_the_input_of_a_run_that_has_not_begun_is_checked(
+    tmp_path, autojump_clock, wait, nodes, is_dormant
+):
+    """It is parked, recovers while it still waits, and then begins in its turn."""
+    good, broken = app_with_input(is_broken=False), app_with_input(is_broken=True)
+    async with cluster(tmp_path, good, nodes, waiting_runs=0 if is_dormant else None) as c:
+        await trio.sleep(3)
+        await c.client(1).queues.pause("q")
+        options = {"delay": 100} if wait == "delay" else {"queue": "q"}
+        for number in range(6):
+            await c.client(1).start("trial", number, id=str(number), **options)
+        await trio.sleep(5)
+        before = [run async for run in c.client(1).select(type="trial")]
+        await deploy(c, good)
+        assert (await parked(c), await unchecked(c)) == (set(), 0)
+        if is_dormant:
+            assert [run async for run in c.client(1).select(type="trial")] == before
+        await deploy(c, broken)
+        assert (await parked(c), await unchecked(c)) == (set(range(6)), 0)
+        await deploy(c, good)
+        assert await c.client(1).select(type="trial", status="running").count() == 6
+        await c.client(1).queues.resume("q")
+        await trio.sleep(100)
+        ends = [await c.client(1).get_handle(str(number)).describe() for number in range(6)]
+        assert {run.status.value for run in ends} == {"completed"}
+        assert ends == sorted(ends, key=lambda run: run.closed_ns)

@@ -4,7 +4,8 @@ One node checks each workflow version. It replays a run from its stored history 
 interpreter, so the run stays dormant. Only a run that fails the check is woken. From then on it is
 treated like any loaded run: its owner replays it and parks it, which shows in ``status`` and starts
 the failure handler. If that owner still has the old code, the run becomes dormant again, and the
-round that follows the owner's own restart finds it.
+round that follows the owner's own restart finds it. A delayed or queued run has nothing to replay,
+so the code is tried on its input instead (``unbegun_runs``).
 
 The node reports its progress to the group (``machine.dormancy.checks``). Below level 11 it cannot,
 so each node checks every version that it has, and begins at a slot that depends on its process.
@@ -238,7 +239,8 @@ class BackgroundCheck:
         source = source_of(run, definition, group.sealer, self._calls.caller(run_id))
         current.code = self._side.open(source, self._on_answer)
         current.is_submitting = True  # inline code answers before ``submit`` returns
-        current.code.submit(Ticket(run_id, 0, 0, 0), replay_of(group, run_id, self._side))
+        replay = evolve(replay_of(group, run_id, self._side), tries_input=not run.position)
+        current.code.submit(Ticket(run_id, 0, 0, 0), replay)
         current.is_submitting = False
 
     def _on_answer(self, ticket: Ticket, answer: Answer) -> None:

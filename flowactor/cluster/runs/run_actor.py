@@ -67,6 +67,7 @@ from flowactor.cluster.runs.next_activation import next_activation, why_too_larg
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.replay_history import replay_of, source_of, with_state
 from flowactor.cluster.runs.trio_isolation import without_trio
+from flowactor.cluster.runs.unbegun_runs import has_unchecked_input
 from flowactor.cluster.user_code import (
     Activate,
     Activated,
@@ -417,7 +418,8 @@ class RunActor:
             self.diverged = ""
             self._has_new_keys = False
         is_behind = self._followed != run.position
-        if (is_behind or run.parking is Parking.KILLS) and self._code.is_open:
+        is_untried = not (run.position or self._has_tried_input) and self._must_try_input(run)
+        if (is_behind or is_untried or run.parking is Parking.KILLS) and self._code.is_open:
             self._discard_code()
         if not self._code.is_open and not self.diverged:
             self._replay(run)
@@ -521,10 +523,16 @@ class RunActor:
             self._code.replay(request)
 
     def _must_try_input(self, run: RunState) -> bool:
-        """True for a task that was parked before its first activation. It has no history on which a
-        replay could fail, so only trying its input shows whether this node has the right code.
+        """True for a task that was parked before its first activation, and for a run that still
+        waits to begin. They have no history on which a replay could fail, so only trying their
+        input shows whether this node has the right code.
         """
-        return self._is_task and not run.position and run.has_mismatch
+        if run.position:
+            return False
+        if self._is_task and run.has_mismatch:
+            return True
+        is_concerned = run.has_mismatch or run.owner == self._node
+        return is_concerned and has_unchecked_input(self._group.machine, run)
 
     @property
     def waits_for_code(self) -> bool:
@@ -569,6 +577,8 @@ class RunActor:
             self._steps.keep_results(run, self._results)
             if self._is_held:
                 self._return_slots(run)
+                if self.diverged and self._must_try_input(run):
+                    self._give_up(run)
             return
         if not self._code.is_open:
             self._give_up(run)
@@ -657,10 +667,6 @@ class RunActor:
         if not self._may_recover(run):
             self._proposals.settle(_RECOVER)
         elif self._code.is_open and _RECOVER not in self._proposals:
-            if self._must_try_input(run) and not self._has_tried_input:
-                self._discard_code()
-                self.wake()
-                return
             self._code.settle()
             if self._code.is_ready:  # otherwise the code's answer wakes this actor
                 recover = RecoverRun(self.run_id, run.epoch, self._node, self._incarnation)

@@ -52,6 +52,7 @@ from flowactor.cluster.runs.code_session import QueryRequest
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
 from flowactor.cluster.runs.run_actor import Recheck, RunActor, RunActorMessage, RunningTask
 from flowactor.cluster.runs.run_scheduler import ActorScheduler
+from flowactor.cluster.runs.unbegun_runs import has_unchecked_input
 from flowactor.cluster.runs.unloading import Unloader
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.codec.records import encode
@@ -561,7 +562,16 @@ class RunActors:
             self._wake(run_id)
         self._tell(run_id, notice)
         if not isinstance(notice, notices.OwnerBalanced):
+            self._try_input_later(run_id)
             self._observer(notice)
+
+    def _try_input_later(self, run_id: RunId) -> None:
+        """Let a tick wake a dropped run of this node whose input must be tried."""
+        machine = self._group.machine
+        run = machine.runs.get(run_id) if run_id in self._dropped else None
+        if run is not None and run.owner == self._node and has_unchecked_input(machine, run):
+            self._forget(run_id)
+            self._sleeping[run_id] = None
 
     # -- idle runs --------------------------------------------------------------------------------
 
@@ -606,6 +616,7 @@ class RunActors:
         self._check.woke(run_id)
         self._unloader.woke(run_id)
         self._opened(run_id)
+        self._try_input_later(run_id)
 
     # -- supervision ------------------------------------------------------------------------------
 

@@ -23,6 +23,7 @@ from typing import Final
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.runs.unbegun_runs import has_unchecked_input
 from flowactor.codec.records import encode
 from flowactor.identity import NodeId, RunId
 from flowactor.levels import DORMANT_RUNS, DORMANT_TASK_TOTALS
@@ -232,7 +233,8 @@ class Unloader:
         # ``due[0]`` is the time of the run's next deadline, which would load it again soon.
         if due is not None and due[0] < now_ns + 2 * self._idle_ns:
             return backoff_ns
-        if machine.hold_of(run.run_id):  # it is paused, delayed or waiting in a queue
+        # A held run is paused, delayed or waiting in a queue.
+        if machine.hold_of(run.run_id) and not has_unchecked_input(machine, run):
             return now_ns  # its code cannot run before the hold ends, which wakes it
         length = replay_length(run)
         if length is None:

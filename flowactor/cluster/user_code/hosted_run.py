@@ -19,6 +19,7 @@ The path of a request, 13 of 20. Next: ``workflow.engine.interpreter``.
 """
 
 from collections.abc import Generator, Iterable, Iterator
+from contextlib import suppress
 from typing import Final, assert_never
 
 from attrs import evolve
@@ -268,7 +269,8 @@ class HostedRun:
         discarding it. Raises ``UnreadableValue`` if it cannot.
         """
         events = unread_events(opened_rows(rows, self._source.sealer))
-        self._opened().activate(self._source.info.started_ns, events)
+        with suppress(UndecidedCall):  # a retry asks only once it begins
+            self._opened().activate(self._source.info.started_ns, events)
         self.close()
 
     def _diverge(self, mismatch: object, advice: str = "") -> Diverged:

@@ -12,12 +12,14 @@ deploy, every run therefore gets its turn (rule *dormant_runs_are_checked*).
 in libraries, settings and keys.
 """
 
+from itertools import product
 from typing import Final
 
 from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.identity import NodeId, Slot
+from flowactor.levels import CHECKED_INPUTS
 from flowactor.limits import SLOTS
 from flowactor.machine.dormancy.index import OfVersion
 from flowactor.machine.live_state import LiveState
@@ -58,7 +60,8 @@ class CodeChecks:
 
     def before_unloading(self, code: Code) -> None:
         """The first dormant runs of a version need no check, since they come from memory."""
-        labels = (OfVersion(*code, has_begun=True, is_reindexed=each) for each in (True, False))
+        begun = (True, False) if self._live.level >= CHECKED_INPUTS else (True,)
+        labels = (OfVersion(*code, *flags) for flags in product(begun, (True, False)))
         if any(label in self._live.dormant.totals for label in labels):
             return
         current = self.progress_of(code)
@@ -90,11 +93,14 @@ class CodeChecks:
 
     def labels_to_check(self) -> dict[Code, list[OfVersion]]:
         """The labels of the runs that could fail a check. A run that has not begun has nothing to
-        replay, so it can only lack its code.
+        replay, so only its input is checked. Below level 12, it can only lack its code.
         """
+        checks_inputs = self._live.level >= CHECKED_INPUTS
         found: dict[Code, list[OfVersion]] = {}
         for label in self._live.dormant.totals:
-            if isinstance(label, OfVersion) and (label.has_begun or self.is_removed(label.code)):
+            if not isinstance(label, OfVersion):
+                continue
+            if label.has_begun or checks_inputs or self.is_removed(label.code):
                 found.setdefault(label.code, []).append(label)
         return found
 

@@ -14,7 +14,7 @@ from attrs import evolve
 
 from flowactor.codec.records import encode
 from flowactor.identity import ACTOR_VERSION, RunId
-from flowactor.levels import BACKGROUND_CHECKS, DORMANT_TASK_TOTALS, TIMELY_WAKING
+from flowactor.levels import BACKGROUND_CHECKS, CHECKED_INPUTS, DORMANT_TASK_TOTALS, TIMELY_WAKING
 from flowactor.machine.dormancy.checks import CodeChecks
 from flowactor.machine.dormancy.index import (
     DormantRun,
@@ -110,7 +110,7 @@ class Dormancy:
             if run is None or (run.epoch, run.history_length) != (epoch, history_length):
                 continue
             if self.may_unload(run):
-                if run.position and live.level >= BACKGROUND_CHECKS:
+                if live.level >= (BACKGROUND_CHECKS if run.position else CHECKED_INPUTS):
                     self.checks.before_unloading((run.workflow_type, run.version))
                 live.make_dormant(run, self._record_of(run))
                 unloaded.append(run_id)

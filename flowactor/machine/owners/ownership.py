@@ -47,6 +47,7 @@ from flowactor.codec.record_layouts import record
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.levels import (
     BALANCED_OWNERS,
+    CHECKED_INPUTS,
     CRASHING_TASKS,
     LONG_LIVES,
     PARKED_RUNS_RECOVER,
@@ -370,10 +371,12 @@ class Ownership:
         A run that an operator has paused, or that keeps killing processes, waits for an operator.
         """
         hold = self._live.hold_of(run.run_id)
+        # A parked run may be held merely because it has given back its queue slot, or because it
+        # was parked for its input before its delay was over or its queue had admitted it.
+        may_wait = self._live.level >= CHECKED_INPUTS
         return (
             run.has_mismatch
-            # A parked run may be held merely because it has given back its queue slot.
-            and (hold is None or (hold.is_aside and not hold.paused))
+            and (hold is None or ((hold.is_aside or may_wait) and not hold.paused))
             and run.suspicion < SUSPICION_MAX
             and self.candidate_process(node) == incarnation
             and self._live.nodes[node].has(run.workflow_type, run.version)
