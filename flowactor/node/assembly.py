@@ -552,6 +552,10 @@ class Assembly:
         with suppress(RuntimeError):  # the node has stopped, and its nursery is closed
             nursery.start_soon(report, name="order of a burst")
 
+    def _count_unchecked(self, group: GroupId) -> int:
+        runtime = self.runtimes.get(group)
+        return 0 if runtime is None else runtime.run_actors.count_unchecked()
+
     def _create_router(self, closing: ExitStack, nursery: trio.Nursery) -> Router:
         membership = self.membership
         replicas = self.replicas
@@ -578,6 +582,7 @@ class Assembly:
             is_disk_full=lambda: replicas.writer.statistics().full,
             # Without --cores no process can be missing, and ``tuple()`` returns an empty result.
             missing=tuple if self._config.core is None else self._config.core.missing,
+            unchecked=self._count_unchecked,
         )
         return Router(
             node=self.node_id,

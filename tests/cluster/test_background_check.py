@@ -183,3 +183,16 @@ async def test_the_input_of_a_run_that_has_not_begun_is_checked(
         ends = [await c.client(1).get_handle(str(number)).describe() for number in range(6)]
         assert {run.status.value for run in ends} == {"completed"}
         assert ends == sorted(ends, key=lambda run: run.closed_ns)
+
+
+@pytest.mark.parametrize("wait", [{}, {"delay": DAY}])
+async def test_runs_in_memory_count_as_unchecked_too(tmp_path, autojump_clock, wait):
+    """The first status without unchecked runs already has all that the deploy breaks."""
+    async with cluster(tmp_path, app_that_breaks(), 1) as c:
+        for number in range(2 * COUNT):
+            await c.client(1).start("trial", number, id=str(number), **wait)
+        await trio.sleep(1)
+        await deploy(c, app_with_input(is_broken=True), seconds=0)
+        while await unchecked(c):  # noqa: ASYNC110
+            await trio.sleep(0.01)
+        assert len(await parked(c)) == 2 * COUNT

@@ -57,6 +57,7 @@ class ClusterStatus:
         disk_space: like ``ports.Disk.space``.
         is_disk_full: returns whether the last write to the log found no space.
         missing: returns the processes of this machine that do not serve, and why.
+        unchecked: returns how many loaded runs of a group this process has yet to replay.
     """
 
     def __init__(
@@ -72,7 +73,9 @@ class ClusterStatus:
         disk_space: Callable[[], tuple[int, int]],
         is_disk_full: Callable[[], bool],
         missing: Callable[[], Iterable[tuple[int, str]]],
+        unchecked: Callable[[GroupId], int],
     ) -> None:
+        self._unchecked: Final = unchecked
         self._is_disk_full: Final = is_disk_full
         self._disk_space: Final = disk_space
         self._missing: Final = missing
@@ -96,7 +99,9 @@ class ClusterStatus:
         # The disk counts as being in trouble only once a write has been waiting for a while.
         return ReplicasView(
             self._node,
-            tuple(_group_view(group, self._hidden) for group in groups),
+            tuple(
+                _group_view(group, self._hidden, self._unchecked(group.group)) for group in groups
+            ),
             tuple((node, tuple(sorted(known))) for node, known in sorted(workflows.items())),
             ("full" if self._is_disk_full() else "stalled") if stalled_seconds else "",
             tuple(self._missing()),
@@ -226,7 +231,7 @@ def _open_runs(machine: Machine, hidden: Collection[str]) -> int:
     return shown + sum(run.workflow_type in hidden for run in machine.parked.values())
 
 
-def _group_view(group: GroupActor[Any], hidden: Collection[str]) -> GroupView:
+def _group_view(group: GroupActor[Any], hidden: Collection[str], unchecked: int = 0) -> GroupView:
     status = group.progress()
     # Only execution groups have an outbox, so ``if outbox`` below excludes the management group.
     outbox = group.machine.outbox if isinstance(group.machine, Machine) else None
@@ -252,7 +257,7 @@ def _group_view(group: GroupActor[Any], hidden: Collection[str]) -> GroupView:
         outboxes=outboxes_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
         stalled_seconds=_stalled_seconds(group.stalled_ticks),
         failing=failing_of(group.machine) if outbox else (),
-        unchecked=group.machine.checks.count_unchecked() if outbox else 0,
+        unchecked=group.machine.checks.count_unchecked() + unchecked if outbox else 0,
         frozen=group.machine.frozen_runs() if outbox else 0,
     )
 

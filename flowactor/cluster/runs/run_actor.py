@@ -301,6 +301,13 @@ class RunActor:
         return self._code.replay_progress
 
     @property
+    def is_checking(self) -> bool:
+        """True until the replay has ended, and a mismatch that it has found is recorded."""
+        if self._code.is_open:
+            return not self._code.is_ready or bool(self.mailbox.waiting)
+        return bool(self.mailbox.waiting) or _PARK in self._proposals
+
+    @property
     def is_idle(self) -> bool:
         """True if this actor could be dropped without losing anything: it has no work and no
         unrecorded results, and a notice will announce whatever the run is waiting for.

@@ -135,6 +135,7 @@ class RunActors:
         self._given_up: Final[dict[RunId, str]] = {}
         # The activations to replay for each dropped run whose code is known to have nothing to do.
         self._replay_lengths: Final[dict[RunId, int]] = {}
+        self._unchecked: set[RunId] = set()  # see ``count_unchecked``
         self._woken: list[RunId] = []  # runs that ticks have woken, and that may still be replaying
         self._ticks = 0  # since ``tick`` last repeated lost proposals
         self._lacks_space = False  # full disks were blocking the runs at the last check
@@ -151,6 +152,18 @@ class RunActors:
     def open_all(self) -> None:
         """Adopt all runs that are open in the state, after a restart."""
         self._adopt(self._group.machine.runs)
+        self._unchecked.update(self._sleeping)
+
+    def count_unchecked(self) -> int:
+        """How many loaded runs have yet to meet the code of this process after its start.
+        ``BackgroundCheck`` covers only the dormant runs.
+        """
+        self._unchecked = set(filter(self._awaits_replay, self._unchecked))
+        return len(self._unchecked)
+
+    def _awaits_replay(self, run_id: RunId) -> bool:
+        actor = self._actors.get(run_id)
+        return run_id in self._sleeping or (actor is not None and actor.is_checking)
 
     def resync(self, before: Machine) -> None:
         """Adjust to a machine that has replaced ``before``. There are no notices for the skipped
@@ -541,6 +554,7 @@ class RunActors:
         self._forget(run_id)
         self._given_up.pop(run_id, None)
         self._unloader.forget(run_id)
+        self._unchecked.discard(run_id)
         if run_id in self._close_waiters:
             self._release_waiters((run_id,))
 
@@ -572,6 +586,7 @@ class RunActors:
         if run is not None and run.owner == self._node and has_unchecked_input(machine, run):
             self._forget(run_id)
             self._sleeping[run_id] = None
+            self._unchecked.add(run_id)
 
     # -- idle runs --------------------------------------------------------------------------------
 
