@@ -420,7 +420,8 @@ class Client:
         ``actors`` selects only keyed actors if it is True, and excludes them if it is False.
         ``repaired`` does the same for the runs that did not complete, but whose retry did.
         ``unresolved`` does it for the failures that still need someone: the runs that failed or
-        timed out, and have been neither retried nor replaced by a later run with their id.
+        timed out, and their terminated or cancelled retries, unless they have been retried in turn
+        or replaced by a later run with their id.
 
         ``waiting_in`` selects the runs that wait in this queue, or have a step that does.
         ``running_in`` selects those that hold its slots. ``key`` narrows both to one key.

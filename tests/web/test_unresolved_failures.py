@@ -70,3 +70,32 @@ async def test_failures_are_shown_during_an_upgrade(tmp_path, autojump_clock):
     async with cluster(tmp_path, APP, 1, level=UNRESOLVED_FAILURES - 1) as nodes:
         await (await nodes.client(1).start(parcel_delivery)).wait()
         assert "1 failed run" in words(section(await get(nodes.client(1)), "problems"))
+
+
+@pytest.mark.long
+async def test_a_stopped_retry_counts_until_the_failure_is_repaired(tmp_path, autojump_clock):
+    """Terminated runs that do not descend from a failure need nobody."""
+    SECONDS.clear()
+    SECONDS.update(stopped=999)
+    async with cluster(tmp_path, APP, 1) as nodes:
+        client = nodes.client(1)
+        names = ("same", "twice", "moved", "dismissed", "stopped")
+        runs = {name: await client.start(parcel_delivery, id=name) for name in names}
+        await trio.sleep(1)
+        await runs["stopped"].terminate()
+        SECONDS.update(dict.fromkeys((*names, "elsewhere"), 999))
+        for name in (*names, "twice", "stopped"):
+            runs[name] = await runs[name].fork(id="elsewhere" if name == "moved" else None)
+            await (runs[name].cancel() if name == "same" else runs[name].terminate())
+            await runs[name].wait()
+        await runs["dismissed"].delete()
+
+        unresolved = client.select(unresolved=True)
+        expected = {runs[name].run_id for name in ("same", "twice", "moved")}
+        assert {run.run_id async for run in unresolved} == expected
+        assert await client.select(unresolved=False).count() == await client.select().count() - 3
+        assert "3 failed runs need attention" in words(await get(client))
+        SECONDS.update(same=0, twice=0, elsewhere=0)
+        assert await client.search("@unresolved=true status=terminated,cancelled").fork() == 3
+        await trio.sleep(1)
+        assert await unresolved.count() == 0

@@ -100,6 +100,35 @@ _HAS_SUCCESSOR: Final = """(
     OR EXISTS (SELECT 1 FROM origins WHERE origins.run_id = runs.run_id AND name = 'fork')
 )"""
 """A later run has taken over the run's workflow id, or the run has a fork with another id."""
+_STOPPED: Final = (RunStatus.TERMINATED.value, RunStatus.CANCELLED.value)
+_ORIGIN_ID: Final = "CAST(substr(origins.record, -32) AS TEXT)"
+"""A ``ForkedFrom`` ends with the run id of the origin, which has 32 digits."""
+_IS_RETRY_OF_FAILURE: Final = f"""(
+    EXISTS (SELECT 1 FROM origins WHERE origins.run_id = runs.run_id AND name = '') AND NOT EXISTS (
+        WITH RECURSIVE ancestors (id) AS (
+            SELECT {_ORIGIN_ID} FROM origins WHERE origins.run_id = runs.run_id AND name = ''
+            UNION ALL SELECT {_ORIGIN_ID} FROM ancestors CROSS JOIN runs AS fork CROSS JOIN origins
+            WHERE fork.run_id = ancestors.id AND fork.status IN {_STOPPED}
+                AND origins.run_id = ancestors.id AND name = ''
+            LIMIT {FORKS_FOLLOWED_MAX}
+        )
+        SELECT 1 FROM ancestors CROSS JOIN runs AS earlier
+        WHERE earlier.run_id = ancestors.id AND earlier.status NOT IN {_FAILURES} AND NOT (
+            earlier.status IN {_STOPPED}
+            AND EXISTS (SELECT 1 FROM origins WHERE origins.run_id = ancestors.id AND name = '')
+        )
+    )
+)"""
+"""The run is a fork, and the first of its ancestors that is not a stopped fork has failed. An
+ancestor that was deleted or is in another group counts as failed, so that no failure is hidden.
+"""
+_IS_UNRESOLVED: Final = {
+    **dict.fromkeys(_FAILURES, f"(NOT {_HAS_SUCCESSOR})"),
+    **dict.fromkeys(_STOPPED, f"({_IS_RETRY_OF_FAILURE} AND NOT {_HAS_SUCCESSOR})"),
+}
+"""The condition for each status in which a run can need attention. A stopped retry has repaired
+nothing. It is listed instead of its origin, because the next retry must continue from its work.
+"""
 _LISTED_SLOTS: Final = "SELECT first, last FROM slots WHERE state IN ('served', 'leaving')"
 _VERSIONS: Final = f"""
     SELECT type, version, owner, count(*), sum(status = 'parked'), min(started_ns)
@@ -276,7 +305,7 @@ class _Cells:
         flags = (criteria.failing, criteria.paused, criteria.waiting_in, criteria.running_in)
         if any(flags) and not RunStatus(status).is_open:  # only open runs have flags
             return False
-        if criteria.unresolved and status not in _FAILURES:
+        if criteria.unresolved and status not in _IS_UNRESOLVED:
             return False
         return not criteria.repaired or _may_be_repaired(status)
 
@@ -345,8 +374,8 @@ class _Cells:
             conditions.append(f"NOT {_has_flag(_PAUSED)}")
         if self._criteria.repaired is not None and _may_be_repaired(status):
             conditions.append(f"{'' if self._criteria.repaired else 'NOT '}{is_repaired('runs')}")
-        if self._criteria.unresolved is not None and status in _FAILURES:
-            conditions.append(f"{'NOT ' if self._criteria.unresolved else ''}{_HAS_SUCCESSOR}")
+        if self._criteria.unresolved is not None and (test := _IS_UNRESOLVED.get(status)):
+            conditions.append(test if self._criteria.unresolved else f"NOT {test}")
         # Leave out deleted actors. A search for failures includes them for their failed messages.
         if status == RunStatus.RUNNING.value and not self._criteria.failing:
             sql = f"{_DELETED} AND {LISTED}" if hidden else _DELETED
