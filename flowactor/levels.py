@@ -743,3 +743,6 @@ CHECKED_INPUTS: Final = 12
 """From this level on, delayed and queued runs are parked after a deploy whose code cannot read
 their input, and recover while they still wait.
 """
+
+STEP_MODULES: Final = 12
+"""Python workers of this level are told in which module the caller's step is declared."""

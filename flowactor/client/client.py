@@ -197,6 +197,8 @@ class Client:
         return WorkflowHandle(self._sender, started.workflow_id, started.run_id, call.result_type)
 
     def _start_request(self, call: Call, workflow_id: str | None, fields: Any) -> StartRun:
+        if fields["version"] == call.version:  # otherwise the caller has chosen other code
+            typed_calls.check_function(self._sender.app, call)
         entropy = self._sender.entropy
         workflow_id = entropy.token_hex(16) if workflow_id is None else workflow_id
         policy = fields["policy"]
@@ -332,6 +334,7 @@ class Client:
         at_latest = value_of(at_latest)
         is_whole = isinstance(workflow, Call) and not (args or options)
         call: Call = workflow if is_whole else typed_calls.call(workflow, *args, **options)
+        typed_calls.check_function(self._sender.app, call)
         if isinstance(workflow, str | Call):  # bad arguments would overwrite earlier valid ones
             await check_call(self._sender, call)
         # A built-in actor for each workflow type and id collects the calls, and answers with the

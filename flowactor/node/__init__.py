@@ -332,7 +332,7 @@ class Node:
                 if self.config.keys is not None:
                     read_ring(self.config.keys)  # fail now, rather than when taking over
                 take_over = partial(self._take_over, host)
-                self._shared = SharedNode(self.config, self._world.entropy, take_over)
+                self._shared = SharedNode(self.app, self.config, self._world.entropy, take_over)
                 self.metrics.is_elsewhere = True
             async with self._run(host) if self._shared is None else self._shared.joined():
                 self._is_serving = True

@@ -45,6 +45,7 @@ from flowactor._support.fork_safety import after_fork
 from flowactor.client import Client
 from flowactor.client.connection.connect import dial_one_cluster
 from flowactor.client.connection.remote import RemoteChannel
+from flowactor.client.in_steps import with_app
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import LoopPortal
 from flowactor.errors import (
@@ -75,6 +76,7 @@ from flowactor.transport.backoff import Backoff
 from flowactor.transport.hello import Hello
 from flowactor.transport.system import UnixNetwork
 from flowactor.transport.websocket import WebSocketTransport
+from flowactor.workflow import App
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _ADDRESS: Final = "shared-node:1"
@@ -104,10 +106,12 @@ class SharedNode:
 
     def __init__(
         self,
+        app: App,
         config: NodeConfig,
         entropy: Entropy,
         run: Callable[[], AbstractAsyncContextManager[Assembly]],
     ) -> None:
+        self._app: Final = app
         self._data: Final = config.data.resolve()
         self._folder: Final = self._data / SHARED_FOLDER
         self._socket: Final = self._folder / "socket"
@@ -152,7 +156,8 @@ class SharedNode:
         )
         async with trio.open_nursery() as nursery:
             self.portal = LoopPortal(nursery)
-            self.client = Client(channel, entropy=self._entropy, home=self.portal)
+            client = Client(channel, entropy=self._entropy, home=self.portal)
+            self.client = with_app(client, self._app)
             nursery.start_soon(self._compete, name="holder of the shared node")
             nursery.start_soon(channel.run_lazily, name="client of the shared node")
             await self._wait_for_node(channel.has_connected)

@@ -19,7 +19,7 @@ from typing import Final
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
-from flowactor.levels import ATTEMPT_DETAILS, AWAITED_CLEANUP, SAGAS_AWAIT_STEPS
+from flowactor.levels import ATTEMPT_DETAILS, AWAITED_CLEANUP, SAGAS_AWAIT_STEPS, STEP_MODULES
 from flowactor.machine.failures import Failure, Frame
 
 WORKER_FACT: Final = "worker"
@@ -221,6 +221,7 @@ class Begin:
         label, in_process: for Python workers, which may have several variants of the step.
         is_last_attempt, task: for Python workers; see ``StepInfo``.
         reports_end: for Python workers. Send ``BodyEnded`` once the function has really ended.
+        module: for Python workers, the module of the step that the workflow has called.
     """
 
     number: int
@@ -250,6 +251,7 @@ class Begin:
     is_last_attempt: bool = since(ATTEMPT_DETAILS, default=False)
     task: str = since(ATTEMPT_DETAILS, default="")
     reports_end: bool = since(SAGAS_AWAIT_STEPS, default=False)
+    module: str = since(STEP_MODULES, default="")
 
 
 @record(1302)

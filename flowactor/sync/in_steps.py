@@ -26,4 +26,6 @@ def step_client() -> Client:
             " step: call fa.step_client() instead, and await its methods"
         )
     sender = client._sender  # noqa: SLF001  # both clients share one session
-    return Client(BlockingSender(lambda: sender, sender.entropy))
+    blocking = BlockingSender(lambda: sender, sender.entropy)
+    blocking.app = sender.app
+    return Client(blocking)

@@ -24,6 +24,7 @@ from flowactor.errors import FlowactorError
 from flowactor.ports import Entropy
 from flowactor.protocol.calls import CheckCall
 from flowactor.protocol.requests import Answer, Mutation, Read
+from flowactor.workflow import App
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -41,12 +42,14 @@ class BlockingSender:
         entropy: creates ids. The default is the randomness of the operating system.
 
     Attributes:
+        app: as in ``RequestSender``.
         on_change: called in the caller's thread before each request that changes something.
     """
 
     def __init__(self, sender: Callable[[], RequestSender], entropy: Entropy | None = None) -> None:
         self.entropy: Final[Entropy] = entropy or SystemEntropy()
         self._sender: Final = sender
+        self.app: App | None = None
         self.on_change: Callable[[], None] | None = None
 
     @property

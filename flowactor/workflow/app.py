@@ -26,8 +26,10 @@ from flowactor.workflow.failed_runs import FailedRun
 from flowactor.workflow.functions import WorkflowType
 from flowactor.workflow.guards.set_order import order_sets
 from flowactor.workflow.names import checked_label
+from flowactor.workflow.namesakes import wrong_workflow
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.searchable import checked_searchable
+from flowactor.workflow.starting.calls import Call
 from flowactor.workflow.starting.declared import declarations_of, listed
 from flowactor.workflow.starting.queues import Queue, Rate
 from flowactor.workflow.starting.schedules import Schedule
@@ -252,8 +254,11 @@ class App:
             self.steps += definition.steps
             definition.resolve()
             order_sets(definition.cls)  # recompiles its code, so that sets iterate in a fixed order
-            definitions[key] = definition.with_hooks(self.around)
+            definitions[key] = definition.in_app(self.around, definitions)
         self._definitions = dict(sorted(definitions.items()))
+        for schedule in self.schedules:
+            if problem := wrong_start(self, schedule.call):
+                raise ConfigurationError(f"App: schedule {schedule.name}: {problem}")
 
     def _with_handler(
         self, workflows: list[Any], on_failure: object, after: Span | None
@@ -321,3 +326,8 @@ class App:
                 f"{asked} is not registered; {worded('the registered types are')}: {known}"
             )
         return definition
+
+
+def wrong_start(app: App, call: Call) -> str:
+    """Explain that the app would run another function than the call means; otherwise empty."""
+    return call.module and wrong_workflow(app.find(call.name, call.version), call.module)

@@ -92,6 +92,7 @@ class WorkflowDefinition:
         standby: when nodes other than the owner also run the code: always, after a delay or never.
         run: the signature of the main method, without ``self``.
         around: the hooks of the app that this copy of the definition belongs to.
+        listed: all definitions of that app, by type and version.
         is_job: it only calls one step, and gives its queue slot back while it is parked.
         is_task: it is a job that also gives its slot back during a backoff.
         steps: the variants of a job's step that workers must offer.
@@ -106,6 +107,7 @@ class WorkflowDefinition:
     queries: Mapping[str, HandlerDefinition] = field(repr=False)
     updates: Mapping[str, HandlerDefinition] = field(repr=False, factory=dict)
     around: tuple[Hook, ...] = field(repr=False, default=(), init=False)
+    listed: "ListedDefinitions" = field(repr=False, factory=dict, init=False)
     is_job: bool = field(repr=False, default=False, init=False)
     is_task: bool = field(repr=False, default=False, init=False)
     steps: tuple[Any, ...] = field(repr=False, default=(), init=False)
@@ -114,13 +116,12 @@ class WorkflowDefinition:
         identity = (self.version, self.cls.__module__, self.cls.__qualname__)
         _IMPORTED.setdefault(self.name, {})[identity] = self
 
-    def with_hooks(self, around: tuple[Hook, ...]) -> Self:
-        """Return the definition for an app with these hooks. Other apps may have other hooks."""
-        if not around:
-            return self
-        hooked = copy.copy(self)
-        object.__setattr__(hooked, "around", around)
-        return hooked
+    def in_app(self, around: tuple[Hook, ...], listed: "ListedDefinitions") -> Self:
+        """Return the definition for an app with these hooks and definitions."""
+        own = copy.copy(self)
+        object.__setattr__(own, "around", around)
+        object.__setattr__(own, "listed", listed)
+        return own
 
     def signal_named(self, name: str) -> HandlerDefinition:
         """The signal handler of this name.
@@ -347,6 +348,9 @@ def as_job(reference: R, *, is_task: bool = False, steps: Iterable[object] = ())
     object.__setattr__(definition_of(reference), "is_task", is_task)
     object.__setattr__(definition_of(reference), "steps", tuple(steps))
     return reference
+
+
+ListedDefinitions = Mapping[tuple[str, int], WorkflowDefinition]
 
 
 def definition_of(reference: object) -> WorkflowDefinition:

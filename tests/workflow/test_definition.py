@@ -77,7 +77,7 @@ def test_app_registers_versions_side_by_side():
     app = fa.App([HelloTwo, Lonely, HelloOne])
     assert app.registered == (("Hello", 1), ("Hello", 2), ("Lonely", 1))
     assert app.get("Hello").version == 2
-    assert app.get("Hello", 1) is definition_of(HelloOne)
+    assert app.get("Hello", 1).cls is HelloOne
     assert app.find("Hello", 3) is None
     assert [definition.name for definition in app.definitions] == ["Hello", "Hello", "Lonely"]
 

@@ -189,4 +189,4 @@ def test_a_given_workflow_replaces_one_of_the_module():
     @fa.workflow(name="spell")
     async def local() -> None: ...
 
-    assert collect_app(sys.modules[__name__], local).get("spell") is definition_of(local)
+    assert collect_app(sys.modules[__name__], local).get("spell").cls is definition_of(local).cls

@@ -28,6 +28,7 @@ from flowactor.workflow import (
     encode_failure,
     handler_of,
 )
+from flowactor.workflow.app import App, wrong_start
 from flowactor.workflow.functions import InlineCall, Startable
 from flowactor.workflow.starting.calls import (
     Call,
@@ -118,7 +119,13 @@ def new_run_id(given: Call, workflow_id: str, entropy: Entropy) -> RunId:
     return RunId(entropy.token_hex(16))
 
 
-def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | None:
+def check_function(app: App | None, given: Call) -> None:
+    """Raise ``InvalidInput`` if the app would run another function than the call means."""
+    if app is not None and (problem := wrong_start(app, given)):
+        raise InvalidInput(problem)
+
+
+def start_of(given: object, workflow_id: str, entropy: Entropy, app: App | None) -> StartRun | None:
     """The request for the option ``start``.
 
     Raises:
@@ -128,6 +135,7 @@ def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | No
         return None
     if not isinstance(given, Call):
         raise InvalidInput(f"start is {given!r:.80}: write start=fa.call(Workflow.run, arguments)")
+    check_function(app, given)
     return StartRun(
         workflow_id,
         new_run_id(given, workflow_id, entropy),
@@ -176,7 +184,8 @@ def workflow_call(
     definition = definition_of(workflow)
     signature = definition.run
     arguments = attach_context(payloads.for_request(signature.encode, args, kwargs))
-    return Call(definition.name, arguments, signature.returns, definition.version)
+    module = definition.cls.__module__
+    return Call(definition.name, arguments, signature.returns, definition.version, module=module)
 
 
 def handler_call(

@@ -77,7 +77,7 @@ from flowactor.workflow import (
     activations,
     replay,
 )
-from flowactor.workflow.engine.interpreter import ShiftedCall, UnhandledSignal, UnreadableValue
+from flowactor.workflow.engine.interpreter import RefusedCall, UnhandledSignal, UnreadableValue
 from flowactor.workflow.engine.python_versions import PYTHON
 from flowactor.workflow.engine.readings import MISSING_CODE
 from flowactor.workflow.engine.replay import unread_events
@@ -112,7 +112,7 @@ def without_values(problem: object) -> str:
         recorded, produced = converted((mismatch.recorded, mismatch.produced), _HIDING)
         finding = mismatch.finding.without_values()
         return str(evolve(mismatch, recorded=recorded, produced=produced, finding=finding))
-    if isinstance(problem, ShiftedCall):
+    if isinstance(problem, RefusedCall):
         return str(problem)
     summary = f"the code does not match what is stored ({type(problem).__name__})"
     if isinstance(problem, UnreadableValue) and problem.lacks_code:

@@ -50,7 +50,13 @@ from flowactor.errors import (
     Refused,
     WorkerLost,
 )
-from flowactor.levels import AWAITED_CLEANUP, SAGAS_AWAIT_STEPS, STEP_CHECKPOINTS, TASKS
+from flowactor.levels import (
+    AWAITED_CLEANUP,
+    SAGAS_AWAIT_STEPS,
+    STEP_CHECKPOINTS,
+    STEP_MODULES,
+    TASKS,
+)
 from flowactor.limits import (
     CHECKPOINTS_BYTES_MAX,
     FRAMES_INNER_MAX,
@@ -369,6 +375,7 @@ class RemoteAttempt:
             is_last_attempt=info.is_last_attempt,
             task=info.task,
             reports_end=self._reports_end(taker),
+            module=_module_of(call) if taker.level >= STEP_MODULES else "",
         )
 
     # -- what the worker says ---------------------------------------------------------------------
@@ -498,3 +505,8 @@ class RemoteAttempt:
                 is_stopping and self.info is not None and may_be_cut_off(self._call, self.info)
             )
             self._answer.set(evolve(encode_failure(WorkerLost(text)), was_cut_off=was_cut_off))
+
+
+def _module_of(call: StepCall) -> str:
+    """The module that declares the step, even if a test has replaced its function."""
+    return call.signature.function.__module__ if call.signature else ""

@@ -117,10 +117,12 @@ class RunOutbox:
 
     Attributes:
         ends: pending requests for the outcome of other runs, by workflow id and run id.
+        started: the type, version and module of each new child whose function is not checked yet.
     """
 
     def __init__(self, scheduler: "Scheduler") -> None:
         self.ends: Final[dict[tuple[str, str], SentMessage]] = {}
+        self.started: Final[dict[tuple[str, int, str], None]] = {}
         self._scheduler: Final = scheduler
         # The messages whose answer or reply is still expected.
         self._sent: Final[dict[StepKey, SentMessage]] = {}

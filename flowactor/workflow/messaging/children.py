@@ -138,6 +138,10 @@ async def _child(
     returns = workflow.result_type if is_typed else call.returns
     keeps_type = call.signature is not None  # ``returns`` is from the child's own declaration
     outbox = scheduler.outbox
+    if scheduler.recorded is None and not isinstance(workflow, str):
+        is_call = isinstance(workflow, Call)
+        module = workflow.module if is_call else definition_of(workflow).cls.__module__
+        outbox.started[call.name, start.version, module] = None
     explicit_id = options.get("id")
     key = outbox.key(task, f"start {call.name}")
     run_id = id_of_message(scheduler.info.run_id, key)

@@ -87,6 +87,8 @@ class Call:
     # restore.
     start_key: str = field(default="", repr=False)
     """See ``extending.repeatable``."""
+    # Where the workflow is declared, unless it was given by name. It is not stored (``namesakes``).
+    module: str = field(default="", repr=False, eq=False, kw_only=True)
 
     @property
     def task(self) -> str:
@@ -111,6 +113,7 @@ class Call:
             timeout_ns(get("timeout")) or self.timeout_ns,
             place_of(get("queue"), get("key"), get("priority")) or self.place,
             self.start_key,
+            module=self.module,
         )
 
     def in_current_context(self) -> "Call":

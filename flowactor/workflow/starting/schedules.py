@@ -6,7 +6,7 @@ from heapq import merge
 from itertools import count, groupby
 from typing import Any, Final, Literal, cast, get_args
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.old_wording import worded
@@ -29,11 +29,21 @@ YEARS: Final = range(1900, 9999)
 """Far enough from the ends of the calendar for any time zone."""
 
 
+class _EncodedStart(bytes):
+    """Carries ``Call.module`` from the converter of a schedule's field to the schedule."""
+
+    module: str
+
+
 def _start(start: Call | bytes | Enqueueable) -> bytes:
     given: object = adapted_call(start, (), {}) or start
     if not isinstance(given, Call | bytes):
         raise InvalidInput(f"Schedule: write fa.call(Workflow.run, arguments), not {given!r:.80}")
-    return given.to_bytes(described=True) if isinstance(given, Call) else given
+    if isinstance(given, bytes):
+        return given
+    encoded = _EncodedStart(given.to_bytes(described=True))
+    encoded.module = given.module
+    return encoded
 
 
 def _cron(cron: str | Sequence[str]) -> tuple[str, ...]:
@@ -105,7 +115,7 @@ DEFAULT_ZONE: Final[str] = _DefaultZone("UTC")
 class _Unstored:
     """The attributes of a schedule that, unlike its fields, are neither stored nor compared."""
 
-    __slots__ = ("_is_zone_omitted",)
+    __slots__ = ("_is_zone_omitted", "_module")
 
 
 @frozen
@@ -171,6 +181,9 @@ class Schedule(_Unstored):
 
     def __attrs_post_init__(self) -> None:
         where = f"schedule {checked_label('schedule', self.name)}"
+        if isinstance(self.start, _EncodedStart):
+            object.__setattr__(self, "_module", self.start.module)
+            object.__setattr__(self, "start", bytes(self.start))
         Call.from_bytes(self.start)  # raises if the call is invalid
         if isinstance(self.timezone, _DefaultZone):
             object.__setattr__(self, "timezone", "UTC")
@@ -198,7 +211,7 @@ class Schedule(_Unstored):
     @property
     def call(self) -> Call:
         """The workflow call that the schedule starts."""
-        return Call.from_bytes(self.start)
+        return evolve(Call.from_bytes(self.start), module=getattr(self, "_module", ""))
 
     @property
     def is_polling(self) -> bool:
