@@ -59,7 +59,7 @@ from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import EventLoop, LoopPortal, has_mock_clock
 from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.errors import DeadlineExceeded, FlowactorError
-from flowactor.identity import QUEUE_TYPE, GroupId, NodeId
+from flowactor.identity import BUILT_IN_TYPES, QUEUE_TYPE, GroupId, NodeId
 from flowactor.limits import DRAIN_SECONDS, LOOK_SECONDS, RESEND_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node.directories import refuse_several_cores
@@ -300,7 +300,7 @@ class Assembly:
     def report_unfinished_steps(self, *, counts_tasks: bool = True) -> None:
         """Log how many steps the stop cuts off, unless there are none or that was logged before."""
         tasks = {definition.name for definition in self._app.definitions if definition.is_task}
-        ignored = self._app.housekeeping_types | (set() if counts_tasks else tasks)
+        ignored = {*self._app.housekeeping_types, *BUILT_IN_TYPES, *(() if counts_tasks else tasks)}
         count = sum(each.run_actors.count_local_steps(ignored) for each in self.runtimes.values())
         if count and not self._has_reported_steps:
             self._has_reported_steps = counts_tasks  # the tasks may still have to be reported

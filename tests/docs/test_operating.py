@@ -181,7 +181,7 @@ def start_together(operator):
 
 @follows(
     "cluster.md#starting-all-nodes-together",
-    "cluster.md#backup",
+    "backups.md#copying-the-data-directories",
     "troubleshooting.md#moving-to-new-addresses",
     "troubleshooting.md#a-lost-cluster",
 )

@@ -3,6 +3,7 @@
 from prometheus_client.parser import text_string_to_metric_families
 
 import flowactor as fa
+from flowactor.metrics.catalog import CATALOG
 
 
 class Scrape:
@@ -22,3 +23,11 @@ class Scrape:
 
 async def scrape(node: fa.Node) -> Scrape:
     return Scrape(node.metrics.text(await node.metrics.read()))
+
+
+OPTIONAL_LABELS = {("flowactor_steps_waiting", "label")}
+"""Only programs that use a later feature get series with these labels."""
+
+
+def labels_of(metric):
+    return [label for label in CATALOG[metric].labels if (metric, label) not in OPTIONAL_LABELS]

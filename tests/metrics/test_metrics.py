@@ -15,8 +15,7 @@ from flowactor.metrics.exposition import Counter, Durations, Metric, histogram_l
 from flowactor.metrics.step_metrics import StepTotals
 from flowactor.workflow import StepCall, StepInfo
 from tests.cluster.harness import Cluster, cluster
-from tests.metrics.scraping import Scrape, scrape
-from tests.released.surface.web import labels_of
+from tests.metrics.scraping import Scrape, labels_of, scrape
 
 
 @fa.step(retry=fa.RetryPolicy(initial_interval=0.01, maximum_attempts=3))

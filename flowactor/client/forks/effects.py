@@ -40,8 +40,8 @@ class RecordedEffect(NamedTuple):
         """True if a handler issued it. A fork that receives the message reruns the handler."""
         # A negative number in a path stands for the handler of a signal or an update. Index 1 is
         # skipped, because after a continue-as-new every path begins with (era, -1), where the era
-        # counts the continuations. So (-2,) and (1, -1, -2) are handlers, but (1, -1) is the main
-        # task.
+        # is the position at which the run continued. So (-2,) and (7, -1, -2) are handlers, but
+        # (7, -1) is the main task.
         path, _, _ = self.key
         return any(number < 0 for number in (*path[:1], *path[2:]))
 

@@ -278,6 +278,9 @@ class RequestContext:
             reply: Reply = await self.group.submit(operation, seconds)
             # After ``Ending``, nothing was applied or recorded, so the sequence number can be
             # reused.
+            if isinstance(reply, Rejected) and reply.code == UnknownWorkflowType.__name__:
+                name = getattr(getattr(body, "start", None) or body, "workflow_type", "")
+                return evolve(reply, message=self._about_joining(name) or reply.message)
             if not isinstance(reply, Ending):
                 return reply
             await self.run_actors.wait_closed(reply.run_id, _ENDING_SECONDS)
@@ -437,9 +440,30 @@ class RequestContext:
         if not versions:
             listed = describe_types(known) or "none"
             raise UnknownWorkflowType(
-                f"no node has registered {workflow_type!r}; the registered types are: {listed}"
+                self._about_joining(workflow_type)
+                or f"no node has registered {workflow_type!r}; the registered types are: {listed}"
             )
         return max(versions)
+
+    def _about_joining(self, workflow_type: str) -> str:
+        """Explain why a type cannot be started if only nodes that do not vote have it. Returns an
+        empty string otherwise. The state machine cannot say this, because it ignores such nodes.
+        """
+        machine = self.group.machine
+        having = [
+            node.node
+            for node in machine.nodes.values()
+            if any(name == workflow_type for name, _ in node.workflows)
+        ]
+        voters = {node.node for node in machine.announced_voters()}
+        alive = [node for node in having if machine.nodes[node].alive]
+        if not alive or voters.intersection(having):
+            return ""
+        return (
+            f"only node {alive[0]} has registered {workflow_type!r}, and it cannot own runs because"
+            " it is not a voter of their group. If it has just joined, wait until it is ready"
+            " (`flowactor health --ready`), and try again"
+        )
 
     def nodes_with(self, workflow_type: str, version: int) -> list[NodeId]:
         """Return the live voters that have registered this code, lowest id first."""

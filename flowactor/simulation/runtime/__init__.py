@@ -3,7 +3,7 @@ processes that can be paused, and no access to the real world.
 
 ::
 
-    trio.run -- asks for the order of a batch --> Schedule      (scheduling)
+    trio.run -- asks for the order of a batch --> TaskOrder     (scheduling)
              -- asks how long to sleep ---------> VirtualClock  (virtual_clock): jumps, never sleeps
              -- reports runnable tasks ---------> Processes     (processes): holds back paused ones
 

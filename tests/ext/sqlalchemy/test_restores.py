@@ -303,6 +303,8 @@ if expected:
 def test_version_0_3_0_runs_side_by_side(tmp_path):
     """Each version relays the rows of the other, before and after the migration."""
     root, url = Path(__file__).parents[3], f"sqlite:///{tmp_path}/shop.db"
+    if (root / "PKG-INFO").exists():
+        pytest.skip("the source distribution has no archives of earlier releases")
     with tarfile.open(root / "tests/released/flowactor-0.3.0.tar.xz") as archive:
         archive.extractall(tmp_path / "released", filter="data")
     (tmp_path / "program.py").write_text(RELEASED_PROGRAM)

@@ -7,13 +7,11 @@ from typing import Any
 from flowactor.metrics.catalog import CATALOG
 from flowactor.metrics.routes import routes
 from flowactor.web.routes import PAGES
+from tests.metrics.scraping import labels_of
 from tests.processes.nodes import NodeProcess
 from tests.released.surface.session import Record, form_of_lines
 
 Document = dict[str, dict[str, Any]]
-
-OPTIONAL_LABELS = {("flowactor_steps_waiting", "label")}
-"""Only programs that use a later feature get series with these labels."""
 
 
 def describe() -> Document:
@@ -23,10 +21,6 @@ def describe() -> Document:
         "route": pages | {f"GET {route.path}": None for route in routes(None)},
         "metric": {name: [each.kind, *labels_of(name)] for name, each in CATALOG.items()},
     }
-
-
-def labels_of(metric):
-    return [label for label in CATALOG[metric].labels if (metric, label) not in OPTIONAL_LABELS]
 
 
 def breaks(old: Document, new: Document) -> Iterator[str]:
