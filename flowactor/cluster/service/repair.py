@@ -19,6 +19,7 @@ from flowactor.cluster.runs.earlier_values import EarlierValues
 from flowactor.cluster.runs.large_sealing import by_size, run_at_once
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.service.context import RequestContext
+from flowactor.cluster.service.fork_limits import DeployedLimits
 from flowactor.cluster.service.fork_values import check_imported, check_recorded, refusals_in
 from flowactor.cluster.service.listing import check_selection
 from flowactor.cluster.service.repeated_starts import with_digest
@@ -30,6 +31,7 @@ from flowactor.levels import COPIED_DELTAS, QUEUE_APART
 from flowactor.limits import BULK_KEPT_SECONDS, DELTA_BYTES_MIN, NANOSECONDS
 from flowactor.machine.commands import FailRun, ScheduleStep, Send
 from flowactor.machine.forks.failed_calls import failed_calls, repair_advice
+from flowactor.machine.forks.plan import ForkPlan
 from flowactor.machine.forks.plan_values import PlanValues, packed, plain_values
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.replies import Rejected
@@ -79,7 +81,8 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
     # If the client times out and asks again, this key lets it wait for the same replay.
     key = (body.start.run_id, body.plan.origin.run_id, len(body.plan.kept))
     check = partial(_replay, definition, body, values, context.group.clock.now_ns())
-    await context.code.replay(key, check, kept)
+    body = evolve(body, plan=await context.code.replay(key, check, kept))
+    context.check_level(body)
     # A fork prefers no node as its owner, and its only start policy is its place in a queue.
     start = evolve(body.start, origin=NodeId(0), policy=StartPolicy(place=body.start.place))
     start = await with_digest(context.group, context.code, evolve(start, fingerprint=b"", key=""))
@@ -142,19 +145,23 @@ def _replay(
     values: PlanValues,
     now_ns: int,
     kept: Iterable[Activated],
-) -> None:
-    """Replay the history that a fork keeps, and raise an error if the fork could not continue."""
+) -> ForkPlan:
+    """Replay the history that a fork keeps, and raise an error if the fork could not continue.
+    Returns its plan, with the time limits of this code.
+    """
+    limits = DeployedLimits(fork.plan)
     origin = fork.plan.origin
     # The history was recorded under the origin's ids. The 0 is the start time.
     info = RunInfo(origin.workflow_id, origin.run_id, definition.name, definition.version, 0)
     try:
-        interpreter = replay(definition, info, kept, without_trio)
+        interpreter = replay(definition, info, kept, without_trio, on_replayed=limits.note)
     except DeterminismViolation as error:
         advice = "the code differs in what the fork would keep: fork before an earlier step"
         raise DeterminismViolation(f"{advice}. {error}") from None
     with closing(interpreter):
         if fork.continues is not None:  # it is a retry
             _check_progress(interpreter, fork, values, now_ns)
+    return limits.applied()
 
 
 def _check_progress(

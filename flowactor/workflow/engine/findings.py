@@ -85,7 +85,7 @@ def of_timer(now_ns: int, recorded_ns: int, due_ns: int, was: EarlierTimes | Non
     advice = (
         f"If this is still the same wait, and you have not split it or merged it with another, pass"
         f" `{declaration}` to it. If the earlier code computed that value, pass its expression"
-        " instead. Open runs then keep their recorded time."
+        " instead. Open runs then keep their recorded time, and a retry gets the new deadline."
     )
     return evolve(found, declaration=declaration, advice=advice)
 

@@ -27,6 +27,7 @@ from typing import Any, Final, NamedTuple
 from flowactor.codec.changes.compared_values import Difference, ValueLocation, differences
 from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.payloads import api as payloads
+from flowactor.identity import TimerKey
 from flowactor.machine.commands import ArmTimer, Command, Marks
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.signatures import Signature
@@ -49,15 +50,17 @@ class RecordedCommands:
     Attributes:
         signatures, times: what the code has declared for the calls and timers that could not be
             adopted, by the index of their command. The advice for a mismatch needs them.
+        wanted_times: the times that the code has asked for, for the timers that were adopted.
     """
 
-    __slots__ = ("_issued", "_recorded", "signatures", "times")
+    __slots__ = ("_issued", "_recorded", "signatures", "times", "wanted_times")
 
     def __init__(self, recorded: Sequence[Command], issued: list[Command]) -> None:
         self._recorded: Final = [each for each in recorded if not isinstance(each, Marks)]
         self._issued: Final = issued
         self.signatures: Final[dict[int, Signature | None]] = {}
         self.times: Final[dict[int, EarlierTimes]] = {}
+        self.wanted_times: Final[dict[TimerKey, int]] = {}
 
     @property
     def next(self) -> Command | None:
@@ -70,6 +73,7 @@ class RecordedCommands:
         timer = self.next
         if type(timer) is ArmTimer and timer.due_ns != due_ns:
             if timer.due_ns - (now_ns if was.is_relative else 0) in was.values:
+                self.wanted_times[timer.timer] = due_ns
                 return timer.due_ns
             self.times[len(self._issued)] = was
         return due_ns

@@ -5,7 +5,7 @@ inbox. ``Advance`` has the events that the code consumed, directly or by ``Inbox
 commands that it issued. A replay delivers the same events and compares the commands.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -27,6 +27,9 @@ from flowactor.workflow.engine.scheduler import RunInfo
 _ALONE: Final = 256
 _BATCH: Final = 32
 """The first ``_ALONE`` activations are replayed one by one, and the rest in batches this large."""
+
+OnReplayed = Callable[[int, Sequence[Command]], None]
+"""Gets the time of a replayed activation, and its commands as this code would issue them anew."""
 
 
 @fast_frozen
@@ -127,20 +130,24 @@ def unread_events(history: Iterable[HistoryRecord]) -> list[RunEvent]:
     return list(inbox.values())
 
 
-def find_divergence(interpreter: Interpreter, history: Iterable[Activated]) -> Divergence | None:
+def find_divergence(
+    interpreter: Interpreter, history: Iterable[Activated], on_replayed: OnReplayed | None = None
+) -> Divergence | None:
     """Replay ``history``, oldest first, on a fresh interpreter. Stops at the first difference; the
     interpreter must then be closed. Raises like ``Interpreter.activate``.
     """
     numbered = enumerate(history)
-    divergence = _follow(interpreter, islice(numbered, _ALONE))
+    divergence = _follow(interpreter, islice(numbered, _ALONE), on_replayed)
     while divergence is None and (batch := list(islice(numbered, _BATCH))):
         # This hides the event loop once for the batch, instead of once for each activation.
-        divergence = interpreter.in_one_call(partial(_follow, interpreter, batch))
+        divergence = interpreter.in_one_call(partial(_follow, interpreter, batch, on_replayed))
     return divergence
 
 
 def _follow(
-    interpreter: Interpreter, numbered: Iterable[tuple[int, Activated]]
+    interpreter: Interpreter,
+    numbered: Iterable[tuple[int, Activated]],
+    on_replayed: OnReplayed | None,
 ) -> Divergence | None:
     for position, activated in numbered:
         try:
@@ -158,6 +165,8 @@ def _follow(
         mismatch = interpreter.mismatch(activated.commands, activation.commands, activated.python)
         if mismatch is not None:
             return Divergence(position, mismatch)
+        if on_replayed is not None:
+            on_replayed(activated.now_ns, interpreter.as_wanted(activation.commands))
     return None
 
 
@@ -168,6 +177,7 @@ def replay(
     call_user_code: CallUserCode = call_directly,
     *,
     strict: bool = False,
+    on_replayed: OnReplayed | None = None,
 ) -> Interpreter:
     """Create an interpreter and replay ``history`` on it, oldest first.
 
@@ -177,13 +187,14 @@ def replay(
         history: the committed activations.
         call_user_code: calls user code, and hides the caller's event loop from it.
         strict: raise an error if the code uses the clock, randomness or files of this process.
+        on_replayed: is called after each activation that matches its record.
 
     Raises:
         DeterminismViolation: the code issued other commands; shows both sides with their lines.
     """
     interpreter = Interpreter(definition, info, call_user_code, strict=strict)
     try:
-        divergence = find_divergence(interpreter, history)
+        divergence = find_divergence(interpreter, history, on_replayed)
     except UnreadableValue:
         interpreter.close()
         raise
