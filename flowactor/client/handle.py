@@ -12,6 +12,7 @@ from flowactor.client.calls.results import outcome, wait_for_end
 from flowactor.client.connection.request_sender import RequestSender, expect, request_span
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.keys import Keys
+from flowactor.client.forks.parents import check_parents
 from flowactor.client.forks.planning import (
     Before,
     Matching,
@@ -345,6 +346,9 @@ class WorkflowHandle(Generic[R]):
         does not say which calls caused it, name their step as ``repair``. The fork then begins at
         the first failure of that step, and still keeps finished work.
 
+        The retry of a child whose parent has gone on without it logs a warning, because the parent
+        may have done its work in another way. With ``matching="strict"``, it is refused instead.
+
         With ``keys="keep"``, the unfinished steps that the fork resumes keep their idempotency
         keys, so that a service can recognize a call whose answer was lost. With ``keys="new"`` they
         get new keys, which gets past a refusal that the service has cached. The default is new
@@ -371,6 +375,8 @@ class WorkflowHandle(Generic[R]):
         *children, own = await self._plan_forks(
             view, step, fork_id, version, matching, keys, failed_step
         )
+        if not step and not view.status.is_open:
+            await self._sender.run(check_parents, view, matching)
         for child in children:
             await self._sender.change(child)
         started = expect(await self._sender.change(own), Started)

@@ -144,9 +144,19 @@ UPDATE: Final = Action(
 )
 
 
+DESPITE_PARENT: Final = ActionField(
+    "despite_parent",
+    "Retry even if the parent has gone on without this work",
+    'it may have done the work in another way; this means matching="checked"',
+    checked="yes",
+)
+
+
 def matching_in(form: Form) -> Matching | None:
     """The matching that the visitor has chosen for a retry, if any."""
-    return "arguments" if form.get("option") else None
+    if form.get("option"):
+        return "arguments"
+    return "checked" if form.get(DESPITE_PARENT.name) else None
 
 
 def keys_in(form: Form) -> Keys | None:
@@ -193,6 +203,7 @@ FORK: Final = Action(
             "never asks, but can mix up items",
             checked="arguments",
         ),
+        DESPITE_PARENT,
     ),
     statuses=(RunStatus.FAILED,),
 )

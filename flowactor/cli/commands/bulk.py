@@ -5,6 +5,7 @@ The cluster executes a bulk operation, so a command only starts it and follows i
 
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import attrs
@@ -20,6 +21,7 @@ from flowactor.client.bulk import outbox_warning
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.forks.attended import begin_forks, with_matching
 from flowactor.client.forks.keys import ABOUT_NEW_KEYS, Keys
+from flowactor.client.forks.parents import to_confirm
 from flowactor.client.forks.planning import Matching
 from flowactor.errors import InvalidInput
 
@@ -70,10 +72,7 @@ async def act_on_all(
         what = f"{action} {count:,} {noun} ({names}{more})"
         if not is_terminal(sys.stdin):
             raise InvalidInput(f"this would {what}: add --yes to do it")
-        output.complain(f"{what}? [y/N]")
-        answer = await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)
-        if answer.strip().lower() not in ("y", "yes"):
-            raise InvalidInput("not confirmed: nothing was changed")
+        await _confirm(output, f"{what}?")
     if action == "fork":
         operation = await begin_forks(selection, **given)
     else:
@@ -152,6 +151,14 @@ def _unless_attended(context: click.Context, _: click.Parameter, matching: str) 
     return None if is_default and _is_attended() else matching
 
 
+async def _confirm(output: Output, question: str) -> None:
+    """Ask at the terminal, and raise ``InvalidInput`` unless the answer is yes."""
+    output.complain(f"{question} [y/N]")
+    answer = await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)
+    if answer.strip().lower() not in ("y", "yes"):
+        raise InvalidInput("not confirmed: nothing was changed")
+
+
 def _is_attended() -> bool:
     return is_terminal(sys.stdin) and is_terminal(sys.stdout)
 
@@ -224,13 +231,15 @@ async def fork(
         given = {"name": before or "", "version": version, "repair": repair or "", "keys": keys}
         return await act_on_all(client, output, "fork", where, yes, matching=matching, **given)
     run = client.get_handle(workflow_id, run_id)
-    new = await with_matching(
-        run,
-        matching,
-        lambda how: run.fork(
-            before, id=new_id, version=version, matching=how, repair=repair, keys=keys
-        ),
-    )
+    retry = partial(run.fork, before, id=new_id, version=version, repair=repair, keys=keys)
+    try:
+        new = await with_matching(run, matching, lambda how: retry(matching=how))
+    except InvalidInput as error:
+        # The matching is None only at a terminal, and only if it was not chosen.
+        if matching is not None or not (problem := to_confirm(error)):
+            raise
+        await _confirm(output, f"{problem}. Retry it anyway?")
+        new = await retry(matching="checked")
     if output.as_json:
         output.document({"id": new.id, "run_id": new.run_id})
     else:

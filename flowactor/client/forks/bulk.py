@@ -20,6 +20,7 @@ from attrs import evolve
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.keys import Keys
+from flowactor.client.forks.parents import Parents
 from flowactor.client.forks.planning import (
     check_forkable,
     children_after,
@@ -66,6 +67,7 @@ class BulkForks:
         self._restarts: Final[dict[RunId, set[str]]] = {}  # the cache of ``_restarted_by``
         self._keys: Final = cast("Keys | None", bulk.keys or None)
         self._relatives: Final = Relatives(sender, self._keys)
+        self._parents: Final = Parents(sender)
         self._reading: Final = trio.Lock()  # held while that cache is being filled
 
     async def prepare(
@@ -116,6 +118,8 @@ class BulkForks:
             await self._fork_children(_awaited_children(fork), (*above, workflow_id))
             await self._relatives.check_restarts(origin, bulk.name)
             return fork
+        if not above:  # otherwise the run that needs this child has been checked
+            await self._parents.check(view, bulk.option)
         newest = await self._relatives.check_forks(view)
         starts = restarted_children(origin, self._keys, undone_above)
         children = {send.target: None for send in starts}

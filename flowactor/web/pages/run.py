@@ -25,6 +25,7 @@ from flowactor.protocol.run_views import RunView
 from flowactor.security import Role
 from flowactor.web.actions import (
     ACTIONS,
+    DESPITE_PARENT,
     FORK,
     SIGNAL,
     UPDATE,
@@ -53,13 +54,14 @@ async def show(visit: Visit) -> Response:
     panels = [(panel, await panel.load(page)) for panel in PANELS]
     may_fork = FORK.fits(run) and visit.user.may(FORK.needs, run.workflow_type)
     shows_retry = may_fork and may_read_values and run.status is not RunStatus.COMPLETED
+    child = await _first_as_child(visit, run)
     return visit.page(
         "run.html",
         run=run,
         page=page,
         panels=[(panel, values) for panel, values in panels if values is not None],
         actions=[
-            fork_action(page.ended, page.history, visit.asked("repair"))
+            _for_family(fork_action(page.ended, page.history, visit.asked("repair")), child)
             if action is FORK and page.ended
             else for_run(action, run)
             for action in ACTIONS
@@ -67,7 +69,7 @@ async def show(visit: Visit) -> Response:
             if action not in (SIGNAL, UPDATE)  # they have pages of their own
         ],
         retry=await retry_dialog(visit, page) if shows_retry else None,
-        parent_warning=await _parent_warning(visit, run),
+        parent_warning=child and await _parent_warning(visit, child),
         reported=_reported_run(page),
         call_kinds=kinds_of(page),
         said=_said(visit, run),
@@ -179,12 +181,12 @@ def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
             fields=(ActionField("before", "Step", "its name in the timeline", is_required=True),),
         )
     if repair:
-        keys, *_, match_by_arguments = FORK.fields
+        keys, _, _, *options = FORK.fields
         return evolve(
             FORK,
             title="Retry the failed calls",
             help=f"{_KEEPS} starts at the first failure of {repair}.",
-            fields=(keys, ActionField("repair", "Repair step", value=repair), match_by_arguments),
+            fields=(keys, ActionField("repair", "Repair step", value=repair), *options),
         )
     # Sagas get an extra sentence at the end. The cases to which it does not apply clear this list.
     sagas_to_mention = [row for row in history.rows if row.kind == "saga"]
@@ -214,27 +216,35 @@ def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
     return evolve(FORK, title=title, help=f"{_KEEPS} {does}.{note}")
 
 
-async def _parent_warning(visit: Visit, run: RunView) -> tuple[str, str, str] | None:
-    """Warn that retrying a child will not change the outcome that its parent has received.
+def _for_family(fork: Action, child: RunView | None) -> Action:
+    """Leave out the field about the parent if the run has none."""
+    return evolve(fork, fields=tuple(x for x in fork.fields if child or x is not DESPITE_PARENT))
 
-    Returns the parent's workflow id, its run id and the warning, or None if no warning is needed.
-    For a fork, this uses the original run's parent.
-    """
+
+async def _first_as_child(visit: Visit, run: RunView) -> RunView | None:
+    """If a child or its fork can be retried, return that child. Only it names the parent."""
     if run.status is RunStatus.COMPLETED or not FORK.fits(run):
         return None
     child = run
-    parent = None
     with anyio.move_on_after(RELATIVES_SECONDS), suppress(FlowactorError):
         child = (await with_origins(visit.client, run))[-1]  # the oldest in a chain of forks
-        if child.family.parent:
-            parent = await visit.client.get_handle(child.family.parent).describe()
     parent_id = child.family.parent
-    if (
-        not parent_id
-        or actor_of(parent_id)[0] in BUILT_IN_TYPES
-        or child.status is RunStatus.COMPLETED
-    ):
+    if not parent_id or actor_of(parent_id)[0] in BUILT_IN_TYPES:
         return None
+    return child
+
+
+async def _parent_warning(visit: Visit, child: RunView) -> tuple[str, str, str] | None:
+    """Warn that retrying a child will not change the outcome that its parent has received.
+
+    Returns the parent's workflow id, its run id and the warning, or None if no warning is needed.
+    """
+    if child.status is RunStatus.COMPLETED:
+        return None
+    parent_id = child.family.parent
+    parent = None
+    with anyio.move_on_after(RELATIVES_SECONDS), suppress(FlowactorError):
+        parent = await visit.client.get_handle(parent_id).describe()
     if parent is None or parent.started_ns > child.closed_ns:  # it is unknown, or a later run
         return (
             parent_id,
