@@ -92,6 +92,17 @@ class ScheduledBackups(Protocol):
     def schedule(self) -> Schedule: ...
 
 
+def _checked_lifespan(lifespan: Lifespan | None) -> Lifespan | None:
+    opens: object = lifespan  # if it was called by mistake, the result may be callable too
+    if opens is not None and (not callable(opens) or hasattr(opens, "__aenter__")):
+        raise ConfigurationError(
+            f"App: lifespan is {lifespan!r}, but it must be a function that returns an async"
+            " context manager: decorate it with @contextlib.asynccontextmanager, and do not"
+            " call it"
+        )
+    return lifespan
+
+
 def _checked_backups(backups: object) -> ScheduledBackups:
     if not isinstance(backups, ScheduledBackups):
         # The value is not shown, because it may be a URL with credentials.
@@ -213,14 +224,7 @@ class App:
             )
         self.name = name
         self.loop: LoopKind = checked_loop("App", loop)
-        opens: object = lifespan  # if it was called by mistake, the result may be callable too
-        if opens is not None and (not callable(opens) or hasattr(opens, "__aenter__")):
-            raise ConfigurationError(
-                f"App: lifespan is {lifespan!r}, but it must be a function that returns an async"
-                " context manager: decorate it with @contextlib.asynccontextmanager, and do not"
-                " call it"
-            )
-        self.lifespan = lifespan
+        self.lifespan = _checked_lifespan(lifespan)
         self.release = release
         self.around = checked_hooks(around)
         self.executors = _checked_executors({} if executors is None else executors)

@@ -75,6 +75,7 @@ async def failed_child(client, how):
 @pytest.mark.long
 @pytest.mark.parametrize("how", ["completes", "keeps a handle", "nests", "stays open"])
 async def test_a_strict_retry_is_refused_and_another_warns(tmp_path, autojump_clock, caplog, how):
+    """No second parcel goes out unless the caller chooses a matching that only warns."""
     async with cluster(tmp_path, APP, 1) as nodes:
         child = await failed_child(nodes.client(1), how)
         with pytest.raises(fa.InvalidInput, match=r"'order' has \w+ without it"):
@@ -91,6 +92,7 @@ async def test_a_strict_retry_is_refused_and_another_warns(tmp_path, autojump_cl
 
 @pytest.mark.long
 async def test_the_retry_of_a_retry_asks_too(tmp_path, autojump_clock):
+    """A fork has no parent, so the check must follow it back to the child."""
     async with cluster(tmp_path, APP, 1) as nodes:
         child = await failed_child(nodes.client(1), "completes")
         down.add("post")
@@ -103,6 +105,7 @@ async def test_the_retry_of_a_retry_asks_too(tmp_path, autojump_clock):
 @pytest.mark.long
 @pytest.mark.parametrize("how", ["abandons", "fails"])
 async def test_work_that_is_still_wanted_needs_no_question(tmp_path, autojump_clock, caplog, how):
+    """A parent that has failed, or has never waited for the child, has no fallback."""
     async with cluster(tmp_path, APP, 1) as nodes:
         child = await failed_child(nodes.client(1), how)
         await (await child.fork(keys="keep", matching="strict")).result()
@@ -112,6 +115,7 @@ async def test_work_that_is_still_wanted_needs_no_question(tmp_path, autojump_cl
 
 @pytest.mark.long
 def test_the_terminal_and_the_dashboard_ask(tmp_path, monkeypatch):
+    """Both retry the child only after a confirmation."""
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
     with fa.sync.Node(APP, config) as node:
         for name in ("cli", "web"):

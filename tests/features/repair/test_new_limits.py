@@ -59,6 +59,7 @@ async def test_a_retry_gets_the_longer_limit(tmp_path, autojump_clock, kind):
 
 @pytest.mark.long
 async def test_an_open_run_keeps_its_deadline(tmp_path, autojump_clock):
+    """Only a fork gets the new duration."""
     async with cluster(tmp_path, report_app(SHORT, "fail_after"), 1) as nodes:
         await nodes.client(1).start("report", id="report")
         await trio.sleep(1)
