@@ -51,9 +51,8 @@ def operator(request, tmp_path, starter):
 
 def test_every_procedure_has_a_test():
     """A new section with commands or numbered steps needs a test in this file that follows it."""
-    assert {name for name in procedures() if not name.startswith(BACKUPS)} == FOLLOWED | set(
-        ELSEWHERE
-    )
+    in_backups = {name for name in procedures() if name.startswith(BACKUPS)}
+    assert set(procedures()) == FOLLOWED | set(ELSEWHERE) | in_backups
     for section, (steps, test) in ELSEWHERE.items():
         path, name = test.split("::")
         assert (len(procedures()[section].steps), procedures()[section].commands) == (steps, {})
@@ -235,7 +234,7 @@ def test_a_cluster_is_lost_and_moved(operator):
     confirm(operator, "10.1.0.1:7400", orders[4:])
 
 
-@follows("cores.md#using-several-cores", "sizing.md#machines", "sizing.md#the-check-after-a-deploy")
+@follows("cores.md#using-several-cores", "sizing.md#machines")
 def test_a_node_with_four_cores(operator):
     """Its processes are one machine, which says what the setting needs."""
     operator.environment["FLOWACTOR_CONNECT"] = operator.local("127.0.0.1:7400")
