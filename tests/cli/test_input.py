@@ -4,16 +4,19 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import click
 import pytest
+import trio
+from trio.testing import MockClock
 
+import flowactor as fa
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import arguments, check_json, check_text
 from flowactor.client.exports import read_histories
 from flowactor.codec.text import decode_text, utf8_lines
 from flowactor.errors import MalformedDataError
+from tests.cluster.harness import cluster
 
 TEXT = '{\r\n  "item": "caffè", "price": "5 €"\r\n}\r\n'
 ENCODINGS = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
@@ -96,15 +99,31 @@ def test_json_under_an_ascii_locale(locale):
     assert printed.stdout == b"'\"caf\\xe9\"'\n"
 
 
+@fa.workflow
+async def echo(text: str) -> str:
+    return text
+
+
+@pytest.fixture(scope="module")
+def exported(tmp_path_factory):
+    """The history of a run, as the text that ``export`` prints."""
+
+    async def export():
+        async with cluster(tmp_path_factory.mktemp("export"), fa.App([echo]), 1) as nodes:
+            run = await nodes.client(1).start(echo, TEXT)
+            await run.result()
+            return (await run.export()).to_bytes().decode()
+
+    return trio.run(export, clock=MockClock(autojump_threshold=0))
+
+
 @pytest.mark.parametrize("encoding", ENCODINGS[:-1])
-def test_histories_of_all_unicode_encodings(tmp_path, encoding):
+def test_histories_of_all_unicode_encodings(tmp_path, exported, encoding):
     """PowerShell writes the output of ``export`` in its own encoding."""
-    sample = next(Path(__file__).parents[1].rglob("*.history.jsonl"))
-    text = sample.read_text(encoding="utf-8")
-    (tmp_path / "saved").write_bytes(text.replace("\n", "\r\n").encode(encoding))
+    (tmp_path / "saved").write_bytes(exported.replace("\n", "\r\n").encode(encoding))
     with (tmp_path / "saved").open("rb") as saved:
         found = list(read_histories(utf8_lines(saved)))
-    assert found == list(read_histories(text.encode().splitlines()))
+    assert found == list(read_histories(exported.encode().splitlines()))
     assert not any(isinstance(each, MalformedDataError) for each in found)
 
 

@@ -278,6 +278,8 @@ async def test_the_node_does_not_rely_on_the_checks_of_its_client(nodes, autojum
 @pytest.mark.parametrize("folder", ["", "2", "3", "4"])
 async def test_exports_of_earlier_versions(nodes, autojump_clock, folder):
     """The cluster has none of their code."""
+    if (DATA.parents[2] / "PKG-INFO").exists():
+        pytest.skip("the source distribution has no data of earlier releases")
     lines = lzma.decompress((DATA / folder / "histories.jsonl.xz").read_bytes()).splitlines()
     closed = {
         each.info.workflow_id: each
