@@ -196,3 +196,18 @@ async def test_runs_in_memory_count_as_unchecked_too(tmp_path, autojump_clock, w
         while await unchecked(c):  # noqa: ASYNC110
             await trio.sleep(0.01)
         assert len(await parked(c)) == 2 * COUNT
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+async def test_a_debounced_run_that_is_parked_for_its_input_takes_the_next_input(
+    tmp_path, autojump_clock, nodes
+):
+    """It needs no further deploy, because the unreadable arguments are gone."""
+    async with cluster(tmp_path, app_with_input(is_broken=False), nodes) as c:
+        await trio.sleep(3)
+        first = await c.client(1).debounce("trial", 7, id="page", quiet=1000)
+        await deploy(c, app_with_input(is_broken=True))
+        assert (await c.client(1).get_handle(first.id).describe()).status.value == "parked"
+        second = await c.client(1).debounce("trial", 7, "de", id="page", quiet=10)
+        await second.result(timeout=60)
+        assert second.run_id == first.run_id

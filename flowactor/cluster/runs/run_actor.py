@@ -223,7 +223,7 @@ class RunActor:
         self._steps: Final = StepReports(steps, self._proposals, self._side)
         self._queries: Final[list[QueryRequest]] = []
         self._has_left = False  # ``leave`` was called, so the next turn is the last
-        self._has_tried_input = False  # see ``_must_try_input``
+        self._tried_input: bytes | None = None  # its digest; see ``_must_try_input``
         self._awaits_restart = False  # see ``_must_await_restart``
         self._is_released = False  # this owner has promised to begin no attempt in this epoch
         # Accounts for the run's large values in memory. None until it has one.
@@ -424,8 +424,12 @@ class RunActor:
         if self._has_new_keys and self.needs_key and not self._is_owner(run):
             self.diverged = ""
             self._has_new_keys = False
+        # A debounce replaces the input of a run that has not begun, even if that run is parked.
+        if self.diverged and not run.position and self._tried_input not in (None, run.input_digest):
+            self.diverged = ""
+            self._tried_input = None
         is_behind = self._followed != run.position
-        is_untried = not (run.position or self._has_tried_input) and self._must_try_input(run)
+        is_untried = self._tried_input is None and self._must_try_input(run)
         if (is_behind or is_untried or run.parking is Parking.KILLS) and self._code.is_open:
             self._discard_code()
         if not self._code.is_open and not self.diverged:
@@ -526,7 +530,7 @@ class RunActor:
             request = replay_of(self._group, self.run_id, self._side)
             if self._must_try_input(run):
                 request = evolve(request, tries_input=True)
-                self._has_tried_input = True
+                self._tried_input = run.input_digest
             self._code.replay(request)
 
     def _must_try_input(self, run: RunState) -> bool:
