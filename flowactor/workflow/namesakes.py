@@ -7,8 +7,9 @@ function, which is compared wherever the app is at hand.
 Two declarations are meant to be the same function if:
 
 - They are in one module or file. A script can be imported twice, and a test can redefine them.
-- The called one is a stub, whose body only raises an error or does nothing.
-- The listed one has taken the called function's own name with ``name=``, as a fake does.
+- The called one is a stub, whose body always raises an error or does nothing.
+- The listed one is a fake. It has taken the called function's own name with ``name=``, or it is
+  declared in a test file.
 
 **Rejected alternative.** Adding the module to the name would break open runs whenever a function
 is moved.
@@ -16,14 +17,18 @@ is moved.
 
 import ast
 import inspect
+import re
 import sys
 import textwrap
 from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from flowactor.workflow.definition import WorkflowDefinition, imported_definitions
+
+_TEST_FILE: Final = re.compile(r"test_.*|.*_test|tests|conftest|fakes|mocks")
+_EMPTY_RESULTS: Final = ("None", "...", "NotImplemented", "''", "b''", "0", "0.0", "[]", "{}", "()")
 
 
 class Declared(NamedTuple):
@@ -41,8 +46,9 @@ class Declared(NamedTuple):
 
 def wrong_function(name: str, called: Declared, listed: Declared) -> str:
     """Explain that ``listed`` would run in place of ``called``. Empty if that is intended."""
-    is_stand_in = called.python_name == name != listed.python_name
-    if is_stand_in or _is_one_file(called, listed) or _is_stub(called.function):
+    has_taken_name = called.python_name == name != listed.python_name
+    is_fake = has_taken_name or _TEST_FILE.fullmatch(_file_of(listed).stem)
+    if is_fake or _is_one_file(called, listed) or _is_stub(called.function):
         return ""
     return (
         f"{called.module}.{called.python_name} has the same name {name!r} as"
@@ -83,13 +89,29 @@ def _file_of(declared: Declared) -> Path:
 
 @lru_cache(maxsize=256)
 def _is_stub(function: Callable[..., Any]) -> bool:
-    """True if the body has only ``raise``, ``pass``, ``...`` and a docstring, or cannot be read."""
+    """True if the body always raises an error, does nothing, or cannot be read."""
     try:
         (declaration,) = ast.parse(textwrap.dedent(inspect.getsource(function))).body
     except (OSError, TypeError, SyntaxError, ValueError):
         return True
-    return all(
-        isinstance(each, ast.Raise | ast.Pass)
-        or (isinstance(each, ast.Expr) and isinstance(each.value, ast.Constant))
-        for each in getattr(declaration, "body", ())
-    )
+    body: list[ast.stmt] = getattr(declaration, "body", [])
+    if all(map(_does_nothing, body)):
+        return True
+    may_return = any(isinstance(node, ast.Return) for node in ast.walk(declaration))
+    return _always_raises(body[-1]) and not may_return
+
+
+def _does_nothing(statement: ast.stmt) -> bool:
+    match statement:
+        case ast.Pass() | ast.Expr(ast.Constant()) | ast.Return(None):
+            return True
+        case ast.Return(ast.expr() as value):
+            return ast.unparse(value) in _EMPTY_RESULTS
+    return False
+
+
+def _always_raises(statement: ast.stmt) -> bool:
+    match statement:
+        case ast.Raise() | ast.Assert(ast.Constant(False)):
+            return True
+    return False

@@ -4,9 +4,11 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.workflow.namesakes import Declared, wrong_function
 from tests.cluster.harness import cluster
 from tests.features.workers import namesakes_mail as mail
 from tests.features.workers import namesakes_sms as sms
+from tests.features.workers import namesakes_stubs as stubs
 
 REFUSAL = r"namesakes_sms\.\w+ has the same name '\w+' as .*namesakes_mail"
 
@@ -92,3 +94,26 @@ async def test_a_worker_refuses_to_run_its_step_for_the_other(autojump_clock, si
             assert await site.client.execute(on_worker, which) == "mail"
         with pytest.raises(fa.WorkflowFailed, match=REFUSAL):
             await site.client.execute(on_worker, "sms")
+
+
+@pytest.mark.parametrize("name", ["with_message", "with_assertion", "with_empty_result"])
+def test_a_stub_may_have_any_body_that_produces_nothing(name):
+    """A function that raises an error only in some cases is not a stub."""
+
+    def problem(called):
+        return wrong_function("deliver", *(Declared.of(x.function) for x in (called, mail.deliver)))
+
+    assert not problem(getattr(stubs, name))
+    assert "has the same name" in problem(stubs.with_late_error)
+
+
+async def test_a_test_file_may_declare_a_fake_under_any_name(autojump_clock, tmp_path):
+    """Here it even has the Python name of the real child."""
+
+    @fa.workflow
+    async def notify() -> str:
+        return "fake"
+
+    async with cluster(tmp_path, fa.App([parent, notify]), 1) as c:
+        run = await c.client(1).start(parent, True)
+        assert await run.result(timeout=60) == "fake"
