@@ -22,6 +22,7 @@ from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, datetime
 from typing import Annotated, Any, Final, NoReturn
 
+import attrs
 from django.conf import settings
 from django.utils import timezone
 from django.utils.module_loading import import_string
@@ -139,7 +140,7 @@ def call_of(job: Job, task: "Task[..., Any]") -> fa.Call:
     # "QUEUES": [] allows any name, but nodes have to declare their queues.
     is_declared = any(queue.name == job.queue for queue in config.queues)
     with noting_misfit(task, job.args, job.kwargs):
-        return fa.call(
+        call = fa.call(
             run_task.run,
             job,
             queue=job.queue if is_declared else "default",
@@ -147,6 +148,8 @@ def call_of(job: Job, task: "Task[..., Any]") -> fa.Call:
             attributes={"task": job.task},
             retention=config.retention,
         )
+    # Nodes list ``task_workflow`` under this name on purpose, so the modules must not be compared.
+    return attrs.evolve(call, module="")
 
 
 def current_job(job: Job, workflow_id: str, *, checks_arguments: bool) -> Job:
