@@ -13,10 +13,10 @@ from django.test import override_settings
 from django.utils import timezone
 
 import flowactor as fa
-from flowactor.ext.django import conf, make_app, once
+from flowactor.ext.django import conf, make_app, once, task_workflow
 from flowactor.ext.django.framework import TaskResultStatus as Status
 from flowactor.ext.django.framework import task
-from flowactor.ext.django.jobs import TaskExpired
+from flowactor.ext.django.jobs import TaskExpired, run_task
 from flowactor.ext.django.testing import local_node
 from flowactor.observability.events import StepAbandoned
 from flowactor.workflow.steps import definition
@@ -278,7 +278,8 @@ def test_a_thread_is_not_retried_beside_itself(
     stack, tmp_path, monkeypatch, label, patience, seconds, attempts
 ):
     """The retry waits for the thread, and is given up if that takes too long."""
-    monkeypatch.setattr(definition, "CANCEL_TIMEOUT_SECONDS", patience)
+    monkeypatch.setattr(definition, "CANCEL_TIMEOUT_SECONDS", patience)  # for a worker's step
+    monkeypatch.setattr(task_workflow, "run_task", run_task.options(cancel_timeout=patience))
     node, app = real_node_with(
         stack, tmp_path, {"*": {"start_to_close": 0.1, "retry": TWICE, "on": label}}
     )
