@@ -168,7 +168,7 @@ class _Backend(JournalCallableOperationBackend[None]):
             name = checkpoint_name(name, context.tool_call_id or str(context.run_step))
         # A dynamic toolset may turn out to be an MCP server.
         if isinstance(operation_id, ToolsetCallToolId) and operation_id.toolset_kind != "function":
-            body = partial(_call_mcp_tool, body, context and context.tool_name)
+            body = partial(_call_mcp_tool, body, context.tool_name if context else None)
         record = partial(record_unit, context)
         if (answers := _answers_of(self._agent)) is None:
             return await record(name, body)

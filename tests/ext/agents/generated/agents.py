@@ -7,7 +7,9 @@ import time
 from typing import TypedDict
 
 from langgraph.graph import START, StateGraph
+from langgraph.types import Command, RetryPolicy, interrupt
 from pydantic_ai import Agent, DeferredToolRequests, ModelHTTPError, ModelRetry, RunContext
+from pydantic_ai.mcp import MCPToolset
 from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 from pydantic_ai.toolsets import FunctionToolset
@@ -17,12 +19,11 @@ from flowactor._support.lazy_names import import_everything
 from flowactor.ext.langgraph import Saver, invoke
 from flowactor.ext.pydantic_ai import Durable, agent_workflow, chat_workflow
 from flowactor.ext.pydantic_ai.interfaces import Prompt
-from flowactor.extending import decode_value, encode_value
+from flowactor.extending import decode_value, encode_value, offer_steps
 from flowactor.testing import step_attempt
 from tests.ext.agents.generated.conversations import ATTEMPTS, TIMEOUT_SECONDS, Conversation
 from tests.processes import warm
 
-HANG_SECONDS = {"kill": 5, "timeout": 600, "stop": 600}
 THREAD_SECONDS_MAX = TIMEOUT_SECONDS + 1
 
 
@@ -45,9 +46,15 @@ def this_attempt():
 
 
 class Release:
-    def __init__(self, conversation: Conversation, phase: str):
+    def __init__(self, conversation: Conversation, phase: str, bank_address: str):
+        self.bank_address = bank_address
         self.conversation, self.phase = conversation, phase
         self.deploy = conversation.deploy if phase in ("deploy", "restore") else ""
+
+    @property
+    def attempts(self):
+        """Any conversation that uses the MCP server may find it restarting."""
+        return ATTEMPTS * (12 if any(x.tool == "mcp" for x in self.conversation.calls) else 1)
 
     def write(self, kind, **details):
         self.conversation.write(kind, phase=self.phase, **details)
@@ -97,12 +104,8 @@ class Release:
 
     def begin(self, number):
         """Have the call's effect, and return how long its answer takes."""
-        call = self.conversation.calls[number]
-        is_first = self.phase == "first" and not self.conversation.events(call=number)
-        hangs = call.hangs if is_first else ""
         key = fa.step_info().idempotency_key
-        self.write("effect", call=number, attempt=this_attempt(), key=key, hangs=hangs)
-        return HANG_SECONDS.get(hangs, call.seconds)
+        return self.conversation.pay(number, key, this_attempt(), self.phase)
 
     def finish(self, number):
         raised = len(self.conversation.events(kind="raised", call=number))
@@ -123,6 +126,20 @@ class Release:
             raise
         return self.finish(number)
 
+    async def pay_on_server(self, context, call_tool, name, arguments):
+        number = number_in(context.tool_call_id)
+        sent = {"seed": self.conversation.seed, "call": number, "phase": self.phase}
+        sent |= {"key": fa.step_info().idempotency_key, "attempt": this_attempt()}
+        try:
+            await call_tool(name, arguments, metadata=sent)
+        except asyncio.CancelledError:
+            self.write("cancelled", call=number)
+            raise
+        except Exception:
+            self.write("raised", call=number, attempt=this_attempt())
+            raise
+        return self.finish(number)
+
     async def delegate(self, number):
         """Let another agent make the payment."""
 
@@ -136,9 +153,17 @@ class Release:
         clerk = Agent(FunctionModel(respond), name="clerk", tools=[pay], capabilities=[Durable()])
         return (await clerk.run("pay")).output
 
+    async def ask(self, number):
+        """Let a person approve a random text, and note the text that is then used."""
+        draft = await fa.compute("draft", secrets.token_hex)
+        interrupt(draft)
+        self.write("used", call=number, draft=draft)
+
     def tool(self, kind, change):
         async def run(context):
             number = number_in(context.tool_call_id)
+            if kind == "approved" and self.conversation.host == "graph":
+                await self.ask(number)
             if kind == "plain":
                 return await asyncio.to_thread(self.pay_in_thread, number)
             if kind == "nested":
@@ -165,22 +190,29 @@ class Release:
     def agent(self):
         conversation, deploy = self.conversation, self.deploy
         toolsets = [FunctionToolset(id=name, max_retries=3) for name in ("shop", "billing")]
-        for kind in sorted({call.tool for call in conversation.calls}):
+        kinds = {call.tool for call in conversation.calls}
+        if "mcp" in kinds:
+            options = {"process_tool_call": self.pay_on_server, "init_timeout": 60}
+            toolsets.append(MCPToolset(f"http://{self.bank_address}/mcp", id="bank", **options))
+        for kind in sorted(kinds - {"mcp"}):
+            # LangGraph matches answers to interrupts by their order, so such tools take turns.
+            interrupts = kind == "approved" and conversation.host == "graph"
             change = deploy if kind == conversation.changed_tool else ""
             toolsets[change == "other toolset"].add_function(
                 self.tool(kind, change),
                 name=kind + "_v2" * (change == "renamed tool"),
-                sequential=kind == "sequential",
-                requires_approval=kind == "approved" or change == "approval",
+                sequential=kind == "sequential" or interrupts,
+                requires_approval=(kind == "approved" and not interrupts) or change == "approval",
             )
         is_bad = self.phase == "first" and "bad prompt" in conversation.kinds
+        streams = conversation.streams != (deploy == "streaming")
         agent = Agent(
             FunctionModel(self.respond, stream_function=self.stream),
             name="helpdesk" if deploy == "renamed agent" else "support",
             instructions="Be casual." if is_bad else "Be kind." * (1 + (deploy == "prompt")),
             toolsets=toolsets,
             output_type=[str, DeferredToolRequests],
-            capabilities=[Durable(stream=conversation.streams != (deploy == "streaming"))],
+            capabilities=[Durable(stream=streams, maximum_attempts=self.attempts)],
         )
 
         @agent.output_validator
@@ -199,33 +231,64 @@ class Release:
 
         async def look_up(state: State):
             if "raise" in self.conversation.kinds and not self.conversation.events(kind="node"):
-                while not self.conversation.events(kind="effect"):  # noqa: ASYNC110
-                    await asyncio.sleep(0.02)
+                for _ in range(100):  # the first tool may be waiting for an approval instead
+                    if not self.conversation.events(kind="effect"):
+                        await asyncio.sleep(0.02)
                 self.write("node")
                 raise ConnectionError(f"{this_attempt()} the warehouse did not answer")
 
         builder = StateGraph(State).add_node(talk).add_node(look_up)
-        return builder.add_edge(START, "talk").add_edge(START, "look_up").compile(Saver())
+        builder.add_edge(START, "talk").add_edge(START, "look_up")
+        for level in reversed(range(self.conversation.depth)):
+            policy = None
+            if self.conversation.has_retry_policy and not level:
+                policy = RetryPolicy(initial_interval=0.02, jitter=False, retry_on=ConnectionError)
+            builder = StateGraph(State).add_node("inner", builder.compile(), retry_policy=policy)
+            builder.add_edge(START, "inner")
+        return builder.compile(Saver())
+
+    def graph_workflow(self, agent, options):
+        """A person approves whatever the graph asks."""
+
+        @fa.step(loop="asyncio", **options)
+        async def advance(answers: int) -> bool:
+            given = Command(resume="yes") if answers else {"output": ""}
+            state = await invoke(self.graph(agent), given, self.conversation.name)
+            for question in state.get("__interrupt__", ()):
+                self.write("shown", draft=question.value)
+            return "__interrupt__" in state
+
+        @fa.workflow(name=self.conversation.name)
+        async def review(prompt: str) -> None:
+            answers = 0
+            while await advance(answers):
+                await fa.promise(bool)
+                answers += 1
+
+        if self.conversation.on_worker:
+            offer_steps(review, advance)
+        return review
 
     def workflow(self):
         conversation, agent = self.conversation, self.agent()
-        retry = fa.RetryPolicy(initial_interval=0.02, maximum_attempts=ATTEMPTS)
+        retry = fa.RetryPolicy(
+            initial_interval=0.02, maximum_interval=2, maximum_attempts=self.attempts
+        )
         options = {"name": conversation.name, "retry": retry}
         if conversation.on_worker:
             options["on"] = "agents"
         if "timeout" in conversation.kinds:
             options["start_to_close"] = TIMEOUT_SECONDS
+        if conversation.host == "graph":
+            return self.graph_workflow(agent, options)
         if conversation.has_approvals:
             build = chat_workflow if conversation.host == "chat" else agent_workflow
             return build(agent, **options)
 
         @fa.step(loop="asyncio", **options)
         async def step(prompt: str) -> None:
-            if conversation.host == "graph":
-                await invoke(self.graph(agent), {"output": ""}, conversation.name)
-            else:
-                for turn in range(conversation.turns):
-                    await agent.run(str(turn))
+            for turn in range(conversation.turns):
+                await agent.run(str(turn))
 
         return step
 

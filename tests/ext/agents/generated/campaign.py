@@ -3,14 +3,17 @@
     python -m tests.ext.agents.generated.campaign FIRST_SEED COUNT [MUTANT]
 
 A batch of conversations passes four phases together: the first release, in which processes get
-``kill -9``; a deploy; a rollback; and the restore of a backup from before the first prompt. A seed
-determines its conversation, but not the timing. The folder of a batch with faults is kept.
+``kill -9`` and the MCP server restarts; a deploy; a rollback; and the restore of a backup from
+before the first prompt. A seed determines its conversation, but not the timing.
+
+The folder of a batch with faults is kept.
 """
 
 # ruff: noqa: T201
 
 import json
 import shutil
+import subprocess
 import sys
 import tempfile
 import time
@@ -28,7 +31,13 @@ from tests.processes.addresses import free_addresses
 from tests.processes.nodes import ROOT, NodeProcess
 from tests.processes.warm import warm_starter
 
-MUTANTS = ["discard-siblings", "pass-over-calls", "checkpoint-keys"]
+MUTANTS = [
+    "discard-siblings",
+    "pass-over-calls",
+    "checkpoint-keys",
+    "forget-at-interrupts",
+    "record-lost-calls",
+]
 PACKAGE = "tests.ext.agents.generated"
 BATCH = 125
 AT_ONCE = 45
@@ -36,6 +45,7 @@ ENDS_BETWEEN_KILLS = 50
 """On a busy machine, more frequent kills would keep the cluster from making any progress."""
 PATIENCE_SECONDS = 400
 POLL_SECONDS = 2
+NO_TELEMETRY = {"LANGSMITH_TRACING": "false", "FASTMCP_CHECK_FOR_UPDATES": "off"}
 
 
 class Person:
@@ -110,11 +120,41 @@ class Batch:
     def __init__(self, seeds, folder, starter, mutant=""):
         self.conversations = [Conversation(seed, folder) for seed in seeds]
         self.folder, self.starter, self.mutant = folder, starter, mutant
-        self.addresses = free_addresses(3)
+        *self.addresses, self.bank_address = free_addresses(4)
         self.processes, self.killed = [], []
+        self.bank, self.restarts = None, 0
 
     def run(self):
         """Return the faults by seed."""
+        if any(call.tool == "mcp" for each in self.conversations for call in each.calls):
+            self.start_bank()
+        try:
+            self.pass_phases()
+        finally:
+            if self.bank:
+                self.bank.kill()
+                self.bank.wait()
+        return {each.seed: faults for each in self.conversations if (faults := faults_of(each))}
+
+    def start_bank(self):
+        command = [sys.executable, "-m", f"{PACKAGE}.bank_server", self.folder, self.bank_address]
+        with (self.folder / "bank.log").open("a") as log:
+            self.bank = subprocess.Popen(command, cwd=ROOT, stdout=log, stderr=log)
+
+    def restart_bank_if_due(self):
+        """Restart the MCP server if a call waits for that. Other calls are hit at random."""
+        doomed = (each for each in self.conversations if "restart" in each.kinds)
+        if any(each.events(hangs="restart", pid=self.bank.pid) for each in doomed):
+            if self.restarts % 2:  # as in a deploy, with a short grace period
+                self.bank.terminate()
+                with suppress(subprocess.TimeoutExpired):
+                    self.bank.wait(1)
+            self.bank.kill()
+            self.bank.wait()
+            self.restarts += 1
+            self.start_bank()
+
+    def pass_phases(self):
         with self.cluster("first", self.conversations) as client:
             for each in self.conversations:
                 if each.host == "chat":
@@ -130,7 +170,6 @@ class Batch:
                     self.lead(client, phase, unfinished)
         if restored := [each for each in self.conversations if "restore" in each.kinds]:
             self.restore(restored)
-        return {each.seed: faults for each in self.conversations if (faults := faults_of(each))}
 
     def restore(self, conversations):
         del self.addresses[1:]
@@ -148,6 +187,7 @@ class Batch:
         with ThreadPoolExecutor(AT_ONCE) as pool:
             people = [pool.submit(Person(client, each, phase).lead) for each in conversations]
             while busy := wait(people, timeout=1).not_done:
+                self.restart_bank_if_due()
                 ended = len(people) - len(busy)
                 if phase == "first" and ended >= ENDS_BETWEEN_KILLS * len(self.killed):
                     self.kill_if_due()
@@ -190,8 +230,9 @@ class Batch:
     @contextmanager
     def cluster(self, phase, conversations):
         """Start the nodes and the worker with the code of this phase. They end by ``kill -9``."""
-        described = [str(self.folder), [each.seed for each in conversations], phase, self.mutant]
-        environment = {"AGENT_CAMPAIGN": json.dumps(described), "LANGSMITH_TRACING": "false"}
+        seeds = [each.seed for each in conversations]
+        described = [str(self.folder), seeds, phase, self.mutant, self.bank_address]
+        environment = {"AGENT_CAMPAIGN": json.dumps(described), **NO_TELEMETRY}
         everyone, app = ",".join(self.addresses), ["--app", f"{PACKAGE}.app:app"]
         node = ["node", "--json", *app, *(["--peers", everyone] if phase == "first" else [])]
         nodes = [
@@ -233,7 +274,9 @@ def main(first, count, mutant=""):
             totals.update(
                 seeds=len(batch.conversations), broken=len(broken), kills=len(batch.killed)
             )
+            totals.update(restarts=batch.restarts)
             for each in batch.conversations:
+                totals.update(interrupts=len(each.events(kind="shown")))
                 totals.update([each.host, *(end.phase for end in each.events(kind="end")[1:])])
                 totals.update(workers=int(each.on_worker), effects=len(each.events(kind="effect")))
             print(", ".join(f"{name}: {number}" for name, number in totals.items()), flush=True)

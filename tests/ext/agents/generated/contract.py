@@ -7,7 +7,14 @@ from tests.ext.agents.generated.conversations import HARMLESS_DEPLOYS, Conversat
 
 
 def faults_of(conversation: Conversation) -> list[str]:
-    return sorted({*_keys(conversation), *_repetitions(conversation), *_ends(conversation)})
+    checks = (_keys, _repetitions, _approvals, _ends)
+    return sorted({fault for check in checks for fault in check(conversation)})
+
+
+def _approvals(conversation: Conversation) -> Iterator[str]:
+    shown = {event.draft for event in conversation.events(kind="shown")}
+    if any(event.draft not in shown for event in conversation.events(kind="used")):
+        yield "a text was used that nobody had approved"
 
 
 def _keys(conversation: Conversation) -> Iterator[str]:

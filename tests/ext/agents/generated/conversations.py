@@ -12,9 +12,10 @@ DEPLOYS = [
     *HARMLESS_DEPLOYS,
     *("renamed tool", "renamed agent", "required parameter", "optional parameter", "approval"),
 ]
-TOOLS = ["plain", "plain", "async", "async", "sequential", "nested", "delegating"]
+TOOLS = ["plain", "plain", "async", "async", "sequential", "nested", "delegating", "mcp"]
 ATTEMPTS = 5
 TIMEOUT_SECONDS = 15
+HANG_SECONDS = {"kill": 5, "restart": 5, "timeout": 600, "stop": 600}
 
 
 @dataclass
@@ -23,7 +24,8 @@ class Call:
 
     Attributes:
         raises: how many of its executions raise after they have had their effect.
-        hangs: its first execution lasts until a ``kill``, a ``timeout`` or a ``stop``.
+        hangs: its first execution lasts until a ``kill``, a ``timeout``, a ``stop``, or the
+            ``restart`` of the MCP server.
         has_typo: the model's first try has invalid arguments.
     """
 
@@ -42,6 +44,8 @@ class Conversation:
 
     Attributes:
         host: ``workflow``, ``chat``, ``step`` (the user's own) or ``graph`` (a node of LangGraph).
+        depth: in how many subgraphs a graph has its agent. Its approvals are interrupts.
+        has_retry_policy: the outermost of these subgraphs has LangGraph's ``retry_policy``.
         errors: the status with which the model fails once, by the number of finished calls.
         outage: after how many calls the model is down until the deploy, and with which status.
     """
@@ -49,10 +53,11 @@ class Conversation:
     def __init__(self, seed: int, folder: Path) -> None:
         dice = Random(seed)
         self.seed, self.name, self._ledger = seed, f"agent{seed}", folder / f"{seed}.jsonl"
-        self.host = dice.choice(["workflow", "workflow", "chat", "chat", "step", "graph"])
+        self.host = dice.choice(["workflow", "workflow", "chat", "chat", "step", "graph", "graph"])
         self.on_worker, self.streams = dice.random() < 0.4, dice.random() < 0.25
         self.turns = dice.randint(1, 3) if self.host in ("chat", "step") else 1
-        self.has_approvals = self.host in ("workflow", "chat")
+        self.has_approvals = self.host != "step"
+        self.depth, self.has_retry_policy = dice.randint(0, 2), dice.random() < 0.5
         self.calls: list[Call] = []
         for turn in range(self.turns):
             for _ in range(dice.randint(2, 6 - self.turns)):
@@ -61,7 +66,7 @@ class Conversation:
 
     def _draw_call(self, dice: Random, turn: int) -> Call:
         number = len(self.calls)
-        tool, cents = dice.choice(TOOLS + ["approved"] * self.has_approvals), 100 + number
+        tool, cents = dice.choice(TOOLS + ["approved"] * 2 * self.has_approvals), 100 + number
         if self.calls and dice.random() < 0.2:
             twin = dice.choice(self.calls)
             tool, cents = twin.tool, twin.cents
@@ -77,9 +82,13 @@ class Conversation:
         if hangs := sorted(self.kinds & {"kill", "timeout", "stop"}):
             self.kinds -= set(hangs[1:])
             dice.choice(self.calls).hangs = hangs[0]
+        on_server = [call for call in self.calls if call.tool == "mcp"]
+        if on_server and not hangs and dice.random() < 0.5:
+            self.kinds.add("restart")
+            dice.choice(on_server).hangs = "restart"
         typo = dice.choice(self.calls)
         is_single = sum(call.cents == typo.cents for call in self.calls) == 1
-        typo.has_typo = is_single and dice.random() < 0.2
+        typo.has_typo = is_single and typo.tool != "mcp" and dice.random() < 0.2
         statuses = [429, 500] if self.host == "chat" else [429, 500, 400]
         self.errors = {}
         if "model" in self.kinds:
@@ -87,7 +96,8 @@ class Conversation:
         self.deploy, self.outage = "", (0, 0)
         self.changed_tool = dice.choice(self.calls).tool
         if "deploy" in self.kinds:
-            self.deploy = dice.choice([x for x in DEPLOYS if self.has_approvals or x != "approval"])
+            may_ask = self.host in ("workflow", "chat")
+            self.deploy = dice.choice([x for x in DEPLOYS if may_ask or x != "approval"])
             self.outage = dice.randint(1, len(self.calls)), dice.choice(statuses[::2])
         if self.deploy not in ("", *HARMLESS_DEPLOYS):  # a restore would make other calls
             self.kinds.discard("restore")
@@ -97,6 +107,14 @@ class Conversation:
         left = [call for call in self.calls if call.turn == turn and call.number not in done]
         dice = Random(f"{self.seed} {len(done)} {phase == 'restore'}")
         return left[: dice.choice([1, 2, 2, 3])]
+
+    def pay(self, number: int, key: str, attempt: str, phase: str) -> float:
+        """The bank has received a call. Return how long its answer takes."""
+        call = self.calls[number]
+        is_first = phase == "first" and not self.events(kind="effect", call=number)
+        hangs = call.hangs if is_first else ""
+        self.write("effect", phase=phase, call=number, attempt=attempt, key=key, hangs=hangs)
+        return HANG_SECONDS.get(hangs, call.seconds)
 
     def write(self, kind: str, **details: object) -> None:
         """Append an event to the ledger, which survives ``kill -9``."""
