@@ -25,6 +25,7 @@ from collections.abc import Iterator
 from contextvars import copy_context
 from functools import partial
 from hashlib import blake2b
+from types import SimpleNamespace
 from typing import Any, Final, NoReturn, Protocol
 from uuid import UUID
 
@@ -33,6 +34,7 @@ from langchain_core.runnables.config import ensure_config, var_child_runnable_co
 from langgraph.errors import GraphBubbleUp, GraphInterrupt
 
 import flowactor as fa
+from flowactor.ext.langgraph.counters import counting, skip
 from flowactor.ext.langgraph.kept_calls import Entries, KeptCalls
 from flowactor.extending import CheckpointScope, checkpoint_scope
 
@@ -220,7 +222,7 @@ class TaskWatcher(BaseCallbackHandler):
     # -- called by ``fa.compute``
 
     def on_flowactor_task(self, metadata: dict[str, Any], calls: _Calls) -> Any:
-        """An execution of a task uses ``fa.compute``. Return what to await before each call."""
+        """An execution of a task uses ``fa.compute``. Return the hooks for its calls."""
         task = self._tasks.get(self._namespace(metadata))
         if task is None:
             return None
@@ -236,7 +238,7 @@ class TaskWatcher(BaseCallbackHandler):
         has_new_keys = self._info.idempotency_key != self._info.original_key
         keys = None if has_new_keys else self._kept.entries.get(("keys", task.address, ""))
         calls.resume(kept, keys)
-        return partial(self._before_call, task)
+        return SimpleNamespace(check=partial(self._before_call, task), counting=counting, skip=skip)
 
     async def _before_call(self, task: _Task, key: str, arguments: bytes, data: bytes) -> None:
         """Let a call begin, unless it could be a repetition. The digests cover its arguments, and

@@ -36,7 +36,7 @@ call's result. ``test_checkpoints.py`` and ``test_checkpoint_positions.py`` in
 import inspect
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, Protocol, cast
@@ -59,7 +59,7 @@ from flowactor.workflow.steps import checkpoint_positions as positions
 from flowactor.workflow.steps.call_data import data_digest, has_no_data, has_old_digest, inputs_of
 from flowactor.workflow.steps.calls import StepInfo, current_step, described_by, outside_a_step
 from flowactor.workflow.steps.graph_tasks import GraphTask, announce_task, graph_task
-from flowactor.workflow.steps.task_calls import TaskCalls
+from flowactor.workflow.steps.task_calls import COUNTS, TaskCalls
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _ESCAPES: Final = str.maketrans({"%": "%25", "/": "%2F", "#": "%23"})
@@ -356,7 +356,7 @@ class Checkpoints:
         # ``invoke`` is itself a call, so it has loaded the results.
         if (results := self._attempt.results) is not None:
             calls = TaskCalls(self, results.values, self._attempt.digests)
-            calls.before_call = announce_task(calls)
+            calls.watcher = announce_task(calls)
             self._task_calls = calls
 
     def _inner(self, part: str, task: str) -> "Checkpoints":
@@ -398,13 +398,7 @@ class Checkpoints:
             if self._task_calls is not None:
                 await self._task_calls.begin(key, function, args, warning_digest)
             if key not in results.values:
-                inner = self._inner(key.removeprefix(self.prefix), self._task)
-                source = self.key_source or info.idempotency_key
-                own_key = derived_key(source, inner.key_prefix.removesuffix("/"))
-                with described_by(evolve(info, idempotency_key=own_key, checkpoints=inner)):
-                    value = function(*args)
-                    if inspect.isawaitable(value):
-                        value = await value
+                value = await self._execute(info, key, partial(function, *args), results)
                 payload = payloads.encode_payload(value, returns, where)
                 results.add(key, attempt.with_origin(payload, resume_digest, warning_digest))
             elif warning_digest:
@@ -427,6 +421,27 @@ class Checkpoints:
         return payloads.decode_payload(
             positions.without_note(results.values[key]), returns, where, keeps_type=True
         )
+
+    async def _execute(
+        self, info: StepInfo, key: str, function: Callable[[], Any], results: _Results
+    ) -> Any:
+        """Call the function in a scope of its own, with the call's idempotency key."""
+        inner = self._inner(key.removeprefix(self.prefix), self._task)
+        source = self.key_source or info.idempotency_key
+        own_key = derived_key(source, inner.key_prefix.removesuffix("/"))
+        counting = self._task_calls.counting() if self._task_calls else nullcontext(list[int]())
+        with (
+            described_by(evolve(info, idempotency_key=own_key, checkpoints=inner)),
+            counting as counts,
+        ):
+            value = function()
+            if inspect.isawaitable(value):
+                value = await value
+        if any(counts):  # before the result, which must not be used without them
+            if key + COUNTS not in results.values:
+                results.add(key + COUNTS, payloads.encode_payload(counts, list[int], key))
+            await results.commit(key + COUNTS)
+        return value
 
     async def finish(self) -> None:
         """The body has failed. Wait for the calls that it has left running, and begin no others."""

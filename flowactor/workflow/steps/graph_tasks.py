@@ -64,14 +64,14 @@ def graph_task() -> GraphTask | None:
 
 
 def announce_task(calls: object) -> Any:
-    """Give the calls of the current task to the callback in ``ext.langgraph.tasks``. Return the
-    function that checks each call, or None if no ``invoke`` runs this task.
+    """Give the calls of the current task to the callback in ``ext.langgraph.tasks``. Return its
+    ``CallWatcher``, or None if no ``invoke`` runs this task.
     """
     config = _current_config()
     for handler in getattr(config.get("callbacks"), "handlers", ()):
         announce = getattr(handler, "on_flowactor_task", None)
-        if announce and (check := announce(config["metadata"], calls)):
-            return check
+        if announce and (watcher := announce(config["metadata"], calls)):
+            return watcher
     return None
 
 

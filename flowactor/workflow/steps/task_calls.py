@@ -4,9 +4,10 @@
 callback (``graph_tasks.announce_task``), so none of this is public.
 """
 
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final
+from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from flowactor.codec.payloads import api as payloads
 from flowactor.levels import KEPT_GRAPH_CALLS
 from flowactor.workflow.steps import checkpoint_positions as positions
 from flowactor.workflow.steps.call_data import digest_of_arguments
@@ -14,6 +15,24 @@ from flowactor.workflow.steps.calls import step_info
 
 if TYPE_CHECKING:
     from flowactor.workflow.steps.checkpoints import Checkpoints
+
+COUNTS: Final = "//counts"
+"""Follows a call's key, for the checkpoint that says how far it has advanced LangGraph's counters.
+No key of a call contains two slashes in a row.
+"""
+
+
+class CallWatcher(Protocol):
+    """The integration's part in each call of one task."""
+
+    async def check(self, key: str, arguments: bytes, data: bytes) -> None:
+        """Raise if the call with this key and these digests must not be made."""
+
+    def counting(self) -> AbstractContextManager[list[int]]:
+        """Count the task's interrupts, subgraphs and inner tasks while a function runs."""
+
+    def skip(self, counts: list[int]) -> None:
+        """Advance LangGraph's counters as the function of a recorded call has done."""
 
 
 class TaskCalls:
@@ -24,13 +43,13 @@ class TaskCalls:
         digests: the digests of the calls that this attempt has begun, by their full keys.
 
     Attributes:
-        before_call: the integration's check of a call, which gets its key and its two digests.
+        watcher: None unless ``invoke`` runs the task.
     """
 
     def __init__(
         self, scope: "Checkpoints", results: dict[str, bytes], digests: dict[str, list[bytes]]
     ) -> None:
-        self.before_call: Callable[[str, bytes, bytes], Awaitable[None]] | None = None
+        self.watcher: CallWatcher | None = None
         self._scope: Final = scope
         self._results: Final = results
         self._digests: Final = digests
@@ -39,10 +58,16 @@ class TaskCalls:
 
     async def begin(self, key: str, function: object, args: tuple[Any, ...], data: bytes) -> None:
         """Check and note a call, before it gets its result or is executed."""
-        if self.before_call is not None:
+        if self.watcher is not None:
             digests = [digest_of_arguments(function, args), data]
-            await self.before_call(key.removeprefix(self._scope.prefix), *digests)
+            await self.watcher.check(key.removeprefix(self._scope.prefix), *digests)
             self._digests[key] = digests
+            if key in self._results and (counts := self._results.get(key + COUNTS)):
+                self.watcher.skip(payloads.decode_payload(counts, list[int], key))
+
+    def counting(self) -> AbstractContextManager[list[int]]:
+        """See ``CallWatcher``."""
+        return nullcontext([]) if self.watcher is None else self.watcher.counting()
 
     def derive_keys_from(self, address: str) -> None:
         """Replace the task's name in its keys. The name of an inner task depends on random ids,
@@ -90,5 +115,5 @@ class TaskCalls:
 
 
 def _enclosing_keys(key: str) -> list[str]:
-    parts = key.split("/")
+    parts = key.removesuffix(COUNTS).split("/")
     return ["/".join(parts[:count]) for count in range(1, len(parts))]

@@ -300,6 +300,47 @@ def test_a_call_that_has_run_a_subgraph_leaves_the_next_subgraph_its_place():
     assert (steps.give(YES)["note"], bank.paid) == ("receipt 2", [1, 2])
 
 
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_skipped_call_does_not_pass_its_answer_to_the_next_question(crashes):
+    """LangGraph matches answers by their order, and each question is inside a call."""
+    answers, errors = [], dict.fromkeys("abc", crashes)
+
+    async def ask(question):
+        return interrupt(question)
+
+    async def node(state):
+        answers.clear()
+        for question in "abc":
+            answers.append(await fa.compute("ask", ask, question))
+            if errors.pop(question, False):
+                raise ConnectionError
+
+    steps = Steps(hosted("node", node))
+    inputs = [{"euros": 0}, Command(resume="A"), Command(resume="B")]
+    assert [steps.question(each) for each in inputs] == list("abc")
+    steps.give(Command(resume="C"))
+    assert answers == list("ABC")
+
+
+@pytest.mark.parametrize("inner", ["subgraph", "task"])
+def test_a_skipped_call_does_not_pass_its_inner_result_to_the_next_one(inner):
+    """The step is retried between two uses of a subgraph or a task, the first inside a call."""
+    errors = [ConnectionError()]
+
+    async def double(state):
+        return {"euros": 2 * state["euros"]}
+
+    run = only(double).compile().ainvoke if inner == "subgraph" else task(double)
+
+    async def node(state):
+        await fa.compute("first", Hidden(run), {"euros": 1})
+        if errors:
+            raise errors.pop()
+        return await run({"euros": 10})
+
+    assert Steps(hosted("node", node)).give({"euros": 0}) == {"euros": 20}
+
+
 @pytest.mark.parametrize("how", ["replay", "branch"])
 def test_going_back_to_a_node_that_has_ended_makes_new_calls(how):
     """LangGraph's time travel is meant to execute it again."""
