@@ -746,3 +746,8 @@ their input, and recover while they still wait.
 
 STEP_MODULES: Final = 12
 """Python workers of this level are told in which module the caller's step is declared."""
+
+REPLACED_STEPS: Final = 12
+"""From this level on, a fork's call can start without the checkpoints and the original key of the
+failed call whose place it takes, because it is other work.
+"""

@@ -39,6 +39,7 @@ from flowactor.levels import (
     PATCHES,
     RECORDED_READINGS,
     REPEATED_CLEANUP,
+    REPLACED_STEPS,
     RETENTION,
     REUSED_CALLS,
     SEALED_VALUES,
@@ -111,6 +112,8 @@ class CallNote:
             digest of the data that the function of a ``compute`` has captured.
         is_handling: the code made the call while it was handling an error.
         earlier: in a retry, the number of the earlier call that it has matched, or -1.
+        starts_over_in: the id of the fork in which this step is other work than the origin's call
+            in its place. It gets neither that call's checkpoints nor its original key.
     """
 
     context: Payload = b""
@@ -118,6 +121,7 @@ class CallNote:
     earlier: int = -1
     likeness: Likeness = Likeness.EQUAL
     choice: KeyChoice | None = since(UNKNOWN_OUTCOMES, default=None)
+    starts_over_in: str = since(REPLACED_STEPS, default="")
 
 
 @record(21)
@@ -149,11 +153,17 @@ class ScheduleStep:
     is_job: bool = since(PARKED_JOBS_STEP_ASIDE, default=False, eq=False)
     is_task: bool = since(TASKS, default=False, eq=False)
 
+    def starts_over_in(self, run_id: str) -> bool:
+        """See ``CallNote``. A fork's own forks copy the note, but may resume the call."""
+        return self.note is not None and self.note.starts_over_in == run_id
+
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
         if self.note is not None and self.note.choice is not None:
             return UNKNOWN_OUTCOMES
+        if self.note is not None and self.note.starts_over_in:
+            return REPLACED_STEPS
         if self.retry.retries_errors:
             return AT_MOST_ONCE_ATTEMPTS
         if self.is_job:

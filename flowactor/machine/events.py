@@ -22,6 +22,7 @@ from flowactor.levels import (
     FAILURE_HANDLERS,
     KEPT_KEYS,
     REPAIR,
+    REPLACED_STEPS,
     RESUMED_STEPS,
     REUSED_CALLS,
     RUN_LEVELS,
@@ -193,6 +194,21 @@ class UnknownCalls:
     may_ask: bool
 
 
+@record(2490)
+@frozen
+class CheckpointedCalls:
+    """The unfinished calls of a fork's origin that have recorded checkpoints. Since level 12.
+
+    Attributes:
+        calls: what a call in the same place is compared with. They have no keys, and only those
+            that have run an agent have their arguments.
+        may_start_over: the caller has chosen the fork's ``keys``.
+    """
+
+    calls: tuple[KeptKey, ...]
+    may_start_over: bool
+
+
 @record(736)
 @frozen
 class Forked:
@@ -215,6 +231,7 @@ class Forked:
     replayed: int = since(CHECKED_RETRIES, default=0)
     kept_keys: tuple[KeptKey, ...] = since(KEPT_KEYS, default=())
     unknown: UnknownCalls | None = since(UNKNOWN_OUTCOMES, default=None)
+    checkpointed: CheckpointedCalls | None = since(REPLACED_STEPS, default=None)
 
 
 class Subject(enum.Enum):

@@ -38,6 +38,7 @@ from flowactor.levels import (
     CHECKED_RETRIES,
     FAILING_STEPS,
     FAITHFUL_FORKS,
+    REPLACED_STEPS,
     REUSED_CALLS,
     SCHEDULED_TIMES,
     STABLE_KEYS,
@@ -125,7 +126,8 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory, level: 
     rows = [_at_level(row, max(level, FAITHFUL_FORKS)) for row in stored]
     events = (row.event for row in stored if isinstance(row, Arrived))
     decisions = (event for event in events if isinstance(event, CallDecided))
-    if any(level < max(CHECKED_RETRIES, level_of_fields(each)) for each in decisions):
+    is_decided = any(level < max(CHECKED_RETRIES, level_of_fields(each)) for each in decisions)
+    if is_decided or (level < REPLACED_STEPS and any(map(_starts_a_step_over, stored))):
         return Rejected(
             Refused.__name__,
             f"the history of {asked.workflow_id!r} has a decision about a call of a retry, which"
@@ -177,6 +179,12 @@ async def _whole_rows(serve: _Serve, request: Request, asked: ExportHistory) -> 
             return evolve(part, pieces=whole, next_offset=0)
         begun = pieces[0]
         asked = evolve(asked, run_id=part.run_id, offset=part.next_offset)
+
+
+def _starts_a_step_over(row: object) -> bool:
+    """An older client's retry would give such a step the key of the call that it has replaced."""
+    commands = row.commands if isinstance(row, Advance) else ()
+    return any(isinstance(x, ScheduleStep) and x.note and x.note.starts_over_in for x in commands)
 
 
 def _at_level(record: T, level: int) -> T:

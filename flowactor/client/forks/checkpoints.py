@@ -14,20 +14,32 @@ take the new payment for the refunded one (``tests/features/repair``).
 """
 
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 from attrs import evolve
 
 from flowactor.client.forks.compensations import Compensations
 from flowactor.client.forks.effects import ForkPoint
+from flowactor.client.forks.keys import kept_key
 from flowactor.identity import RunId, StepKey
 from flowactor.levels import RESUMED_STEPS
 from flowactor.machine.commands import CancelStep, ScheduleStep
-from flowactor.machine.events import Forked, RunStarted, StepCompleted, StepEnded
+from flowactor.machine.events import (
+    CheckpointedCalls,
+    Forked,
+    KeptKey,
+    RunStarted,
+    StepCompleted,
+    StepEnded,
+)
 from flowactor.machine.execution.call_identities import key_prefix_of
 from flowactor.machine.forks.plan import ForkPlan
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
 from flowactor.machine.interaction.checkpoints import digest_of_arguments
 from flowactor.workflow import Activated
+
+_MODEL_REQUEST: Final = "__model.request"
+"""pydantic-ai has this in the name of each checkpoint that holds an answer of the model."""
 
 
 def inherited_checkpoints(
@@ -55,8 +67,11 @@ def inherited_checkpoints(
     digests = {
         each.step: digest_of_arguments(each) for each in _calls(history) if each.step in steps
     }
+    started_over = _started_over(history, plan)
     inherited = []
     for row in recorded:
+        if row.step in started_over and not row.attempt:  # the origin has ignored it too
+            continue
         digest = digests.get(row.step, row.arguments)
         if row.step in steps and row.arguments in (b"", digest):
             # Attempt 0 marks an inherited result. ``previous`` referred to a row of the origin.
@@ -82,16 +97,57 @@ def with_resumed_steps(
     for call in _calls(history):
         if call.earlier and call.earlier.first_key and call.earlier.key == call.step:
             key_prefixes[call.step] = RunId(call.earlier.first_key)
+    started_over = _started_over(history, plan)
     for row in origin:
         match row:
             case Arrived(event=Forked() as earlier) if earlier.run_id == origin_id:
-                key_prefixes.update(earlier.resumed)
+                key_prefixes.update(x for x in earlier.resumed if x[0] not in started_over)
             case _:
                 pass
     dropped = _not_resumed(origin, history, point, plan)
     resumed = tuple((step, prefix) for step, prefix in key_prefixes.items() if step not in dropped)
     inbox = (evolve(e, resumed=resumed) if isinstance(e, Forked) else e for e in plan.inbox)
     return evolve(plan, inbox=tuple(inbox))
+
+
+def with_checkpointed_calls(
+    origin: Sequence[HistoryRecord],
+    history: Sequence[Activated],
+    plan: ForkPlan,
+    *,
+    may_start_over: bool,
+) -> ForkPlan:
+    """Fill in ``Forked.checkpointed``, by which the fork notices other work in their places.
+
+    Other arguments count only for agents. Any other step loses its checkpoints with them anyway,
+    and must keep its ``original_key``, by which ``once`` refuses to write a second time.
+    """
+    rows = [row for row in origin if isinstance(row, Checkpoint)]
+    calls: dict[StepKey, KeptKey] = {}
+    for event in (row.event for row in origin if isinstance(row, Arrived)):
+        # The origin may not have reached such a call, or may have recorded nothing in it.
+        if isinstance(event, Forked):
+            calls = {x.step: x for x in event.checkpointed.calls} if event.checkpointed else {}
+    steps = {row.step for row in rows} | calls.keys()
+    agents = {row.step for row in rows if _MODEL_REQUEST in row.key}
+    agents |= {step for step, call in calls.items() if call.digest}
+    for call in _calls(history):
+        if call.step in steps:
+            arguments = call.arguments if call.step in agents else b""
+            context = call.note.context if call.note else b""
+            calls[call.step] = kept_key(call.step, "", arguments, context)
+    resumed = {step for step, _ in plan.forked.resumed}
+    resumed |= {call.key for call in plan.own_earlier if not call.outcome}
+    listed = tuple(x for x in calls.values() if x.step in resumed and (x.digest or x.context))
+    if not listed:
+        return plan
+    checkpointed = CheckpointedCalls(listed, may_start_over)
+    return plan.with_forked(evolve(plan.forked, checkpointed=checkpointed))
+
+
+def _started_over(history: Sequence[Activated], plan: ForkPlan) -> set[StepKey]:
+    """The origin's calls that have ignored what the origin had inherited for their places."""
+    return {call.step for call in _calls(history) if call.starts_over_in(plan.origin.run_id)}
 
 
 def _not_resumed(

@@ -123,6 +123,8 @@ class RunWork:
         notes = (e.command.note for e in every if e.position >= self.fork_position)
         claimed |= {note.earlier for note in notes if note}
         given = _given(run.run_id, events)
+        own = (e for e in events if isinstance(e, Forked) and e.run_id == run.run_id)
+        self._resumed: Final = {step: prefix for forked in own for step, prefix in forked.resumed}
         # True if this run or an ancestor is a retry that has used checked or strict matching.
         forks = (e.origin if isinstance(e, RunStarted) else e for e in events)
         self._is_checked: Final = any(
@@ -389,6 +391,8 @@ class RunWork:
         if call.earlier and call.earlier.key == effect.key:  # this run has itself resumed the call
             first_key = call.earlier.first_key
         if isinstance(call, ScheduleStep):
+            if not first_key and not call.starts_over_in(self._run_id):  # resumed by its place
+                first_key = self._resumed.get(call.step, "")
             first_key = first_key or key_prefix_of(self._run_id, self._level, call)
             return EarlierCall(0, call.step, call.arguments, outcome, first_key=first_key)
         reply = self.replies.get(call.key)

@@ -171,7 +171,7 @@ def with_kept_keys(plan: ForkPlan, steps: UnfinishedSteps) -> ForkPlan:
 
 def without_kept_arguments(plan: ForkPlan, *, only_unknown: bool = False) -> ForkPlan:
     """Shrink a plan by leaving only the digests of the arguments that belong to its kept keys, or
-    only of those that belong to its calls of unknown outcome.
+    only of those that belong to its checkpointed calls and its calls of unknown outcome.
     """
 
     def shrunk(event: RunEvent) -> RunEvent:
@@ -180,6 +180,9 @@ def without_kept_arguments(plan: ForkPlan, *, only_unknown: bool = False) -> For
         if unknown := event.unknown:
             calls = (evolve(x, kept=evolve(x.kept, arguments=b"")) for x in unknown.calls)
             event = evolve(event, unknown=evolve(unknown, calls=tuple(calls)))
+        if checkpointed := event.checkpointed:
+            shorter = tuple(evolve(x, arguments=b"") for x in checkpointed.calls)
+            event = evolve(event, checkpointed=evolve(checkpointed, calls=shorter))
         if only_unknown:
             return event
         return evolve(event, kept_keys=tuple(evolve(x, arguments=b"") for x in event.kept_keys))

@@ -59,7 +59,11 @@ from typing import Any, Final, Literal, NamedTuple, get_args
 from attrs import evolve
 
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks.checkpoints import inherited_checkpoints, with_resumed_steps
+from flowactor.client.forks.checkpoints import (
+    inherited_checkpoints,
+    with_checkpointed_calls,
+    with_resumed_steps,
+)
 from flowactor.client.forks.compensations import Compensations, OldCompensations
 from flowactor.client.forks.effects import ForkPoint, check_repeats
 from flowactor.client.forks.finished_work import RunWork, names_of
@@ -242,7 +246,9 @@ def fork_request(
     check_repeats(origin.rows, plan, before)
     computed = sum(len(each.value) for each in plan.checkpoints)
     plan = _as_sent(plan)
-    if plan.has_unknown_calls and len(encode(plan)) > FORK_BYTES_MAX:
+    if (plan.has_unknown_calls or plan.has_checkpointed_calls) and len(
+        encode(plan)
+    ) > FORK_BYTES_MAX:
         plan = without_kept_arguments(plan, only_unknown=True)
     if plan.keeps_keys and len(encode(plan)) > FORK_BYTES_MAX:
         plan = without_kept_arguments(plan)
@@ -635,6 +641,7 @@ def _plan(
         until_ns=_delayed_until_ns(origin),
     )
     plan = with_resumed_steps(origin.rows, history, point, plan)
+    plan = with_checkpointed_calls(origin.rows, history, plan, may_start_over=keys is not None)
     plan = _with_keys(plan, unknown, point, keys, may_ask=matching != "arguments")
     return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
 
@@ -674,7 +681,9 @@ def _with_keys(
     if keys != "keep":
         return plan
     plan = with_kept_keys(plan, unknown.steps)
-    forked = evolve(plan.forked, unknown=unknown.for_fork(point, may_ask=may_ask))
+    checkpointed = plan.forked.checkpointed.calls if plan.forked.checkpointed else ()
+    agents = {call.step for call in checkpointed if call.digest}
+    forked = evolve(plan.forked, unknown=unknown.for_fork(point, may_ask=may_ask, agents=agents))
     if undecided := calls_to_decide(forked):
         names = names_of([call.kept.step for call in undecided])
         why = undecided[0].doubt or "the fork does not resume it"

@@ -20,7 +20,7 @@ moves the fork point back if the fork would otherwise copy a doubtful call and e
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import cached_property
 from typing import Final
 
@@ -133,8 +133,14 @@ class UnknownOutcomes:
         ended = self._work.settled_before(point) - set(point.redo)
         return [each for each in self.calls if each.key not in ended]
 
-    def for_fork(self, point: ForkPoint, *, may_ask: bool) -> UnknownCalls | None:
-        """The calls that a fork must account for. Those that it copies keep their keys anyway."""
+    def for_fork(
+        self, point: ForkPoint, *, may_ask: bool, agents: Collection[StepKey] = ()
+    ) -> UnknownCalls | None:
+        """The calls that a fork must account for. Those that it copies keep their keys anyway.
+
+        ``agents`` are the resumed steps that have run an agent. Their tools may have acted even if
+        their error was final, so the fork must notice if its code makes such a call elsewhere.
+        """
         work = self._work
         keys = {call.step: key for call, key in self.steps.keys_of_calls()}
         calls = []
@@ -146,11 +152,16 @@ class UnknownOutcomes:
                 else:
                     first_key = work.as_earlier(each, {}).first_key
                     calls.append(UnknownCall(keys[each.key], "", first_key, doubt))
+        unknown = {each.key for each in self.calls}
+        for each in work.every:
+            if each.key in agents and each.key not in unknown and each.position >= point.position:
+                unknown.add(each.key)
+                first_key = work.as_earlier(each, {}).first_key
+                calls.append(UnknownCall(keys[each.key], "", first_key, ""))
         calls += (evolve(x, doubt=x.doubt or self._doubt_from_above()) for x in self.inherited)
         if not calls:
             return None
         kinds = {as_earlier(call).kind for call in calls}
-        unknown = {each.key for each in self.calls}
         given = self.steps.forked and self.steps.forked.unknown
         known = set(given.known if given and self.inherited else ())
         for each in work.every:

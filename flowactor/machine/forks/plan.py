@@ -14,9 +14,9 @@ alone. ``needs_decision`` makes it ask before it reuses this call. ``first_key``
 recognize an unfinished call.
 
 **What a change must preserve.** ``ForkPlan.level`` must cover every field that is in use, or older
-nodes could not read the log. It tests the highest level first: ``UNKNOWN_OUTCOMES`` is 12,
-``KEPT_KEYS`` is 11, ``ACCOUNTED_RETRIES`` is 10, ``COPIED_DELTAS`` and ``CHECKED_RETRIES`` are 9,
-and ``REUSED_CALLS`` is 8.
+nodes could not read the log. It tests the highest level first: ``UNKNOWN_OUTCOMES`` and
+``REPLACED_STEPS`` are 12, ``KEPT_KEYS`` is 11, ``ACCOUNTED_RETRIES`` is 10, ``COPIED_DELTAS`` and
+``CHECKED_RETRIES`` are 9, and ``REUSED_CALLS`` is 8.
 """
 
 from typing import Any, Final, TypeVar, cast
@@ -34,6 +34,7 @@ from flowactor.levels import (
     FAITHFUL_FORKS,
     KEPT_KEYS,
     REPAIR,
+    REPLACED_STEPS,
     REUSED_CALLS,
     STEP_CHECKPOINTS,
     UNKNOWN_OUTCOMES,
@@ -123,6 +124,8 @@ class ForkPlan:
         """The lowest level of a group whose log may contain it."""
         if self.has_unknown_calls:
             return UNKNOWN_OUTCOMES
+        if self.has_checkpointed_calls:
+            return REPLACED_STEPS
         if self.keeps_keys:
             return KEPT_KEYS
         if any(call.role is not CallRole.NONE for call in self.earlier):
@@ -155,6 +158,11 @@ class ForkPlan:
         return any(isinstance(event, Forked) and event.unknown for event in self.events)
 
     @property
+    def has_checkpointed_calls(self) -> bool:
+        """True if this fork, or an earlier one in its history, looks out for replaced steps."""
+        return any(isinstance(event, Forked) and event.checkpointed for event in self.events)
+
+    @property
     def forked(self) -> Forked:
         """The fork's own event. A plan from a client may lack it, and then has an empty one."""
         own = (event for event in self.inbox if isinstance(event, Forked))
@@ -185,6 +193,8 @@ class ForkPlan:
         A feature stays if the fork would otherwise repeat finished work, or skip a decision that an
         operator must make. The result then still needs a higher level, and the cluster refuses it.
         """
+        if level < REPLACED_STEPS and self.forked.checkpointed:
+            return self.with_forked(evolve(self.forked, checkpointed=None)).for_level(level)
         if level < UNKNOWN_OUTCOMES and self.has_unknown_calls:
             if calls_to_decide(self.forked) or not self.forked.unknown:
                 return self

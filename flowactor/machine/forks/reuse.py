@@ -25,6 +25,12 @@ def reuse_step(live: LiveState, run: RunState, call: ScheduleStep, earlier: Earl
     return earlier.outcome is not None
 
 
+def start_over(live: LiveState, run: RunState, call: ScheduleStep) -> None:
+    """Take from a call what the fork has inherited for its place. Since level 12."""
+    live.checkpoints.drop(run.run_id, call.step)
+    live.lineage.resume_step(run.run_id, call.step, RunId(""))
+
+
 def reuse_message(live: LiveState, run: RunState, send: Send, earlier: EarlierCall) -> bool:
     """Answer a message with its earlier outcome, or return False if it has to be sent."""
     if earlier.outcome is None:

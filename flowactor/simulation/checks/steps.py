@@ -153,6 +153,8 @@ class StepsChecker:
         book.checkpoints[checkpoint.key] = checkpoint
         if earlier is None or book.call is None:
             return
+        if not earlier.attempt and book.call.starts_over_in(run_id):
+            return
         # A body on a worker can outlive its attempt, if the run's next owner adopts it. Attempt 0
         # marks a checkpoint that a fork has inherited.
         may_be_adopted = book.is_remote and earlier.attempt > 0

@@ -270,7 +270,8 @@ class StepInfo:
         """Like ``idempotency_key``, but it also stays the same if a fork resumes this call.
 
         A fork resumes a call that had not completed in the original run, unless a saga has
-        compensated it. Such a call may already have had its effect.
+        compensated it. Such a call may already have had its effect. With ``keys="new"``, it does
+        not resume a step with checkpoints in another context, or an agent with other arguments.
         """
         if not self.original_run_id:
             return self.idempotency_key

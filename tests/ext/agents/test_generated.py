@@ -39,6 +39,10 @@ def is_restored(conversation):
     return conversation.kinds == {"restore"}
 
 
+def skips_a_customer(conversation):
+    return conversation.edit == "skip" and not conversation.kinds & {"kill", "timeout", "stop"}
+
+
 def test_chats_on_a_worker_keep_their_keys_through_a_restore(warm, tmp_path):
     """The later turns keep them too, although the answers before them have changed."""
 
@@ -59,6 +63,7 @@ def test_no_tool_acts_twice(warm, tmp_path):
         ("discard-siblings", has_slow_sibling, "a sibling's error repeated a call"),
         ("pass-over-calls", renames_a_called_tool, "a finished call ran again"),
         ("checkpoint-keys", is_restored, "a call has two keys"),
+        ("resume-other-work", skips_a_customer, "two calls share a key"),
     ],
 )
 def test_an_undone_rule_is_noticed(mutant, condition, fault, warm, tmp_path):

@@ -49,21 +49,13 @@ class KeptArguments:
         if self._conflict is None:
             return
         call, kept, signature = self._conflict
-        if _has_other_context(call, kept):
-            problem = "its context or the captured data of its function has changed"
-            found = findings.Finding(problem, problem)
-        elif kept.arguments:
-            found = findings.of_call(signature, kept.arguments, call.arguments)
-        else:
-            why = "are too large to show or reuse" if kept.digest else "are no longer known"
-            problem = f"the earlier arguments {why}"
-            found = findings.Finding(problem, problem)
+        found = difference_from(kept, call, signature)
         raise UndecidedCall(_reason(call.step, found), _reason(call.step, found.without_values()))
 
 
 def arguments_for(kept: KeptKey, call: ScheduleStep, signature: Signature | None) -> bytes | None:
     """The arguments with which a call can use a kept key. None if its values differ."""
-    if _has_other_context(call, kept):
+    if has_other_context(call, kept):
         return None
     if not kept.arguments:
         return call.arguments if kept.digest == digest_of(payload=call.arguments) else None
@@ -72,7 +64,21 @@ def arguments_for(kept: KeptKey, call: ScheduleStep, signature: Signature | None
     return None
 
 
-def _has_other_context(call: ScheduleStep, kept: KeptKey) -> bool:
+def difference_from(
+    kept: KeptKey, call: ScheduleStep, signature: Signature | None
+) -> findings.Finding:
+    """Say why a call cannot use a kept key."""
+    if has_other_context(call, kept):
+        problem = "its context or the captured data of its function has changed"
+    elif kept.arguments:
+        return findings.of_call(signature, kept.arguments, call.arguments)
+    else:
+        why = "are too large to show or reuse" if kept.digest else "are no longer known"
+        problem = f"the earlier arguments {why}"
+    return findings.Finding(problem, problem)
+
+
+def has_other_context(call: ScheduleStep, kept: KeptKey) -> bool:
     """A loop may name its item in ``fa.context``, or capture it in a lambda. Older histories have
     recorded neither.
     """

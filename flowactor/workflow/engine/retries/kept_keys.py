@@ -12,6 +12,7 @@ So every call that the fork executes passes this check, whatever those modules h
     is a new call of a step that has an unknown call               asks
     has a name that the origin never called, and all the values    asks
         of an unknown call
+    would get the key of a checkpointed call with other values     asks (``replaced_steps``)
     is anything else                                               runs
 
 An operator answers "reuse" to keep the key, or "rerun" for a new one. The key is only offered for
@@ -28,15 +29,20 @@ from typing import Any, Final, NamedTuple, TypeVar
 from attrs import evolve
 
 from flowactor.codec.payloads.context_envelope import without_context
-from flowactor.identity import describe_key
+from flowactor.identity import StepKey, describe_key
 from flowactor.machine.commands import CallNote, Command, KeyChoice, ScheduleStep, Send
-from flowactor.machine.events import CallDecided, EarlierCall, Forked, Subject, UnknownCall
+from flowactor.machine.events import CallDecided, EarlierCall, Forked, KeptKey, Subject, UnknownCall
 from flowactor.machine.execution.call_identities import digest_of
 from flowactor.machine.forks.decisions import parts_of, question_about_key
 from flowactor.machine.messages.kinds import SendUpdate, payload_of
+from flowactor.workflow.engine.findings import Finding
 from flowactor.workflow.engine.retries.earlier_calls import UndecidedCall
 from flowactor.workflow.engine.retries.item_values import values_of_payload
-from flowactor.workflow.engine.retries.kept_arguments import KeptArguments, arguments_for
+from flowactor.workflow.engine.retries.kept_arguments import (
+    KeptArguments,
+    arguments_for,
+    difference_from,
+)
 from flowactor.workflow.engine.retries.retry_questions import shown_call
 from flowactor.workflow.engine.signatures import Signature
 
@@ -103,6 +109,8 @@ class KeptKeys:
         self._by_key: Final = {call.kept.key: at for at, call in self._unaccounted.items()}
         self._known: Final = frozenset(unknown.known if unknown else ())
         self._may_ask: Final = unknown is not None and unknown.may_ask
+        checkpointed = forked.checkpointed.calls if forked.checkpointed else ()
+        self._checkpointed: Final = {call.step for call in checkpointed}
         self._decisions: dict[str, CallDecided] = {}  # of this activation, by the call's name
         self._for_remaining: Final[dict[tuple[str, Subject], CallDecided]] = {}
         self._question: UndecidedCall | None = None
@@ -142,6 +150,9 @@ class KeptKeys:
             suspicion = self._suspicion(call, signature, is_resumed=kept is not None)
         if suspicion:
             return self._decided(call, suspicion)
+        is_checkpointed = kept is not None and kept.step in self._checkpointed
+        if kept and is_checkpointed and arguments_for(kept, call, signature) is None:
+            return self._replacing(call, kept, signature)
         if kept:
             call = evolve(call, arguments=self._arguments.adopted(call, kept, signature))
         return self._noted(call, KeyChoice(number, resumed.kept.key)) if resumed else call
@@ -199,10 +210,7 @@ class KeptKeys:
         call = as_call(command)
         unknown = self._unaccounted[suspicion.number]
         subject = Subject.NEW_KEY if suspicion.arguments is None else Subject.KEY
-        _, name, _ = call.key
-        decision = self._decisions.get(describe_key(call.key))
-        if decision is None or decision.subject is not subject:
-            decision = self._for_remaining.get((name, subject))
+        decision = self._decision_about(call.key, subject)
         if decision is None:
             self._question = self._question or self._ask(call, unknown, subject)
             return command
@@ -215,8 +223,31 @@ class KeptKeys:
         is_same_place = call.key == unknown.kept.step and (subject is Subject.KEY or unknown.doubt)
         return self._noted(command, KeyChoice(suspicion.number if is_same_place else -1, ""))
 
+    def _replacing(
+        self, call: ScheduleStep, kept: KeptKey, signature: Signature | None
+    ) -> ScheduleStep:
+        """Give a new key to other work in a checkpointed call's place, or ask whether it is."""
+        if self._decision_about(call.step, Subject.NEW_KEY):
+            return self._noted(call, KeyChoice(-1, ""))
+        found = difference_from(kept, call, signature)
+        self._question = self._question or UndecidedCall(
+            _about_replacing(call.step, found), _about_replacing(call.step, found.without_values())
+        )
+        return call
+
+    def _decision_about(self, key: StepKey, subject: Subject) -> CallDecided | None:
+        _, name, _ = key
+        decision = self._decisions.get(describe_key(key))
+        if decision is None or decision.subject is not subject:
+            return self._for_remaining.get((name, subject))
+        return decision
+
     def _noted(self, command: _Call, choice: KeyChoice) -> _Call:
-        self._unaccounted.pop(choice.unknown, None)
+        unknown, earlier = self._unaccounted.pop(choice.unknown, None), command.earlier
+        if choice.key and earlier and unknown and unknown.kept.step in self._checkpointed:
+            # An agent also needs its ``original_key``, which only a call in the same place gets.
+            earlier = evolve(earlier, key=as_call(command).key, first_key=unknown.first_key)
+            command = evolve(command, earlier=earlier)
         return evolve(command, note=evolve(command.note or CallNote(), choice=choice))
 
     def _ask(self, call: EarlierCall, unknown: UnknownCall, subject: Subject) -> UndecidedCall:
@@ -237,6 +268,21 @@ class KeptKeys:
             question_about_key(name, why, values, offers_key=offers_key),
             question_about_key(name, why, offers_key=offers_key),
         )
+
+
+def _about_replacing(step: StepKey, found: Finding) -> str:
+    lines = (
+        (
+            "It takes the place of a call that had done part of its work, such as the tool calls of"
+            f" an agent, but it has other arguments: {found.difference}."
+        ),
+        found.advice,
+        (
+            "If it is the same work, deploy code that makes the same call as before, and resume the"
+            " run. It then continues with the old keys."
+        ),
+    )
+    return question_about_key(describe_key(step), "\n".join(filter(None, lines)), offers_key=False)
 
 
 def _argument_values(call: EarlierCall) -> set[str]:

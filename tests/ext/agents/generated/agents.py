@@ -269,6 +269,26 @@ class Release:
             offer_steps(review, advance)
         return review
 
+    def loop_workflow(self, agent, options):
+        conversation = self.conversation
+
+        @fa.step(loop="asyncio", may_change=["note"], **options)
+        async def serve(customer: str, time: str, note: str) -> None:
+            await agent.run(customer or fa.current_context()["customer"])
+
+        @fa.workflow(name=conversation.name)
+        async def serve_all(prompt: str) -> None:
+            note = self.phase if conversation.edit == "note" else ""
+            for customer in map(str, conversation.turns_in(self.phase)):
+                await fa.sleep(0.01)
+                now = str(fa.now()) if conversation.edit == "timestamp" else ""
+                with fa.context(customer=customer if conversation.uses_context else None):
+                    await serve("" if conversation.uses_context else customer, now, note)
+
+        if conversation.on_worker:
+            offer_steps(serve_all, serve)
+        return serve_all
+
     def workflow(self):
         conversation, agent = self.conversation, self.agent()
         retry = fa.RetryPolicy(
@@ -281,6 +301,8 @@ class Release:
             options["start_to_close"] = TIMEOUT_SECONDS
         if conversation.host == "graph":
             return self.graph_workflow(agent, options)
+        if conversation.host == "loop":
+            return self.loop_workflow(agent, options)
         if conversation.has_approvals:
             build = chat_workflow if conversation.host == "chat" else agent_workflow
             return build(agent, **options)

@@ -10,6 +10,7 @@ from flowactor.ext.langgraph.tasks import TaskWatcher
 from flowactor.ext.pydantic_ai import durable
 from flowactor.ext.pydantic_ai.answers import Answers
 from flowactor.ext.pydantic_ai.keys import CallKeys
+from flowactor.workflow.engine.retries.replaced_steps import ReplacedSteps
 from flowactor.workflow.steps import running_calls
 from tests.ext.agents.generated.agents import Release
 from tests.ext.agents.generated.conversations import Conversation
@@ -26,6 +27,8 @@ elif mutant == "forget-at-interrupts":
     TaskWatcher.entries = lambda _: {}
 elif mutant == "record-lost-calls":
     durable.check_mcp_result = lambda *_: None
+elif mutant == "resume-other-work":
+    ReplacedSteps.step = lambda _, call, _signature: call
 
 
 @fa.step(on="agents")

@@ -3,8 +3,9 @@
     python -m tests.ext.agents.generated.campaign FIRST_SEED COUNT [MUTANT]
 
 A batch of conversations passes four phases together: the first release, in which processes get
-``kill -9`` and the MCP server restarts; a deploy; a rollback; and the restore of a backup from
-before the first prompt. A seed determines its conversation, but not the timing.
+``kill -9`` and the MCP server restarts; a deploy, with fixes for the failed runs; a rollback; and
+the restore of a backup from before the first prompt. A seed determines its conversation, but not
+the timing.
 
 The folder of a batch with faults is kept.
 """
@@ -25,6 +26,7 @@ from pathlib import Path
 import attrs
 
 import flowactor as fa
+from flowactor.machine.forks.decisions import doubtful_call, offers_reuse
 from tests.ext.agents.generated.contract import faults_of
 from tests.ext.agents.generated.conversations import Conversation
 from tests.processes.addresses import free_addresses
@@ -37,6 +39,7 @@ MUTANTS = [
     "checkpoint-keys",
     "forget-at-interrupts",
     "record-lost-calls",
+    "resume-other-work",
 ]
 PACKAGE = "tests.ext.agents.generated"
 BATCH = 125
@@ -66,7 +69,9 @@ class Person:
             if status != "failed" or not retries:
                 break
             retries -= 1
-            self.run.fork(keys="keep" if self.conversation.seed % 2 else "new")
+            if self.conversation.edit in ("swap", "timestamp", "note"):
+                self.conversation.write("asked again")  # the step loses its checkpoints
+            self.run.fork(keys=self.conversation.keys)
             self.run = self.client.get_handle(self.conversation.name)
         self.conversation.write("end", phase=self.phase, status=status, error=error)
 
@@ -84,7 +89,12 @@ class Person:
         return "stuck", str(self.run.describe())
 
     def answer_the_run(self):
-        for promise in self.run.describe().calls.promises:
+        view = self.run.describe()
+        if call := doubtful_call(view.reason):
+            self.conversation.write("question")
+            with suppress(fa.CallerError):  # the key is only offered for the same customer
+                self.run.decide("reuse" if offers_reuse(view.reason) else "rerun", call=call)
+        for promise in view.calls.promises:
             with suppress(fa.CallerError):
                 self.client.resolve(promise.token, True)
         if not self.has_stopped and self.conversation.events(hangs="stop", phase=self.phase):
@@ -277,6 +287,7 @@ def main(first, count, mutant=""):
             totals.update(restarts=batch.restarts)
             for each in batch.conversations:
                 totals.update(interrupts=len(each.events(kind="shown")))
+                totals.update(questions=len(each.events(kind="question")))
                 totals.update([each.host, *(end.phase for end in each.events(kind="end")[1:])])
                 totals.update(workers=int(each.on_worker), effects=len(each.events(kind="effect")))
             print(", ".join(f"{name}: {number}" for name, number in totals.items()), flush=True)

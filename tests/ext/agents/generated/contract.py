@@ -33,7 +33,7 @@ def _repetitions(conversation: Conversation) -> Iterator[str]:
     errors = " ".join(event.errors for event in conversation.events(kind="history"))
     attempts, recorded = {}, set()
     for event in _without_replaced_attempts(conversation):
-        if event.kind == "restore":
+        if event.kind in ("restore", "asked again"):
             attempts, recorded, errors = {}, set(), ""
         elif event.kind == "request":
             recorded.update(event.done)
@@ -68,7 +68,8 @@ def _ends(conversation: Conversation) -> Iterator[str]:
             yield f"{end.status} in the phase {end.phase}: {end.error}"
     made = {effect.call for effect in conversation.events(kind="effect")}
     stopped = {event.turn for event in conversation.events(kind="stopped")}
-    intended = {call.number for call in conversation.calls if call.turn not in stopped}
+    turns = set(conversation.turns_in(ends[-1].phase)) - stopped
+    intended = {call.number for call in conversation.calls if call.turn in turns}
     if ends[-1].status == "completed" and intended - made:
         yield "an intended call was not made"
 

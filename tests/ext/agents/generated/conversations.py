@@ -2,7 +2,7 @@
 
 import json
 import os
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -12,7 +12,14 @@ DEPLOYS = [
     *HARMLESS_DEPLOYS,
     *("renamed tool", "renamed agent", "required parameter", "optional parameter", "approval"),
 ]
+HOSTS = ["workflow", "workflow", "chat", "chat", "step", "graph", "graph", "loop", "loop"]
 TOOLS = ["plain", "plain", "async", "async", "sequential", "nested", "delegating", "mcp"]
+EDITS = {"skip": ["new", "keep"], "swap": ["keep"], "timestamp": [None], "note": ["new", "keep"]}
+"""What differs when a loop over customers is retried, and the ``keys`` that are right for it.
+
+The fix skips the failed customer, or serves the next one first. Or the step is given the time, or a
+note that ``may_change``.
+"""
 ATTEMPTS = 5
 TIMEOUT_SECONDS = 15
 HANG_SECONDS = {"kill": 5, "restart": 5, "timeout": 600, "stop": 600}
@@ -43,7 +50,11 @@ class Conversation:
     """Every process derives the same conversation from the seed.
 
     Attributes:
-        host: ``workflow``, ``chat``, ``step`` (the user's own) or ``graph`` (a node of LangGraph).
+        host: ``workflow``, ``chat``, ``step`` (the user's own), ``graph`` (a node of LangGraph), or
+            ``loop``, which has a step for each turn. Its turns are customers who get equal calls.
+        edit: one of ``EDITS`` in a loop, where the model rejects the customer ``failed_turn``.
+        uses_context: the step of a loop learns its customer only from ``fa.context``.
+        keys: the option with which the run is retried.
         depth: in how many subgraphs a graph has its agent. Its approvals are interrupts.
         has_retry_policy: the outermost of these subgraphs has LangGraph's ``retry_policy``.
         errors: the status with which the model fails once, by the number of finished calls.
@@ -53,16 +64,46 @@ class Conversation:
     def __init__(self, seed: int, folder: Path) -> None:
         dice = Random(seed)
         self.seed, self.name, self._ledger = seed, f"agent{seed}", folder / f"{seed}.jsonl"
-        self.host = dice.choice(["workflow", "workflow", "chat", "chat", "step", "graph", "graph"])
+        self.host = dice.choice(HOSTS)
         self.on_worker, self.streams = dice.random() < 0.4, dice.random() < 0.25
         self.turns = dice.randint(1, 3) if self.host in ("chat", "step") else 1
-        self.has_approvals = self.host != "step"
+        self.has_approvals = self.host not in ("step", "loop")
         self.depth, self.has_retry_policy = dice.randint(0, 2), dice.random() < 0.5
         self.calls: list[Call] = []
         for turn in range(self.turns):
             for _ in range(dice.randint(2, 6 - self.turns)):
                 self.calls.append(self._draw_call(dice, turn))
+        if self.host == "loop":
+            self._add_customers(dice)
         self._draw_disturbances(dice)
+        self.edit, self.keys = "", "keep" if seed % 2 else "new"
+        if self.host == "loop":
+            self._draw_edit(dice)
+
+    def _add_customers(self, dice: Random) -> None:
+        self.turns, self.uses_context = dice.randint(2, 4), dice.random() < 0.5
+        wanted, self.calls = self.calls[:2], []
+        for turn in range(self.turns):
+            for call in wanted:
+                self.calls.append(replace(call, number=len(self.calls), turn=turn))
+
+    def _draw_edit(self, dice: Random) -> None:
+        self.edit = dice.choice(list(EDITS))
+        self.keys = dice.choice(EDITS[self.edit])
+        last_call = dice.choice([call for call in self.calls if call.turn < self.turns - 1])
+        self.failed_turn, self.outage = last_call.turn, (last_call.number + 1, 400)
+        self.kinds.discard("restore")  # the restored run would have the edited code from the start
+        if self.deploy not in HARMLESS_DEPLOYS:  # the model is asked again, as after a restore
+            self.deploy = ""
+
+    def turns_in(self, phase: str) -> list[int]:
+        """The turns in the order in which the code of this phase has them."""
+        turns = list(range(self.turns))
+        if phase != "first" and self.edit in ("skip", "swap"):
+            turns.remove(self.failed_turn)
+            if self.edit == "swap":
+                turns.insert(self.failed_turn + 1, self.failed_turn)
+        return turns
 
     def _draw_call(self, dice: Random, turn: int) -> Call:
         number = len(self.calls)
