@@ -10,6 +10,7 @@ from flowactor.client.forks.compensations import Compensations
 from flowactor.levels import LASTING_VERSIONS
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.clients.cluster_variables import Variables
+from flowactor.machine.forks import reuse
 from flowactor.machine.forks.lineage import Lineage
 from flowactor.machine.interaction.updates import Updates
 from flowactor.machine.messages import starts
@@ -27,6 +28,7 @@ from simulations.scenarios import (
     a_retry_accounts_for_its_work,
     a_retry_asks_for_its_key,
     a_retry_keeps_its_keys,
+    a_retry_starts_a_step_over,
     a_saga_is_retried,
     two_retries_at_once,
 )
@@ -143,6 +145,15 @@ def fork_forgets_kept_keys(original: Original, lineage: Any, fork: str, kept: An
 def retry_ignores_the_chosen_key(original: Original, lineage: Any, run_id: str, call: Any) -> Any:
     """A voided payment keeps its key although the operator has asked for a new one."""
     return original(lineage, run_id, evolve(call, note=None))
+
+
+@mutant(
+    reuse.start_over,
+    rule="fork_keeps_original_keys",
+    workload=scripted(a_retry_starts_a_step_over.STORY),
+)
+def other_work_resumes_a_step(original: Original, live: Any, run: Any, call: Any) -> None:
+    """The next customer gets the checkpoints and the key of the customer whose step has failed."""
 
 
 @mutant(Updates.inherit, rule="fork_inherits_its_start", workload=FORKS)
