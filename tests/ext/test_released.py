@@ -160,3 +160,112 @@ def test_a_graph_that_a_release_has_left_open_continues(release, tmp_path):
     )
     assert now.stdout == "written then, reviewed now\n"
     assert "other arguments" not in now.stderr
+
+
+OPEN_AGENTS = """
+import secrets, sys, time
+from pathlib import Path
+from typing import TypedDict
+from langgraph.graph import START, StateGraph
+from langgraph.types import Command, interrupt
+from pydantic_ai import Agent
+from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
+from pydantic_ai.models.function import FunctionModel
+import flowactor as fa
+from flowactor.ext.langgraph import GraphThread, Saver, invoke
+from flowactor.ext.pydantic_ai import Durable, agent_workflow
+
+IS_OLD, LEDGER = sys.argv[1] == "then", Path("ledger")
+FOREVER = fa.RetryPolicy(initial_interval=0.2, maximum_interval=0.2)
+
+def act(what):
+    info = fa.step_info()
+    with LEDGER.open("a") as file:
+        print(info.workflow_id, what, info.idempotency_key, sep="|", file=file)
+    if what == "refund" and IS_OLD:
+        raise TimeoutError("the bank has not answered")
+    return what
+
+async def respond(messages, _):
+    tool = {"go": "mail", "mail": "refund"}.get(messages[-1].parts[-1].content)
+    return ModelResponse([ToolCallPart(tool, {}, secrets.token_hex(8)) if tool else TextPart("ok")])
+
+agent = Agent(FunctionModel(respond), name="support", capabilities=[Durable()])
+Support = agent_workflow(agent, retry=FOREVER)
+
+@agent.tool_plain
+def mail() -> str:
+    return act("mail")
+
+@agent.tool_plain(requires_approval=True)
+def refund() -> str:
+    return act("refund")
+
+class State(TypedDict):
+    text: str
+
+async def notify(state: State) -> State:
+    return {"text": await fa.compute("mail", act, "mail")}
+
+async def pay(state: State) -> State:
+    await fa.compute("hold", act, "hold")
+    interrupt("May I?")
+    return {"text": await fa.compute("refund", act, "refund")}
+
+builder = StateGraph(State).add_sequence([notify, pay]).add_edge(START, "notify")
+inner = builder.compile()
+graph = StateGraph(State).add_node("inner", inner).add_edge(START, "inner").compile(Saver())
+
+@fa.step(loop="asyncio", retry=FOREVER)
+async def advance(is_answer: bool) -> None:
+    given = Command(resume="yes") if is_answer else {"text": ""}
+    await invoke(graph, given, fa.step_info().workflow_id)
+
+@fa.workflow
+async def review(prompt: str) -> None:
+    await advance(False)
+    await fa.promise(bool)
+    await advance(True)
+
+def until(condition):
+    while not (value := condition()):
+        time.sleep(0.05)
+    return value
+
+config = fa.NodeConfig(data="data", listen="127.0.0.1:0", bootstrap=True)
+with fa.sync.Node(fa.App([Support, review, GraphThread]), config) as node:
+    for kind, workflow in (("agent", Support.run), ("graph", review)):
+        for state in ("waiting", "approved"):
+            name = f"{state} {kind}"
+            if IS_OLD:
+                node.client.start(workflow, "go", id=name)
+            run = node.client.get_handle(name)
+            if IS_OLD or state == "waiting":
+                (promise,) = until(lambda: run.describe().calls.promises)
+            if IS_OLD == (state == "approved"):
+                node.client.resolve(promise.token, True)
+            if not IS_OLD:
+                run.result(90)
+            elif state == "approved":
+                until(lambda: f"{name}|refund" in LEDGER.read_text())
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", ["0.7.0", "0.8.0"])
+def test_approvals_that_a_release_has_left_open_keep_their_keys(release, tmp_path):
+    """Agents and graphs wait for an approval, or have lost the answer to an approved refund."""
+    with tarfile.open(archive_of(release)) as archive:
+        archive.extractall(tmp_path / "released", filter="data")
+    (tmp_path / "agents.py").write_text(OPEN_AGENTS)
+    released = os.environ | {"PYTHONPATH": str(tmp_path / "released")}
+    for when, environment in (("then", released), ("now", None)):
+        command = [sys.executable, "agents.py", when]
+        subprocess.run(command, cwd=tmp_path, env=environment, timeout=200, check=True)
+    calls = [line.split("|") for line in (tmp_path / "ledger").read_text().splitlines()]
+    for run in ("waiting agent", "approved agent", "waiting graph", "approved graph"):
+        mails, refunds = ([x[2] for x in calls if x[:2] == [run, y]] for y in ("mail", "refund"))
+        assert (len(mails), len(set(refunds))) == (1, 1), run
+        assert (len(refunds) > 1) == run.startswith("approved")
+    holds = [key for *call, key in calls if call == ["waiting graph", "hold"]]
+    assert (len(holds), len(set(holds))) == (2, 1)

@@ -26,6 +26,7 @@ from langgraph.types import Command, StateSnapshot
 
 import flowactor as fa
 from flowactor.ext.langgraph.kept_calls import KeptCalls
+from flowactor.ext.langgraph.old_threads import new_metadata, old_steps
 from flowactor.ext.langgraph.tasks import INVOKE_ID_KEY, HandedOver, Stop, TaskWatcher
 from flowactor.extending import CheckpointScope, advise_retry, checkpoint_scope, finishing_calls
 
@@ -150,18 +151,21 @@ async def _continue(
     progress = _Call(graph, saver, config).progress
     scope = checkpoint_scope()
     assert scope is not None, "this function runs inside fa.compute"
-    # Recorded, so every attempt gets the state from before the input was first passed.
-    first = await fa.compute("thread", progress)
     options = {
         key: value for key, value in config["configurable"].items() if key != "checkpoint_id"
     }
     latest: RunnableConfig = {"configurable": options}
     state = await graph.aget_state(latest, subgraphs=True)
+    interrupted_in = await old_steps(state, scope)
+    # Recorded, so every attempt gets the state from before the input was first passed.
+    first = await fa.compute("thread", progress)
     kept = KeptCalls(saver, is_edited=isinstance(given, Command) and given.update is not None)
     # A caller who goes back to an earlier checkpoint wants its tasks to run again.
     latest_id = state.config["configurable"].get("checkpoint_id")
     if config["configurable"].get("checkpoint_id") in (None, latest_id):
         await kept.load(state)
+    else:
+        interrupted_in = {}
     if (state.metadata or {}).get(INVOKE_ID_KEY) == first.invoke_id:
         if await _is_at_breakpoint(graph, state):
             return _output_of(graph, state)
@@ -175,8 +179,10 @@ async def _continue(
             for interrupt_id in await _answered_inside(kept, options["thread_id"], scope):
                 now.interrupts.pop(interrupt_id, None)
             given = _rest_of(given, first, now)
-    config = config | {"metadata": {**config.get("metadata", {}), INVOKE_ID_KEY: first.invoke_id}}
+    config = config | {"metadata": config.get("metadata", {}) | new_metadata(first.invoke_id)}
     watcher = TaskWatcher(first.invoke_id, str(options["thread_id"]), kept)
+    if not kept.is_edited:  # a call with other data must not get the old key
+        watcher.old_steps = interrupted_in
     await watcher.load(scope)
     config["callbacks"] = watcher.added_to(config.get("callbacks"))
     try:

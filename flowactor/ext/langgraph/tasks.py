@@ -62,6 +62,9 @@ class _Calls(Protocol):
     def derive_keys_from(self, address: str) -> None:
         """Make the idempotency keys independent of LangGraph's ids."""
 
+    def derive_keys_from_step(self, step_key: str) -> None:
+        """Use the idempotency keys that the calls had in the step with this key."""
+
     def resume(self, calls: dict[str, list[bytes]], keys: list[str] | None) -> None:
         """Take over the values of the entries ``call`` and ``keys``."""
 
@@ -129,6 +132,7 @@ class TaskWatcher(BaseCallbackHandler):
 
     Attributes:
         error: why it has stopped the graph, if it has.
+        old_steps: see ``old_threads``.
     """
 
     run_inline = raise_error = True
@@ -136,6 +140,7 @@ class TaskWatcher(BaseCallbackHandler):
 
     def __init__(self, invoke_id: str, thread: str, kept: KeptCalls) -> None:
         self.error: Exception | None = None
+        self.old_steps: dict[str, str] = {}
         self._invoke_id: Final = invoke_id
         self._thread: Final = thread
         self._kept: Final = kept
@@ -227,15 +232,18 @@ class TaskWatcher(BaseCallbackHandler):
         if task is None:
             return None
         task.calls = calls
+        has_new_keys = self._info.idempotency_key != self._info.original_key
+        ids = (task.id, *(caller.id for _, caller in task.nesting()))
+        if not has_new_keys and (old_step := next(filter(None, map(self.old_steps.get, ids)), "")):
+            calls.derive_keys_from_step(old_step)
         # The address does not tell two other threads apart.
-        if task.caller and not any(inner.has_own_thread for inner, _ in task.nesting()):
+        elif task.caller and not any(inner.has_own_thread for inner, _ in task.nesting()):
             calls.derive_keys_from(task.address)
         kept = {
             key: value
             for (kind, address, key), value in self._kept.entries.items()
             if kind == "call" and address == task.address
         }
-        has_new_keys = self._info.idempotency_key != self._info.original_key
         keys = None if has_new_keys else self._kept.entries.get(("keys", task.address, ""))
         calls.resume(kept, keys)
         return SimpleNamespace(check=partial(self._before_call, task), counting=counting, skip=skip)

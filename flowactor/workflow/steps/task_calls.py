@@ -77,6 +77,10 @@ class TaskCalls:
             outer, slash, _ = self._scope.key_prefix.removesuffix("/").rpartition("/")
             self._scope.key_prefix = f"{outer}{slash}{address}/"
 
+    def derive_keys_from_step(self, step_key: str) -> None:
+        """Give the calls the keys that they had in an earlier step, which has stored nothing."""
+        self._scope.key_source = step_key
+
     def resume(self, calls: dict[str, list[bytes]], keys: list[str] | None) -> None:
         """Continue with what ``export`` has returned in an earlier step."""
         self._kept = calls

@@ -431,6 +431,43 @@ def test_nothing_is_stored_while_older_nodes_may_resume_the_thread():
     assert [channel for _, channel, _ in writes] == ["__interrupt__"]
 
 
+@pytest.mark.parametrize("host", HOSTS)
+def test_a_thread_without_stored_calls_repeats_them_with_their_keys(host):
+    """It was interrupted before the upgrade. The step that resumes it fails once."""
+    bank, errors = Bank(), [ConnectionError()]
+
+    async def node(state):
+        await fa.compute("pay", Hidden(bank.pay), 5)
+        interrupt("first")
+        await fa.compute("pay", Hidden(bank.pay), 7)
+        if errors:
+            raise errors.pop()
+        interrupt("second")
+
+    graph = hosted(host, node)
+    with step_attempt(idempotency_key="old:/advance#0"), changed_step(level=11):
+        fa.step_info().checkpoints.level = 11
+        asyncio.run(invoke(graph, {"euros": 0}, "thread"))
+    steps = Steps(graph)
+    assert steps.question(YES) == "second"
+    steps.give(YES)
+    assert (bank.paid, len(bank.requests)) == ([5, 7], 3)
+
+
+def test_an_edit_gives_such_a_thread_new_keys():
+    """The bank would take the corrected amount for the old payment."""
+    bank = Bank()
+
+    async def node(state):
+        interrupt(await fa.compute("pay", Hidden(bank.pay), state["euros"]))
+
+    graph = hosted("node", node)
+    with step_attempt(), changed_step(level=11):
+        asyncio.run(invoke(graph, {"euros": 900}, "thread"))
+    Steps(graph).give(Command(resume="yes", update={"euros": 90}))
+    assert bank.paid == [900, 90]
+
+
 @pytest.mark.long
 def test_results_beyond_the_limit_of_one_write_are_kept_in_the_cluster(address):
     """``Saver`` accepts 4 MiB at a time."""
