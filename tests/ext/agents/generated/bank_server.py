@@ -1,6 +1,8 @@
 """A real MCP server, whose tool has its effect in the ledger of a generated conversation.
 
 python -m tests.ext.agents.generated.bank_server FOLDER ADDRESS
+
+It begins to listen when its standard input ends.
 """
 
 import asyncio
@@ -25,5 +27,6 @@ async def mcp(cents: int, context: Context) -> str:
 
 
 if __name__ == "__main__":
+    sys.stdin.read()
     host, _, port = sys.argv[2].rpartition(":")
     server.run("streamable-http", host=host, port=int(port))

@@ -22,6 +22,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from subprocess import PIPE
 
 import attrs
 
@@ -132,7 +133,7 @@ class Batch:
         self.folder, self.starter, self.mutant = folder, starter, mutant
         *self.addresses, self.bank_address = free_addresses(4)
         self.processes, self.killed = [], []
-        self.bank, self.restarts = None, 0
+        self.bank, self.next_bank, self.restarts = None, None, 0
 
     def run(self):
         """Return the faults by seed."""
@@ -141,15 +142,21 @@ class Batch:
         try:
             self.pass_phases()
         finally:
-            if self.bank:
-                self.bank.kill()
-                self.bank.wait()
+            for bank in filter(None, (self.bank, self.next_bank)):
+                with bank:
+                    bank.kill()
         return {each.seed: faults for each in self.conversations if (faults := faults_of(each))}
 
     def start_bank(self):
+        """The next server loads in advance, which takes most of a minute on a busy machine."""
+        self.bank = self.next_bank or self.load_bank()
+        self.bank.stdin.close()
+        self.next_bank = self.load_bank()
+
+    def load_bank(self):
         command = [sys.executable, "-m", f"{PACKAGE}.bank_server", self.folder, self.bank_address]
         with (self.folder / "bank.log").open("a") as log:
-            self.bank = subprocess.Popen(command, cwd=ROOT, stdout=log, stderr=log)
+            return subprocess.Popen(command, cwd=ROOT, stdin=PIPE, stdout=log, stderr=log)
 
     def restart_bank_if_due(self):
         """Restart the MCP server if a call waits for that. Other calls are hit at random."""
