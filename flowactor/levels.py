@@ -696,6 +696,9 @@ KEPT_TASKS: Final = 12
 AT_MOST_ONCE_ATTEMPTS: Final = 12
 """From this level on, an at-most-once step can be retried after errors that its body has raised."""
 
+FAIR_PROCESSES: Final = 12
+"""From this level on, a worker learns the queue and priority of a step that needs a process."""
+
 CRASHING_TASKS: Final = 12
 """From this level on, the reason of a Django task that crashes nodes names the task."""
 

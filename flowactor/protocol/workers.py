@@ -19,7 +19,13 @@ from typing import Final
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
-from flowactor.levels import ATTEMPT_DETAILS, AWAITED_CLEANUP, SAGAS_AWAIT_STEPS, STEP_MODULES
+from flowactor.levels import (
+    ATTEMPT_DETAILS,
+    AWAITED_CLEANUP,
+    FAIR_PROCESSES,
+    SAGAS_AWAIT_STEPS,
+    STEP_MODULES,
+)
 from flowactor.machine.failures import Failure, Frame
 
 WORKER_FACT: Final = "worker"
@@ -222,6 +228,9 @@ class Begin:
         is_last_attempt, task: for Python workers; see ``StepInfo``.
         reports_end: for Python workers. Send ``BodyEnded`` once the function has really ended.
         module: for Python workers, the module of the step that the workflow has called.
+        queue, priority: for Python workers, from ``StepInfo.place``.
+        is_repeatable: for Python workers. A step with ``in_process`` is not at-most-once. An older
+            node does not say so, and the worker then treats the step with the same care.
     """
 
     number: int
@@ -252,6 +261,9 @@ class Begin:
     task: str = since(ATTEMPT_DETAILS, default="")
     reports_end: bool = since(SAGAS_AWAIT_STEPS, default=False)
     module: str = since(STEP_MODULES, default="")
+    queue: str = since(FAIR_PROCESSES, default="")
+    priority: int = since(FAIR_PROCESSES, default=0)
+    is_repeatable: bool = since(FAIR_PROCESSES, default=False)
 
 
 @record(1302)

@@ -49,7 +49,7 @@ from flowactor.steps.outcomes import Body, Outcome, StepExecutor
 from flowactor.steps.processes import Recycling, WorkerProcesses
 from flowactor.steps.signal_reach import Canary
 from flowactor.steps.slots import Slots
-from flowactor.steps.stopping import Disturbances, Disturbed, StopReview
+from flowactor.steps.stopping import Disturbances, StopReview
 from flowactor.steps.threads import WorkerThreads
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
@@ -118,15 +118,8 @@ class IsolatedSteps:
     ) -> Outcome | None:
         """See ``StepExecutor``."""
         disturbances = self._disturbances()
-        if call.in_process and call.on not in self._executors:
-            reported = await self._processes.run(call, info, seconds, ended)
-            if not isinstance(reported, Disturbed):
-                return reported  # nothing in this process can have disturbed it
-            disturbances.note_disturbance()
-            outcome: Outcome | None = reported.failure
-        else:
-            job = Job(call, info, seconds, ended, disturbances)
-            outcome = await attend(job, self._runner_for(job))
+        job = Job(call, info, seconds, ended, disturbances)
+        outcome = await attend(job, self._runner_for(job))
         if isinstance(outcome, Failure) and self._stop.is_needed(call, info, outcome, disturbances):
             return await self._stop.review(info, outcome, disturbances)
         return outcome
@@ -149,10 +142,12 @@ class IsolatedSteps:
         """Choose the job's runner. Also wake the watchdogs, and register the job for the limit on
         Django's connections.
         """
+        call = job.call
+        if call.in_process and call.on not in self._executors:
+            return self._processes
         # ``stir`` wakes a watchdog thread, which rests while there is no work.
         GIL_WATCH.stir()
         limit_connections(job)
-        call = job.call
         declared = call.signature and call.signature.function  # without the engine's wrappers
         if (own_hooks := getattr(declared, _SIDE_LOOP, None)) is not None:
             job.call = evolve(call, around=own_hooks)
@@ -239,6 +234,8 @@ def open_steps(
             external[label] = ExternalExecutor(label, create, default_loop, back)
             closing.callback(external[label].close)
         stop = StopReview(is_stopping or (lambda: own_slots.is_draining))
+        pool = WorkerProcesses(tasks, processes, recycling or Recycling(), stop.is_stopping)
+        own_slots.on_drain = pool.wake
         yield IsolatedSteps(
             own_slots,
             watch,
@@ -246,7 +243,7 @@ def open_steps(
             own_loops=node_loops[default_loop],
             default_loop=default_loop,
             threads=threads,
-            processes=WorkerProcesses(tasks, processes, recycling or Recycling(), stop.is_stopping),
+            processes=pool,
             executors=external,
             side_loop=cache(partial(own_loops, OneLoop, SideAsyncioThread)),
             stop=stop,

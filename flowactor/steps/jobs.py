@@ -41,6 +41,7 @@ class Job:
         running: what the runner needs to cancel the body. Only the runner uses it. Set it after
             ``take`` without an ``await`` in between, because the job may be cancelled as soon as it
             is taken.
+        grace_seconds: how long the node waits for the body after it has cancelled it.
     """
 
     call: StepCall
@@ -52,6 +53,7 @@ class Job:
     running: Any = None
     begun: float = math.inf
     waited: float = 0.0
+    grace_seconds: float = STEP_GRACE_SECONDS
     # When the body's current wait began (see ``set_waiting``). None while it is not held back.
     _waiting_since: float | None = None
     _takers: list[object] = field(factory=list)
@@ -226,7 +228,7 @@ async def attend(job: Job, runner: BodyRunner) -> Outcome | None:
     """Run the job with ``runner`` and wait for its outcome. Return None after a timeout.
 
     The time limit counts from the beginning of the body, which may be late on a busy node, and
-    stops while the body is held back. A cancelled body has ``STEP_GRACE_SECONDS`` to clean up. Then
+    stops while the body is held back. A cancelled body has its ``grace_seconds`` to clean up. Then
     it is abandoned.
     """
     _begin(job, runner)
@@ -272,6 +274,6 @@ async def _wait_for_cleanup(job: Job, runner: BodyRunner) -> Outcome | None:
     if job.taker is None:  # the body never began, so no runner will call ``settle``
         job.ended()
     elif runner.cancels:
-        with trio.move_on_after(STEP_GRACE_SECONDS, shield=True):
+        with trio.move_on_after(job.grace_seconds, shield=True):
             return await job.outcome.wait()
     return None

@@ -53,9 +53,11 @@ def current_levels() -> LogLevels:
     return LogLevels(levels, logging.root.manager.disable)
 
 
-def handle_records(records: Iterable[bytes], reporter: Reporter | None = None) -> None:
-    """Handle records of a worker as if their step had logged them in this thread. May block."""
-    for data in records:
+def handle_records(records: Iterable[tuple[bytes, Reporter | None]]) -> None:
+    """Handle records of a worker as if their step had logged them in this thread. Each comes with
+    the reporter of its attempt. May block.
+    """
+    for data, reporter in records:
         try:
             info, fields, is_for_handlers = pickle.loads(data)  # noqa: S301  # from our own worker
             record = logging.makeLogRecord({})

@@ -34,8 +34,7 @@ class ReportKind(IntEnum):
     READY = 4
     """The function is imported, and its body begins."""
     OUTCOME = 5
-    SIZE = 6
-    """The resident memory of the process after an attempt, in bytes and as decimal digits."""
+    """A pickled ``Ending``."""
 
 
 class ReportWriter:
@@ -90,8 +89,7 @@ class PipeReporter:
         self._writer: Final = writer
 
     def begin(self) -> None:
-        """Start the node's heartbeat timeout, by sending a heartbeat without details."""
-        self.heartbeat(b"")
+        """Do nothing, because ``READY`` has started the node's heartbeat timeout."""
 
     def add_wait(self, seconds: float) -> None:
         """Do nothing, because a body in a process does not share the GIL with other bodies."""

@@ -24,7 +24,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from pathlib import Path
+from io import FileIO
 from typing import Final
 
 import trio
@@ -52,10 +52,12 @@ def children_of(process: int | str) -> set[int]:
     Empty if the system does not list them.
     """
     children: set[int] = set()
+    # A worker process calls this for each attempt, and ``pathlib`` would double its cost.
     with suppress(OSError):
-        for thread in list(Path(f"/proc/{process}/task").iterdir()):
-            with suppress(OSError):  # the thread has just ended
-                children.update(map(int, (thread / "children").read_bytes().split()))
+        for thread in os.listdir(f"/proc/{process}/task"):  # noqa: PTH208
+            path = f"/proc/{process}/task/{thread}/children"
+            with suppress(OSError), FileIO(path) as file:  # the thread may have just ended
+                children.update(map(int, file.readall().split()))
     return children
 
 

@@ -8,6 +8,7 @@ between processes. So ``_free`` must change only in the first two.
 """
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -38,6 +39,8 @@ class Slots:
         self._drained: trio.Event | None = None
         self.admits_housekeeping = False
         """True while flowactor's own steps may begin without a slot, although the node drains."""
+        self.on_drain: Callable[[], None] = lambda: None
+        """Called when the node or worker begins to drain."""
 
     @property
     def taken(self) -> int:
@@ -85,6 +88,7 @@ class Slots:
         """Give out no more slots."""
         if self._drained is None:
             self._drained = trio.Event()
+            self.on_drain()
         self._changed()
 
     async def drain(self) -> None:

@@ -76,6 +76,10 @@ class Disturbances:
         """Note a disturbance that only the caller knows of."""
         self._is_noted = True
 
+    def rule_out(self) -> None:
+        """Note that a failure of the attempt is its own."""
+        self._is_cleared = True
+
     def is_found(self) -> bool:
         """True if the attempt is known to be disturbed."""
         if self._is_cleared:

@@ -1,8 +1,11 @@
 """The code of a worker process: it takes jobs from the node and runs one at a time.
 
-It serves the steps with ``process=True``. The node sends ``preparation()`` and then one pickled
-``WorkerJob`` at a time. The worker reports ``READY`` after the imports, which starts the timeout,
-and ends with its memory ``SIZE`` and the ``OUTCOME``.
+It serves the steps with ``process=True``. The node sends ``preparation()``, and then pickled
+``WorkerJob`` objects (``process_jobs``). For each, the worker reports ``READY`` after the imports,
+which starts the timeout, and then its ``Ending``.
+
+Like a thread of the node, the worker passes Django's database sessions on from one attempt to the
+next, after a reset.
 """
 
 import asyncio
@@ -15,24 +18,31 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from contextvars import copy_context
-from functools import partial
+from functools import lru_cache, partial
 from importlib import import_module
-from itertools import count
+from inspect import isfunction
 from multiprocessing import resource_tracker, spawn
 from pathlib import Path
 from threading import Event
-from typing import Any, Final, NoReturn, Self
+from typing import Any, Final, NamedTuple, NoReturn, Self
 
-from attrs import evolve
+from attrs import define, evolve
 
+from flowactor._support.fork_safety import FORKS
 from flowactor._support.garbage import GrowthCollector, share_one_arena
 from flowactor._support.lazy_classes import frozen
+from flowactor.concurrency.gil.system import monotonic
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError
 from flowactor.machine.failures import Failure
-from flowactor.steps.django_connections import invoke_like_a_request
+from flowactor.steps.django_connections import (
+    close_spare_connections,
+    invoke_like_a_request,
+    limit_connections,
+)
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.outcomes import Outcome, failure_of
+from flowactor.steps.process_jobs import received_jobs
 from flowactor.steps.process_logs import LogForwarder, LogLevels, current_levels
 from flowactor.steps.process_reports import PipeReporter, ReportKind, ReportWriter
 from flowactor.steps.process_signals import StopSignals
@@ -60,8 +70,38 @@ WORKER_SETUP: Final = "FLOWACTOR_WORKER_SETUP"
 """An environment variable: ``MODULE:FUNCTION`` that each worker process calls at its start."""
 IMPORTING_MAIN: Final = Event()
 """Set while this process is a worker that imports the main script of its node."""
+_MEASURE_SECONDS: Final = 0.02
+"""The size of the process is measured at most this often. That is a tenth of a tiny attempt."""
 _RAISED_BY_HANDLERS: Final = ("builtins.SystemExit", "builtins.KeyboardInterrupt")
 """The errors with which users' own signal handlers usually end a body."""
+
+
+@frozen
+class Recycling:
+    """When a process is replaced: after so many attempts, or above a size. None means never."""
+
+    attempts: int | None = None
+    megabytes: int | None = None
+
+    def is_due(self, attempts: int) -> bool:
+        """True if the calling process must exit, now that it has run so many attempts."""
+        is_old = self.attempts is not None and attempts >= self.attempts
+        return is_old or (self.megabytes is not None and _resident_bytes() > self.megabytes * 2**20)
+
+
+class Ending(NamedTuple):
+    """How an attempt has ended.
+
+    Attributes:
+        outcome: None if the node has killed it.
+        seconds, cpu_seconds: what it took without the imports. The CPU time includes its programs.
+        is_last: the worker exits, to be replaced.
+    """
+
+    outcome: Outcome | Disturbed | None
+    seconds: float = 0.0
+    cpu_seconds: float = 0.0
+    is_last: bool = False
 
 
 @frozen
@@ -148,12 +188,13 @@ def preparation() -> dict[str, Any]:
 def serve(
     notify_guard: Callable[[bool, set[int]], None],
     jobs_descriptor: int,
+    tickets_descriptor: int,
     reports_descriptor: int,
     tracker_descriptor: int,
 ) -> None:
     """Run jobs until the node has no more. For ``notify_guard``, see ``_Descendants``."""
     share_one_arena()
-    for descriptor in (jobs_descriptor, reports_descriptor, tracker_descriptor):
+    for descriptor in (jobs_descriptor, tickets_descriptor, reports_descriptor, tracker_descriptor):
         os.set_inheritable(descriptor, False)
     # As in a spawned process, shared memory and semaphores are cleaned up when the node ends.
     resource_tracker._resource_tracker._fd = tracker_descriptor  # type: ignore[attr-defined]  # noqa: SLF001
@@ -161,23 +202,28 @@ def serve(
     reports = ReportWriter(reports_descriptor)
     logs = LogForwarder(partial(reports.write, ReportKind.LOG))
     with open(jobs_descriptor, "rb") as jobs, suppress(EOFError, BrokenPipeError):
-        receive = partial(pickle.load, jobs)
         descendants = _Descendants(notify_guard)
         with logs.importing(), descendants.importing():
-            _prepare(receive())
+            data, recycling = pickle.load(jobs)  # noqa: S301  # from the node
+            _prepare(data)
         collector = GrowthCollector()
-        for number in count():
-            job = receive()
+        measure_at = 0.0
+        for number, pickled in enumerate(received_jobs(tickets_descriptor, jobs), start=1):
+            job = pickle.loads(pickled)  # noqa: S301  # from the node
             with descendants.attempt():
-                outcome = _perform(job, reports, logs, descendants, signals, is_first=not number)
+                ending = _perform(job, reports, logs, descendants, signals, is_first=number == 1)
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):  # closed by the body
                     stream.flush()
-            # The size goes first, because the node decides on recycling when it has the outcome.
-            reports.write(ReportKind.SIZE, b"%d" % _resident_bytes())
-            reports.write(ReportKind.OUTCOME, pickle.dumps(outcome))
+            ending = ending._replace(is_last=recycling.is_due(number))
+            reports.write(ReportKind.OUTCOME, pickle.dumps(ending))
+            if ending.is_last:
+                break
             # Here it counts toward no time limit. A thread for it would make forking unsafe.
-            collector.collect_if_grown()
+            if monotonic() >= measure_at:
+                measure_at = monotonic() + _MEASURE_SECONDS
+                collector.collect_if_grown()
+    close_spare_connections()
 
 
 def _resident_bytes() -> int:
@@ -251,7 +297,18 @@ class _Descendants:
         """This worker's children and the orphans that the guard has adopted. Empty if the system
         does not list them.
         """
-        return (children_of(self._guard) | children_of("self")) - {os.getpid()}
+        own = children_of("self") if _may_have_children() else set()
+        return (children_of(self._guard) | own) - {os.getpid()}
+
+
+def _may_have_children() -> bool:
+    """Unlike listing the children of all threads, this takes a single system call."""
+    if sys.platform == "linux":
+        try:
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        except ChildProcessError:
+            return False
+    return True
 
 
 def _perform(
@@ -262,7 +319,7 @@ def _perform(
     signals: StopSignals,
     *,
     is_first: bool,
-) -> Outcome | Disturbed:
+) -> Ending:
     try:
         with ExitStack() as stack:
             if is_first or job.module not in sys.modules:
@@ -278,16 +335,38 @@ def _perform(
             ):
                 import_task(job.info, hooks)
     except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
-        return encode_failure(error, level=job.info.level)
+        return Ending(encode_failure(error, level=job.info.level))
     logs.adopt(job.levels)
     reports.write(ReportKind.READY)
     reporter = PipeReporter(reports, job.last_details or b"")
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
+    attempt = _ConnectionUser(info)  # the budget of connections holds it only weakly
+    limit_connections(attempt)
+    began, cpu_began, forks = monotonic(), _cpu_seconds(), FORKS.events
     try:
         with logs.forwarding_run_logs():
-            return copy_context().run(_call_reviewed, function, hooks, job, info, signals)
+            outcome = copy_context().run(_call_reviewed, function, hooks, job, info, signals)
     finally:
-        reporter.is_over = True
+        reporter.is_over = attempt.is_given_up = True
+    if FORKS.events != forks:  # a fork may still use the session, or keep it alive after a kill
+        close_spare_connections()
+    return Ending(outcome, monotonic() - began, _cpu_seconds() - cpu_began)
+
+
+def _cpu_seconds() -> float:
+    """The CPU time of this process, and of the programs for which it has waited."""
+    return sum(os.times()[:4])
+
+
+@define(eq=False)
+class _ConnectionUser:
+    """An attempt, as the budget of Django's connections sees it."""
+
+    info: StepInfo
+    is_given_up: bool = False
+
+    def set_waiting(self, is_waiting: bool) -> None:
+        """The time limit keeps running, because a body can only wait for its own threads."""
 
 
 def _call_reviewed(
@@ -326,6 +405,9 @@ def _found(module: str, name: str) -> Callable[..., Any]:
     return function
 
 
+_signature: Final = lru_cache(maxsize=1024)(Signature)
+
+
 def call_body(
     function: Callable[..., Any],
     hooks: tuple[Hook, ...],
@@ -339,7 +421,9 @@ def call_body(
     step_name = info.step[1]
     where = f"step {step_name}"
     try:
-        signature = Signature(function, f"arguments of {where}")
+        # Other callables may not be hashable.
+        read_signature = _signature if isfunction(function) else Signature
+        signature = read_signature(function, f"arguments of {where}")
         call = StepCall(
             step_name,
             function,

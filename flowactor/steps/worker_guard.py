@@ -8,8 +8,8 @@ left running, and sends the worker's exit code to the node.
 It runs no user code and imports only the standard library, so it is small and always responsive.
 On Linux it adopts orphans, and so also finds programs that have left its process group.
 
-Arguments: the descriptors of the lifeline, the jobs, the reports and the resource tracker of
-``multiprocessing``, followed by the entries of ``sys.path``.
+Arguments: the descriptors of the lifeline, the jobs, their tickets, the reports and the resource
+tracker of ``multiprocessing``, followed by the entries of ``sys.path``.
 
 macOS does not list children, so there the guard kills its whole process group if an attempt is in
 progress, and otherwise only the worker.
@@ -127,7 +127,7 @@ def _kill(children: set[int]) -> None:
 
 
 def _main() -> None:
-    lifeline, *worker_descriptors = map(int, sys.argv[1:5])
+    lifeline, *worker_descriptors = map(int, sys.argv[1:6])
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     # The node decides what these mean. Programs would inherit SIG_IGN, but not a handler.
@@ -143,7 +143,7 @@ def _main() -> None:
     os.close(lifeline)
     with suppress(OSError):  # if memory runs out, Linux should kill the step rather than the node
         Path("/proc/self/oom_score_adj").write_text("1000")
-    sys.path[:] = sys.argv[5:]
+    sys.path[:] = sys.argv[6:]
     from flowactor.steps.worker import serve
 
     serve(notice.write, *worker_descriptors)

@@ -40,6 +40,7 @@ from flowactor.identity import RunId
 from flowactor.limits import TASK_DRAIN_SECONDS, WORKER_RESULTS_BYTES_MAX
 from flowactor.machine.execution.traces import TraceContext
 from flowactor.machine.failures import Failure
+from flowactor.machine.start_policy import QueuePlace
 from flowactor.observability.events import Observer, StepAbandoned, StepFinished, StepStarted
 from flowactor.observability.tracing import below
 from flowactor.protocol.workers import Begin, BodyEnded, Ended, OutOfTime, Unknown
@@ -391,6 +392,8 @@ class Bodies:
             reporter=reports,
             is_last_attempt=begin.is_last_attempt,
             task=begin.task,
+            place=QueuePlace(begin.queue, priority=begin.priority) if begin.queue else None,
+            is_at_most_once=call.in_process and not begin.is_repeatable,
             around=None if trace is None else partial(below, trace),
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,

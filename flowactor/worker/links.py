@@ -299,6 +299,7 @@ class Links:
         if steps were still running after ``seconds``, or background tasks after their own limit.
         """
         self.is_draining = True
+        self._bodies.slots.on_drain()
         for link in self._links.values():
             link.is_draining = True
             link.beat()

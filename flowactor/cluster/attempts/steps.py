@@ -62,6 +62,7 @@ from flowactor.machine.events import KeptKey
 from flowactor.machine.execution.call_identities import key_of_step
 from flowactor.machine.execution.steps import outcome_unknown, wait_after_ns
 from flowactor.machine.failures import Failure
+from flowactor.machine.start_policy import QueuePlace
 from flowactor.machine.state import PendingStep, RunState
 from flowactor.observability.events import (
     AttemptFailed,
@@ -257,7 +258,6 @@ class StepRunner:
             or command.schedule_to_close_ns
             or command.cleanup_ns
             or call.heartbeat
-            or call.in_process
             or call.on
             or _is_at_most_once(call, pending)
             or call.name.startswith("flowactor.")
@@ -368,6 +368,9 @@ class StepRunner:
             task=self._group.machine.retention.task_of(run),
             is_last_attempt=0 < pending.rule.attempts_max <= attempt,
         )
+        if call.in_process:
+            place = self._place_of(run, pending)
+            info = evolve(info, place=place, is_at_most_once=_is_at_most_once(call, pending))
         if kept := self._group.machine.lineage.kept_key_of(run.run_id, pending.command):
             info = _with_kept_key(info, call, kept)
         # ``StepReports.is_waiting`` takes the presence of ``recorded`` to mean that the body has
@@ -397,6 +400,11 @@ class StepRunner:
             return Attempt(run, pending, name, call, info, taken, _nothing, None, saga_body)
         call, forget = self._calls.begin_step(call, run.run_id, trial)
         return Attempt(run, pending, name, call, info, taken, forget, reports.body_end, saga_body)
+
+    def _place_of(self, run: RunState, pending: PendingStep) -> QueuePlace | None:
+        """The queue that has admitted the step, or else its run."""
+        queued = self._group.machine.queued.of(run)
+        return pending.command.place or (queued.place if queued else None)
 
     async def _execute_once(
         self,

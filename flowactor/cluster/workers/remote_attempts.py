@@ -52,6 +52,7 @@ from flowactor.errors import (
 )
 from flowactor.levels import (
     AWAITED_CLEANUP,
+    FAIR_PROCESSES,
     SAGAS_AWAIT_STEPS,
     STEP_CHECKPOINTS,
     STEP_MODULES,
@@ -368,6 +369,10 @@ class RemoteAttempt:
         )
         if taker.join.values == JSON or taker.level < TASKS:
             return begin
+        if call.in_process and taker.level >= FAIR_PROCESSES:
+            begin = evolve(begin, is_repeatable=not info.is_at_most_once)
+            if info.place is not None:
+                begin = evolve(begin, queue=info.place.queue, priority=info.place.priority)
         return evolve(
             begin,
             label=call.on,

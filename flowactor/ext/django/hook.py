@@ -29,6 +29,7 @@ from django.apps import apps
 from django.db.backends.signals import connection_created
 
 import flowactor as fa
+from flowactor._support.lasting_settings import LASTING_SETTINGS
 from flowactor.ext.django import loading, under_test
 from flowactor.extending import django_surroundings, leave_django_connections
 
@@ -91,9 +92,15 @@ def _in_new_process(test_databases: dict[str, str]) -> OwnConnections:
 
 def _stop_queries_when_killed(connection: Any, **_: object) -> None:
     """By default, PostgreSQL finishes the query of a killed process, and keeps its locks."""
-    if connection.vendor == "postgresql" and connection.autocommit:
+    driver = connection.connection
+    if (
+        connection.vendor == "postgresql"
+        and connection.autocommit
+        and driver not in LASTING_SETTINGS
+    ):
         with suppress(db.DatabaseError), connection.cursor() as cursor:  # not every server can
             cursor.execute("SET client_connection_check_interval = '1s'")
+            LASTING_SETTINGS[driver] = {"client_connection_check_interval": "1s"}
 
 
 @contextmanager

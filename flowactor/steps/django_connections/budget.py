@@ -6,7 +6,7 @@ that is about to connect waits here until there is room. Steps that never connec
 Each database has a ``_Budget``. A step's thread puts a ``_Claim`` into the queue for steps of that
 name. ``_admit`` moves claims to ``holders`` while there is room, and closing the connection
 releases the claim. The room follows from the last *reading*, a query for the server's limit and
-usage. A ``Job`` is one attempt of a step, and its ``set_waiting`` stops the clock of its timeout. A
+usage. A job is one attempt of a step, and its ``set_waiting`` stops the clock of its timeout. A
 reading needs a connection, so a claim is sometimes admitted without room, to probe the server.
 
 ``_admit`` and ``_grant`` need the budget's lock. Other budgets and the garbage collector access
@@ -38,7 +38,7 @@ from contextlib import suppress
 from functools import wraps
 from itertools import islice
 from threading import Lock
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 from weakref import WeakValueDictionary, ref
 
 from attrs import define, field
@@ -49,8 +49,7 @@ from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_LONG_SECONDS, CONNECTIONS_MIN, CONNECTIONS_RESERVED_SHARE
 from flowactor.steps.django_connections.spares import Session, Spares
 from flowactor.steps.django_connections.surroundings import forget_spare_caches
-from flowactor.steps.jobs import Job
-from flowactor.workflow import Cancelled
+from flowactor.workflow import Cancelled, StepInfo
 from flowactor.workflow.steps.calls import current_step
 
 _POLL_SECONDS: Final = 0.5
@@ -77,6 +76,19 @@ _USAGE_QUERIES: Final = {
     """,
     "mysql": "SHOW GLOBAL STATUS LIKE 'Threads_connected'",
 }
+
+
+class ConnectionUser(Protocol):
+    """What a budget needs of a ``Job``, or of an attempt inside a worker process."""
+
+    info: StepInfo
+
+    @property
+    def is_given_up(self) -> bool:
+        """True once nobody waits for the attempt any more."""
+
+    def set_waiting(self, is_waiting: bool) -> None:
+        """Called when the attempt begins or ends a wait for a connection."""
 
 
 class Usage(NamedTuple):
@@ -117,7 +129,7 @@ class _Claim:
     """
 
     connection: "ref[Any]"
-    job: "ref[Job]"
+    job: "ref[ConnectionUser]"
     step: str
     since: float
     may_cancel: bool
@@ -159,7 +171,7 @@ class _Budget:
         self._polling: Final = Lock()
         self._lock: Final = Lock()
 
-    def connect(self, connection: Any, job: Job, connect: Callable[[Any], None]) -> None:
+    def connect(self, connection: Any, job: ConnectionUser, connect: Callable[[Any], None]) -> None:
         """Wait until the step may connect, and connect.
 
         Raises:
@@ -170,7 +182,7 @@ class _Budget:
         # waiter finds the room that it frees.
         weak = ref(connection, lambda _: self.holders.pop(key, None))
         claim = _Claim(
-            weak, ref(job), job.call.name, since=monotonic(), may_cancel=not job.is_given_up
+            weak, ref(job), job.info.step[1], since=monotonic(), may_cancel=not job.is_given_up
         )
         while True:
             try:
@@ -185,7 +197,7 @@ class _Budget:
             # The probe has found no room. It returns to the front of its line.
             connection.close()
 
-    def _wait(self, claim: _Claim, job: Job) -> None:
+    def _wait(self, claim: _Claim, job: ConnectionUser) -> None:
         """Queue the claim, and block until it is admitted or cancelled."""
         has_connection = job in [each.job() for each in _all_holders()]
         line = _FURTHER if has_connection else claim.step
@@ -382,13 +394,13 @@ def _read_usage(connection: Any) -> tuple[int, int]:
 
 _BUDGETS: Final[dict[str, _Budget]] = {}
 """By the alias of the database."""
-_JOBS: Final = WeakValueDictionary[int, Job]()
+_JOBS: Final = WeakValueDictionary[int, ConnectionUser]()
 """By the id of their reporter, which all parts of an attempt share."""
 after_fork(_BUDGETS.clear)
 after_fork(_JOBS.clear)
 
 
-def limit_connections(job: Job) -> None:
+def limit_connections(job: ConnectionUser) -> None:
     """If the program uses Django, make the job's body wait for its connections."""
     wrapper = getattr(sys.modules.get("django.db.backends.base.base"), "BaseDatabaseWrapper", None)
     if wrapper is not None and job.info.reporter is not None:

@@ -24,6 +24,7 @@ from copy import copy
 from threading import Lock, Thread
 from typing import Any, Final
 
+from flowactor._support.lasting_settings import LASTING_SETTINGS
 from flowactor._support.silent_sockets import DriverSocket
 from flowactor._support.timed_queue import sleep
 from flowactor.concurrency.gil.system import monotonic
@@ -242,13 +243,13 @@ def _end_transaction(driver: Any) -> bool:
 
 
 def _reset(driver: Any, statements: str, **settings: str | None) -> bool:
-    """Execute ``statements`` and apply the non-empty ``settings``, in one round trip. Return True
-    on success.
+    """Execute ``statements`` and apply the non-empty ``settings`` and the lasting ones, in one
+    round trip. Return True on success.
     """
     # ``DEALLOCATE ALL`` deletes the prepared statements, so the driver must forget them too.
     if statements is _RESET_SESSION and hasattr(driver, "_prepared"):
         driver._prepared.clear()  # noqa: SLF001  # psycopg 3 lists what it has prepared
-    for name, value in settings.items():
+    for name, value in (settings | LASTING_SETTINGS.get(driver, {})).items():
         if value:
             statements += "; SET {} = '{}'".format(name, value.replace("'", "''"))
     return _execute(driver, statements)

@@ -26,6 +26,7 @@ from flowactor.levels import COMPACT_VALUES, FAITHFUL_FORKS, REUSED_CALLS, UNKNO
 from flowactor.limits import CODE_WAIT_SECONDS_MAX
 from flowactor.machine.commands import MarkUndo
 from flowactor.machine.failures import Failure, Frame
+from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.contexts import CONTEXT, in_context
 from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.errors.failures import encode_failure
@@ -240,6 +241,8 @@ class StepInfo:
     ``retry_decision`` has the arguments of ``extending.decide_retry``, if the body has called it,
     and ``retry_advice`` has those of each call of ``extending.advise_retry``.
     ``is_last_attempt`` means that a failure now would exhaust the policy's ``maximum_attempts``.
+    ``place`` and ``is_at_most_once`` are set only for a step with ``process=True``, and tell the
+    pool of processes when it is the step's turn.
     """
 
     workflow_id: str
@@ -264,6 +267,8 @@ class StepInfo:
     retry_decision: list[bool] = field(factory=list, repr=False, eq=False, kw_only=True)
     retry_advice: list[RetryAdvice] = field(factory=list, repr=False, eq=False, kw_only=True)
     is_last_attempt: bool = field(default=False, repr=False, eq=False, kw_only=True)
+    place: QueuePlace | None = field(default=None, repr=False, eq=False, kw_only=True)
+    is_at_most_once: bool = field(default=False, repr=False, eq=False, kw_only=True)
 
     @property
     def original_key(self) -> str:

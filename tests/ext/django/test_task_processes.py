@@ -1,5 +1,6 @@
 """Tasks in the processes of a real worker."""
 
+import json
 import os
 import subprocess
 import sys
@@ -147,3 +148,86 @@ def test_a_task_behaves_alike_in_a_thread_and_in_a_process(tmp_path, process):
     assert mails.count("Subject:") == 1
     for part in ("Exception Type: NoPrice", "Exception Value: row 17", 'raise NoPrice("row "'):
         assert part in mails
+
+
+SESSION_SETTINGS = """
+INSTALLED_APPS = ["flowactor.ext.django"]
+DATABASES = {{"default": {database!r}}}
+OPTIONS = {{"on": "heavy", "process": True, "tasks": {{"jobs.charge": {{"at_most_once": True}}}}}}
+BACKEND = {{"BACKEND": "flowactor.ext.django.Backend", "QUEUES": ["default", "mails"]}}
+TASKS = {{"default": BACKEND | {{"OPTIONS": OPTIONS}}}}
+FLOWACTOR = {{"connect": {address!r}, "timeout": 60}}
+"""
+SESSION_JOBS = """
+import gc, json, os, time
+from django.db import connection
+import flowactor as fa
+from flowactor.ext.django.framework import task
+
+@task
+def session():
+    cursor = connection.cursor()
+    cursor.execute(
+        "SELECT pg_backend_pid(), current_setting('application_name'),"
+        " current_setting('client_connection_check_interval')"
+    )
+    found = cursor.fetchone()
+    cursor.execute("SET application_name = 'earlier'; SET client_connection_check_interval = 0")
+    return found
+
+@task
+def fork():
+    if not (child := os.fork()):
+        gc.collect()  # finds the spare session of its parent
+        connection.cursor().execute("SELECT 1")
+        connection.close()
+        os._exit(0)
+    return [os.waitpid(child, 0)[1], session.call()]
+
+@task(queue_name="mails", priority=7)
+def place():
+    info = fa.step_info()
+    return [info.place.queue, info.place.priority, info.is_at_most_once]
+
+@task
+def charge():
+    return fa.step_info().is_at_most_once
+
+def main():
+    values = []
+    for each in (session, session, session, fork, session, place, charge):
+        result = each.enqueue()
+        while not result.is_finished:
+            time.sleep(0.05)
+            result.refresh()
+        values.append(result.return_value)
+    print(json.dumps(values))
+"""
+
+
+def test_a_process_reuses_its_session_after_a_reset(tmp_path, postgres):
+    """A fork leaves the spare session alone, but it is not reused after that attempt. The worker's
+    pool knows the queue of a task, and whether it is at-most-once.
+    """
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": postgres.name}
+    database |= {"HOST": postgres.host, "PORT": postgres.port, "USER": postgres.user}
+    database |= {"CONN_MAX_AGE": 600}
+    address = f"{HOST}:{free_port()}"
+    settings = SESSION_SETTINGS.format(database=database, address=address)
+    (tmp_path / "settings.py").write_text(settings)
+    (tmp_path / "jobs.py").write_text(SESSION_JOBS)
+    manage = [sys.executable, "-m", "django"]
+    place = {"cwd": tmp_path, "env": os.environ | {"DJANGO_SETTINGS_MODULE": "settings"}}
+    subprocess.check_call([*manage, "migrate"], **place)
+    with ExitStack() as stack:
+        for words in (["node", "--bootstrap", "--data", "data"], ["worker", "--processes", "1"]):
+            process = stack.enter_context(subprocess.Popen([*manage, "flowactor", *words], **place))
+            stack.callback(process.kill)
+        shell = [*manage, "shell", "-v0", "-c", "import jobs; jobs.main()"]
+        output = subprocess.check_output(shell, text=True, timeout=120, **place)
+    *before, forked, after, queue, is_at_most_once = json.loads(output)
+    assert before == [[before[0][0], "", "1s"]] * 3
+    assert forked == [0, before[0]]
+    assert after[0] != before[0][0]
+    assert queue == ["mails", 7, False]
+    assert is_at_most_once

@@ -1,0 +1,399 @@
+"""The node's side of one worker process.
+
+The node starts a guard (``worker_guard``), which forks the worker and cleans up after it. There are
+four channels. ``_jobs`` and ``_tickets`` carry attempts to the worker (``process_jobs``), and
+``_reports`` brings back logs, heartbeats and outcomes. ``_lifeline`` leads to the guard: when the
+node shuts it or dies, the guard kills the worker, and answers with its exit code. Programs that
+finished attempts have left running are *spared*.
+
+A worker imports the function by name, and exchanges only bytes and log records with the node. The
+timeout starts after the import. A worker exits after 10 idle minutes.
+
+**Costs.** The pool uses four private names of the standard library:
+``subprocess._args_from_interpreter_flags``, ``resource_tracker._resource_tracker``,
+``forkserver._forkserver`` and ``_inheriting``. Run ``tests/steps/test_processes.py`` for each new
+Python version. If a spared program starts a daemon during a later attempt of the same worker, the
+daemon counts as part of that attempt.
+"""
+
+import math
+import os
+import pickle
+import signal
+import socket
+import subprocess
+from collections import deque
+from contextlib import ExitStack, suppress
+from io import FileIO
+from multiprocessing import resource_tracker
+from pathlib import Path
+from typing import Final, Protocol
+
+import trio
+
+from flowactor._support.fork_safety import hide_from_forks
+from flowactor.concurrency import single_error
+from flowactor.errors import Overloaded, Refused, Unavailable
+from flowactor.limits import EXIT_SECONDS, STEP_GRACE_SECONDS, WORKER_IDLE_SECONDS
+from flowactor.machine.failures import Failure
+from flowactor.steps.interpreter_path import choose_interpreter
+from flowactor.steps.jobs import Job
+from flowactor.steps.process_jobs import framed, take_tickets, write_tickets
+from flowactor.steps.process_logs import handle_records
+from flowactor.steps.process_order import Entry
+from flowactor.steps.process_reports import ReportKind, ReportReader
+from flowactor.steps.signal_reach import OWN_CHILDREN
+from flowactor.steps.stopping import Disturbed
+from flowactor.steps.worker import Ending, Recycling, WorkerJob, preparation
+from flowactor.workflow import Cancelled, Reporter, StepInfo, encode_failure
+
+_GUARD: Final = Path(__file__).with_name("worker_guard.py")
+_READ_BYTES: Final = 64 * 1024
+_PIPE_BYTES_MAX: Final = 1024 * 1024
+_AT_START: Final = (
+    " before it had imported the step; see its error output. A worker process imports the main"
+    ' module again, so a script must start its node under `if __name__ == "__main__":`'
+)
+
+_CODES_OF_STOP_SIGNALS: Final = frozenset(
+    code for number in (signal.SIGTERM, signal.SIGINT) for code in (-number, 128 + number)
+)
+
+_End = socket.socket | FileIO
+
+
+class Pool(Protocol):
+    """What a link tells its pool."""
+
+    def put_back(self, entry: Entry[Job]) -> None:
+        """An attempt has not begun, and needs a process again."""
+
+    def finish(self, entry: Entry[Job], ending: Ending) -> None:
+        """An attempt has ended."""
+
+    def next_reading(self, link: "ProcessLink") -> float:
+        """Return when a link whose worker has more work should read its reports again."""
+
+    def wake(self) -> None:
+        """The link may have room for more attempts, or has ended."""
+
+
+class ProcessLink:
+    """One worker process and its guard. ``live`` runs for as long as they do, and all other methods
+    return at once.
+
+    The cancel scope ``_reading`` decides when ``live`` stops reading and ends the process:
+
+    - Busy: there is no deadline.
+    - Idle: the deadline is the idle timeout.
+    - Killed: ``_kill`` has set it to a grace period for the last log records.
+    - Ending: the scope was cancelled by its deadline, or by ``live`` as it exits.
+
+    A worker that is killed, ending or due for recycling never takes another job.
+
+    Attributes:
+        entries: the attempts that were sent and have no outcome yet, in order. The first is the
+            current one, as far as the node has read the reports.
+        since: when the first entry became the first.
+    """
+
+    def __init__(self, pool: Pool, recycling: Recycling) -> None:
+        # Each channel has two ends. ``_theirs`` closes this process's copies of the child's ends
+        # once the guard has started, and ``_ours`` closes the others when the worker has ended.
+        with ExitStack() as ours, ExitStack() as theirs:
+            self._lifeline, lifeline = socket.socketpair()
+            self._own(ours, self._lifeline, theirs, lifeline)
+            self._jobs, jobs = socket.socketpair()
+            self._own(ours, self._jobs, theirs, jobs)
+            self._reports, reports = _pipe()
+            self._own(ours, self._reports, theirs, reports)
+            self._unread_tickets, self._tickets = _pipe()
+            self._own(ours, self._unread_tickets, ours, self._tickets)
+            self._ours = ours.pop_all()
+            self._theirs = theirs.pop_all()
+        # The guard reads these from its command line by position.
+        ends = lifeline, jobs, self._unread_tickets, reports
+        self._descriptors: Final = tuple(end.fileno() for end in ends)
+        self._pool: Final = pool
+        self._recycling: Final = recycling
+        self.entries: Final = deque[Entry[Job]]()
+        self.since = 0.0
+        self._reading: Final = trio.CancelScope()
+        self._unsent: Final = bytearray()
+        self._writer: Final = trio.lowlevel.ParkingLot()  # ``_write`` waits here for unsent data
+        self._reader: Final = ReportReader()
+        self._is_started = False
+        self._is_due_for_recycling = False
+        # The jobs below the first number have tickets, and those below the second were added.
+        self._offered = self._added = 0
+        self._trouble: Exception | None = None  # why the process could not be started or read
+        self._is_killed = False  # ``_kill`` was called, although the process may still exist
+        self._exit_code = -int(signal.SIGKILL)  # assumed unless the guard reports another
+        self._has_imported = False  # any report but a log shows that the main module was imported
+        # The attempts whose outcomes wait until their log records have been handled.
+        self._finished: Final = deque[tuple[Entry[Job], Ending]]()
+        self._refusal: Failure | None = None  # replaces the outcome of the current attempt
+
+    @staticmethod
+    def _own(ours: ExitStack, our_end: _End, theirs: ExitStack, their_end: _End) -> None:
+        """Register both ends of a channel for closing, and make the node's end non-blocking."""
+        for stack, end in ((ours, our_end), (theirs, their_end)):
+            stack.callback(hide_from_forks(end).close)
+        os.set_blocking(our_end.fileno(), False)
+        os.set_blocking(their_end.fileno(), True)  # whatever ``socket.setdefaulttimeout`` says
+
+    @property
+    def is_usable(self) -> bool:
+        """True if the worker can take another job."""
+        return not (self._is_killed or self._is_due_for_recycling or self._reading.cancel_called)
+
+    @property
+    def is_ready_for_more(self) -> bool:
+        """True if the worker has started up, and is not behind with reading its jobs."""
+        return self._has_imported and self.is_usable and len(self._unsent) < _READ_BYTES
+
+    # -- what the pool asks for -------------------------------------------------------------------
+
+    def add(self, entry: Entry[Job]) -> None:
+        """Append an attempt to the worker's jobs. Call ``flush`` before any other method."""
+        if not self.entries:
+            self._reading.deadline = math.inf
+            self.since = trio.current_time()
+        self.entries.append(entry)
+        job = entry.item
+        self._unsent.extend(framed(self._added, pickle.dumps(WorkerJob.of(job.call, job.info))))
+        self._added += 1
+
+    def flush(self) -> None:
+        """Send the attempts that were added, in one message."""
+        if self._offered < self._added:
+            self._send()
+            write_tickets(self._tickets.fileno(), range(self._offered, self._added))
+            self._offered = self._added
+
+    def take_back(self) -> None:
+        """Return the attempts that have not begun to the pool."""
+        if self.entries and (count := take_tickets(self._unread_tickets.fileno())):
+            for _ in range(count):
+                self._pool.put_back(self.entries.pop())
+            self._rest_if_idle()
+
+    def interrupt(self, entry: Entry[Job]) -> bool:
+        """Kill the worker if it is running this attempt, and return whether that was the case."""
+        # From here on, the worker can begin nothing else. If a later attempt remains, then that
+        # one has begun, so the given attempt has ended and its outcome is on its way.
+        if self._has_imported:  # otherwise it has only this attempt, and may hang in an import
+            self.take_back()
+        if is_running := bool(self.entries) and self.entries[-1] is entry:
+            self._kill()
+        return is_running
+
+    def _kill(self) -> None:
+        """Have the guard kill the worker. Its last log records get a moment to arrive."""
+        if not self._is_killed:
+            self._is_killed = True
+            _shut(self._lifeline)
+            self._reading.deadline = trio.current_time() + STEP_GRACE_SECONDS
+
+    def _rest_if_idle(self) -> None:
+        if not self.entries and self.is_usable:
+            self._reading.deadline = trio.current_time() + WORKER_IDLE_SECONDS
+
+    def _send(self) -> None:
+        """Write as much as the socket takes, and leave the rest to ``_write``."""
+        if self._is_started:
+            try:
+                del self._unsent[: self._jobs.send(self._unsent)]
+            except BlockingIOError:
+                pass
+            except OSError:  # the worker has ended, and ``live`` finds out how
+                self._unsent.clear()
+        if self._unsent:
+            self._writer.unpark()
+
+    # -- the life of the process ------------------------------------------------------------------
+
+    async def live(self) -> None:
+        """Start the worker, take its reports, and end it. Runs in a task of its own."""
+        guard = None
+        try:
+            with self._theirs:
+                guard = await self._start()
+            OWN_CHILDREN.add(guard.pid)
+            self._is_started = True
+            with self._reading, single_error():
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._notice_end, guard)
+                    nursery.start_soon(self._write)
+                    await self._read()
+                    nursery.cancel_scope.cancel()
+        except (OSError, RuntimeError) as error:
+            self._trouble = error
+        finally:
+            self._reading.cancel()
+            # A slow log handler must not cost the finished attempts their outcomes.
+            self._take_all(self._reports.read(_PIPE_BYTES_MAX) or b"")
+            # A worker that cannot start fails its attempt, which would otherwise start the next.
+            if self._has_imported:
+                self.take_back()
+            self._pool.wake()
+            self._tickets.close()
+            if guard is not None:
+                with trio.CancelScope(shield=True):
+                    await self._end(guard)
+                OWN_CHILDREN.discard(guard.pid)
+            self._ours.close()
+            while self.entries:
+                seconds = trio.current_time() - self.since
+                self._note_end(Ending(self._failure(self.entries[0].item), seconds, seconds))
+            self._deliver()
+            self._pool.wake()
+
+    def _failure(self, job: Job) -> Failure | Disturbed | None:
+        """Describe the death of the worker during a job. None if the node had given the job up."""
+        if job.is_given_up:
+            return None
+        if self._trouble is not None:
+            return not_started(job.info, self._trouble)
+        text = f"the process of step {job.info.name} ended with code {self._exit_code}"
+        failure = encode_failure(Unavailable(text if self._has_imported else text + _AT_START))
+        # A stop signal ends the process only before it has its handlers, or if it has lost them.
+        may_be_signalled = not self._has_imported or self._exit_code in _CODES_OF_STOP_SIGNALS
+        return Disturbed(failure) if may_be_signalled else failure
+
+    async def _start(self) -> trio.Process:
+        """Start the guard with this interpreter's flags and import path, and return its process."""
+        interpreter = choose_interpreter()
+        data = preparation()
+        self._unsent[:0] = pickle.dumps((data, self._recycling))
+        tracker = await trio.to_thread.run_sync(resource_tracker.getfd)
+        assert tracker is not None, "it was started"
+        if tracker_id := resource_tracker._resource_tracker._pid:  # type: ignore[attr-defined]  # noqa: SLF001
+            OWN_CHILDREN.add(tracker_id)
+        descriptors = (*self._descriptors, tracker)
+        flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # noqa: SLF001
+        paths = [path for path in data["sys_path"] if isinstance(path, str)]
+        return await trio.lowlevel.open_process(
+            [interpreter, *flags, _GUARD, *map(str, descriptors), *paths],
+            stdin=subprocess.DEVNULL,
+            pass_fds=descriptors,
+            start_new_session=True,
+        )
+
+    async def _notice_end(self, guard: trio.Process) -> None:
+        """Stop reading soon after the guard has exited. The end of the pipe may never come, because
+        a fork that outlives the worker keeps it open.
+        """
+        await guard.wait()
+        self._kill()
+
+    async def _write(self) -> None:
+        """Send what did not fit into the socket at once."""
+        while True:
+            if not self._unsent:
+                await self._writer.park()
+            await trio.lowlevel.wait_writable(self._jobs)
+            self._send()
+
+    async def _end(self, guard: trio.Process) -> None:
+        """Let an idle worker exit by itself, and then have the guard kill whatever is left."""
+        for channel, seconds in ((self._jobs, STEP_GRACE_SECONDS), (self._lifeline, EXIT_SECONDS)):
+            _shut(channel)
+            with trio.move_on_after(seconds):
+                await guard.wait()
+        try:
+            self._exit_code = int(self._lifeline.recv(_READ_BYTES))
+        except (OSError, ValueError):  # the guard was killed, or waits for a process that hangs
+            with suppress(OSError):
+                os.killpg(guard.pid, signal.SIGKILL)
+            with trio.move_on_after(STEP_GRACE_SECONDS):
+                await guard.wait()
+
+    # -- what the worker reports ------------------------------------------------------------------
+
+    async def _read(self) -> None:
+        """Take reports until the worker has ended. Log handlers may block, so they get a thread."""
+        one_thread = trio.CapacityLimiter(1)
+        while not self._is_due_for_recycling:
+            await trio.lowlevel.wait_readable(self._reports)
+            data = self._reports.read(_READ_BYTES)
+            if data == b"":
+                return
+            # ``data`` is None if nothing could be read yet.
+            if records := self._take_all(data or b""):
+                await trio.to_thread.run_sync(
+                    handle_records, records, abandon_on_cancel=True, limiter=one_thread
+                )
+            self._deliver()
+            # A worker that reports a lot would fill the pipe during a pause.
+            if len(self.entries) > 1 and len(data or b"") < _READ_BYTES // 2:
+                await trio.sleep_until(self._pool.next_reading(self))
+
+    def _take_all(self, data: bytes) -> list[tuple[bytes, Reporter | None]]:
+        """Handle the reports in ``data``, except for the log records, which are returned."""
+        records = []
+        for kind, payload in self._reader.feed(data):
+            if kind is ReportKind.LOG:
+                reporter = self.entries[0].item.info.reporter if self.entries else None
+                records.append((payload, reporter))
+            elif self.entries:
+                self._has_imported = True
+                self._take(self.entries[0], kind, payload)
+        return records
+
+    def _take(self, entry: Entry[Job], kind: ReportKind, payload: bytes) -> None:
+        """Handle one report about the current attempt."""
+        job = entry.item
+        if kind is ReportKind.OUTCOME:
+            self._note_end(pickle.loads(payload))  # noqa: S301  # from our own worker
+            return
+        if kind is ReportKind.READY:
+            job.begun = trio.current_time()
+        reporter = job.info.reporter
+        if reporter is None or job.is_given_up or self._refusal is not None:
+            return
+        try:
+            if kind is ReportKind.READY:
+                reporter.begin()
+            elif kind is ReportKind.HEARTBEAT:
+                reporter.heartbeat(payload)
+            else:  # a value for a stream
+                reporter.send(*pickle.loads(payload))  # noqa: S301
+        except Cancelled:  # the run no longer wants the attempt, and is about to cancel it
+            pass
+        except (Overloaded, Refused) as error:
+            # A stream value was rejected. The error cannot be raised in the worker, so end the
+            # attempt with it here.
+            self._refusal = encode_failure(error)
+            self.interrupt(entry)
+            self._pool.wake()
+
+    def _note_end(self, ending: Ending) -> None:
+        """End the current attempt. ``_deliver`` passes its outcome on."""
+        if self._refusal is not None:
+            ending = ending._replace(outcome=self._refusal)
+            self._refusal = None
+        self._finished.append((self.entries.popleft(), ending))
+        self._is_due_for_recycling = ending.is_last
+        self.since = trio.current_time()
+        self._rest_if_idle()
+
+    def _deliver(self) -> None:
+        while self._finished:
+            self._pool.finish(*self._finished.popleft())
+
+
+def not_started(info: StepInfo, error: Exception) -> Failure:
+    """The failure of an attempt whose process could not be started."""
+    text = f"the process of step {info.name} could not start: {' '.join(str(error).split())}"
+    return encode_failure(Unavailable(text))
+
+
+def _pipe() -> tuple[FileIO, FileIO]:
+    reading, writing = os.pipe()
+    return FileIO(reading, "r"), FileIO(writing, "w")
+
+
+def _shut(line: socket.socket) -> None:
+    with suppress(OSError):  # it is closed already
+        line.shutdown(socket.SHUT_WR)
