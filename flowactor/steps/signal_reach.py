@@ -16,6 +16,7 @@ Programs that have detached themselves from this process are not seen.
 
 import math
 import os
+import posix
 import resource
 import select
 import signal
@@ -145,7 +146,8 @@ class Canary:
 class _IdleProcess:
     """A child process that waits for the end of its input, which is one end of a socket pair.
 
-    This avoids ``subprocess``, which the tests of users often replace with a mock.
+    This avoids ``subprocess``, which the tests of users often replace with a mock. It calls
+    ``posix``, because gevent replaces these functions in ``os`` with ones for the main thread only.
     """
 
     def __init__(self) -> None:
@@ -154,7 +156,9 @@ class _IdleProcess:
             on_failure.callback(ours.close)
             command = _idle_command()
             streams = [(os.POSIX_SPAWN_DUP2, theirs.fileno(), number) for number in (0, 1, 2)]
-            self._id: Final = os.posix_spawnp(command[0], command, os.environ, file_actions=streams)
+            self._id: Final = posix.posix_spawnp(
+                command[0], command, os.environ, file_actions=streams
+            )
             on_failure.pop_all()
         self._socket: Final = hide_from_forks(ours)
         OWN_CHILDREN.add(self._id)
@@ -167,9 +171,9 @@ class _IdleProcess:
 
     def end(self) -> None:
         with suppress(ChildProcessError):  # users' code has waited for it
-            if os.waitpid(self._id, os.WNOHANG) == (0, 0):
+            if posix.waitpid(self._id, os.WNOHANG) == (0, 0):
                 os.kill(self._id, signal.SIGKILL)
-                os.waitpid(self._id, 0)
+                posix.waitpid(self._id, 0)
         self._socket.close()
         OWN_CHILDREN.discard(self._id)
 
