@@ -1,21 +1,27 @@
-"""Background jobs of a Django site on flowactor, on Procrastinate, and on Celery with Redis.
+"""Background jobs of a Django site on flowactor, and on four other tools.
 
 Each view enqueues one job in its transaction, and each job inserts one row (apps/jobs_site.py). The
 delay lasts from the beginning of a view until its job inserts the row. A backlog is placed while
 the workers are stopped with SIGSTOP, and then drained. The CPU time is that of the whole machine,
-so run nothing else. Every contender gets new servers on loopback in each round.
+so run nothing else. The memory is the proportional set size of the processes that run jobs, without
+PostgreSQL and Redis. Every contender gets new servers on loopback in each round.
 
 The contender "task" is a Django task with the default settings, which needs Django 6. "direct"
 starts a step for each job instead, and "queued" does so in a queue. With "--job report", each job
 also computes, by formatting 400 numbers in a template. With "--job mail", it waits for 0.5 s.
 
+With "--kill", the node or one process of its pool gets SIGKILL three times during each backlog. The
+tasks then have retries. The benchmark fails if a job is lost, and counts those that ran twice.
+
     sudo apt-get install postgresql redis-server
     pip install -e '.[django]' 'psycopg[binary,pool]' 'celery[redis]' procrastinate
+    pip install django-tasks-db 'django-vtasks[valkey]'
 
     python benchmarks/bench_jobs.py --rounds 5 --steady 50
     python benchmarks/bench_jobs.py --contenders task queued --backlogs 3000 30000
     python benchmarks/bench_jobs.py --contenders direct cores
-    python benchmarks/bench_jobs.py --job report --backlogs 400 --contenders task task-cores
+    python benchmarks/bench_jobs.py --job report --backlogs 400 --contenders task task-process
+    python benchmarks/bench_jobs.py --contenders task-process --kill node
 """
 
 import argparse
@@ -27,8 +33,9 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -40,33 +47,39 @@ CONTENDERS = {
     "task": "flowactor, a Django task",
     "task-40": "a task, `concurrency` 40",
     "task-cores": "a task, `--cores 2`",
+    "task-pinned": "a task, with the node on one core",
     "task-process": "a task with `process`",
+    "task-process-4": "a task with `process`, `--processes 4`",
     "task-workers": "a task on two workers",
     "queued": "flowactor, a step in a queue",
     "direct": "flowactor, a step",
     "cores": "flowactor, a step, `--cores 2`",
     "procrastinate": "Procrastinate",
     "celery": "Celery with Redis",
+    "django-vtasks": "django-vtasks with Redis",
+    "django-tasks-db": "django-tasks-db",
 }
-PEERS = ("procrastinate", "celery")
+PEERS = ("procrastinate", "celery", "django-vtasks", "django-tasks-db")
+MANAGE = [sys.executable, "-m", "apps.jobs_manage"]
+KILLS = 3
 WARM_UP_JOBS, SINGLE_JOBS, TIMED_VIEWS = 200, 20, 200
 STEADY_SECONDS, PATIENCE_SECONDS = 3, 90
 
 
 def worker_command(contender: str, folder: str, port: str) -> list[str]:
-    if contender == "celery":
-        return ["-m", "celery", "-A", "apps.jobs_site", "worker", "-c", "4", "--without-mingle"]
-    if contender == "procrastinate":
-        return ["-m", "apps.jobs_manage", "procrastinate", "worker", "-c", "4"]
-    options = ["--bootstrap", "--data", f"{folder}/node", "--listen", f"127.0.0.1:{port}"]
-    return [
-        "-m",
-        "apps.jobs_manage",
-        "flowactor",
-        "node",
-        *options,
-        *["--cores=2"] * contender.endswith("cores"),
-    ]
+    node = [*MANAGE, "flowactor", "node", "--bootstrap", "--data", f"{folder}/node"]
+    node += ["--listen", f"127.0.0.1:{port}"]
+    celery = [sys.executable, "-m", "celery", "-A", "apps.jobs_site"]
+    return {
+        "celery": [*celery, "worker", "-c", "4", "--without-mingle"],
+        "procrastinate": [*MANAGE, "procrastinate", "worker", "-c", "4"],
+        "django-vtasks": [*MANAGE, "runworker", "--concurrency", "4"],
+        "django-tasks-db": [*MANAGE, "db_worker", "--no-startup-delay"],
+        "cores": [*node, "--cores=2"],
+        "task-cores": [*node, "--cores=2"],
+        "task-pinned": ["taskset", "--cpu-list", str(min(os.sched_getaffinity(0))), *node],
+        "task-process-4": [*node, "--processes=4"],
+    }.get(contender, node)
 
 
 @contextmanager
@@ -90,11 +103,46 @@ def cpu_seconds() -> float:
     return (user + nice + system + irq + soft) / os.sysconf("SC_CLK_TCK")
 
 
-class Race:
-    """Measures a running worker. The site is imported only in the process of one contender."""
+def context_switches() -> int:
+    return int(Path("/proc/stat").read_text().partition("ctxt")[2].split()[0])
 
-    def __init__(self, site: Any, worker: int) -> None:
-        self.site, self.worker, self.placed, self.repeated = site, worker, 0, 0
+
+def megabytes(process: int) -> float:
+    sizes = Path(f"/proc/{process}/smaps_rollup").read_text()
+    return int(sizes.partition("Pss:")[2].split()[0]) / 1024
+
+
+class Race:
+    """Measures running workers. The site is imported only in the process of one contender.
+
+    Args:
+        start: starts the first of the ``workers``, and returns its process id.
+        victim: the value of ``--kill``.
+    """
+
+    def __init__(self, site: Any, start: Callable[[], int], victim: str | None) -> None:
+        self.site, self.start, self.victim = site, start, victim
+        self.workers = [start()]
+        self.placed = self.repeated = 0
+
+    def processes(self) -> list[int]:
+        return [each for worker in self.workers for each in family(worker)]
+
+    def kill_at(self, receipts: int) -> None:
+        """Kill the victim once there are so many receipts. A node is started again."""
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while self.site.Receipt.objects.count() < receipts:
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"the jobs have stopped before {receipts} were done")
+            time.sleep(0.05)
+        node = self.workers[0]
+        if self.victim == "child":  # the pool's processes are the node's only grandchildren
+            pool = [each for child in family(node)[1:] for each in family(child)[1:]]
+            os.kill(pool[0], signal.SIGKILL)
+        else:
+            os.kill(node, signal.SIGKILL)
+            os.waitid(os.P_PID, node, os.WEXITED | os.WNOWAIT)
+            self.workers[0] = self.start()
 
     def place(self, count: int, pause: float = 0.0) -> Any:
         """Call the view, and return a query for the receipts."""
@@ -125,25 +173,30 @@ class Race:
         return 1000 * statistics.median(sent - placed for sent, placed in times)
 
     def drain(self, count: int) -> dict[str, float]:
-        send(processes := family(self.worker), signal.SIGSTOP)
+        send(processes := self.processes(), signal.SIGSTOP)
         began, timed = time.monotonic(), min(count, TIMED_VIEWS)
         receipts = self.place(timed)
         placing = time.monotonic() - began
         with self.site.transaction.atomic():  # this only saves time
             self.place(count - timed)
-        before = cpu_seconds()
+        before, switches = cpu_seconds(), context_switches()
         send(processes, signal.SIGCONT)
+        for remaining in range(KILLS if self.victim else 0, 0, -1):
+            self.kill_at(self.placed - count * remaining // (KILLS + 1))
         self.wait()
+        switches = context_switches() - switches
         used, times = cpu_seconds() - before, sorted(receipts.values_list("sent", flat=True))
         return {
             f"jobs per second from a backlog of {count:,}": count / (times[-1] - times[0]),
             f"ms of CPU time per job, backlog of {count:,}": 1000 * used / count,
+            f"context switches per job, backlog of {count:,}": switches / count,
             "ms of a view": 1000 * placing / timed,
+            "MB of memory": sum(map(megabytes, self.processes())),
         }
 
 
 def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str, float]:
-    os.environ["JOB"] = chosen.job
+    os.environ |= {"JOB": chosen.job, "KILL": chosen.kill or ""}
     from apps import jobs_site as site
     from django.core.management import call_command
     from django.db import connection
@@ -152,19 +205,15 @@ def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str
     with connection.schema_editor() as editor:
         editor.create_model(site.Order)
         editor.create_model(site.Receipt)
-    command = [sys.executable, *worker_command(contender, folder, site.BROKER)]
-    with running(command, Path(folder, "worker.log"), cwd=HERE) as worker, ExitStack() as others:
-        for number in range(2 if contender == "task-workers" else 0):
-            command = [
-                sys.executable,
-                "-m",
-                "apps.jobs_manage",
-                "flowactor",
-                "worker",
-                "--label=jobs",
-            ]
-            others.enter_context(running(command, Path(folder, f"{number}.log"), cwd=HERE))
-        race = Race(site, worker)
+    with ExitStack() as programs:
+
+        def start(command: list[str], name: str) -> int:
+            return programs.enter_context(running(command, Path(folder, f"{name}.log"), cwd=HERE))
+
+        command = worker_command(contender, folder, site.BROKER)
+        race = Race(site, partial(start, command, "worker"), chosen.kill)
+        for name in ("first", "second") if contender == "task-workers" else ():
+            race.workers.append(start([*MANAGE, "flowactor", "worker", "--label=jobs"], name))
         race.delay_ms(1, 0)
         # Runs move to the second process when it joins, and that would interrupt their steps.
         time.sleep(6 if contender.endswith("cores") else 0)
@@ -187,7 +236,7 @@ def run_once(contender: str, programs: Path) -> dict[str, float]:
         database, broker = Postgres(programs, Path(folder), ports[0]), str(ports[1])
         database.start()
         servers.callback(database.crash)
-        if contender == "celery":
+        if contender in ("celery", "django-vtasks"):
             redis = ["redis-server", "--bind", "127.0.0.1", "--port", broker, "--appendonly", "yes"]
             servers.enter_context(running(redis, Path(folder, "redis.log"), cwd=folder))
         output = subprocess.check_output(
@@ -220,11 +269,12 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("--contenders", nargs="+", choices=CONTENDERS, default=["task", "direct", *PEERS])
+    add("--contenders", nargs="+", choices=CONTENDERS, default=["task", "task-process", *PEERS])
     add("--job", choices=["empty", "report", "mail"], default="empty")
     add("--rounds", type=int, default=3, help="the order is reversed from round to round")
     add("--backlogs", nargs="*", type=int, default=[3000], metavar="JOBS")
     add("--steady", type=int, metavar="RATE", help="also measure the delay at this many jobs/s")
+    add("--kill", choices=["child", "node"], help='for "task-process"; "task" has only a node')
     add("--postgres", type=Path, metavar="FOLDER", help="the folder of initdb and pg_ctl")
     add("--measure", help=argparse.SUPPRESS)
     chosen = parser.parse_args()

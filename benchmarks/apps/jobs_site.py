@@ -13,14 +13,30 @@ from django.template import Context, Engine
 
 CONTENDER = os.environ["CONTENDER"]
 POSTGRES, BROKER = os.environ["PORTS"].split()
-APPS = {"celery": [], "procrastinate": ["procrastinate.contrib.django"]}
+APPS = {
+    "celery": [],
+    "procrastinate": ["procrastinate.contrib.django"],
+    "django-vtasks": ["django_vtasks"],
+    "django-tasks-db": ["django_tasks_db"],
+}
 JOB = os.environ["JOB"]
 OPTIONS = {
     "task-40": {"concurrency": 40},
-    "task-process": {"tasks": {"apps.jobs_site.receipt": {"process": True}}},
+    "task-process": {"process": True},
+    "task-process-4": {"process": True},
     "task-workers": {"tasks": {"apps.jobs_site.receipt": {"on": "jobs"}}},
 }.get(CONTENDER, {})
-TASKS = {"default": {"BACKEND": "flowactor.ext.django.Backend", "OPTIONS": OPTIONS}}
+if os.environ["KILL"]:
+    import flowactor as fa
+
+    OPTIONS["retry"] = fa.RetryPolicy(maximum_attempts=5)
+BACKEND = {
+    "django-vtasks": {
+        "BACKEND": "django_vtasks.backends.valkey.ValkeyTaskBackend",
+        "OPTIONS": {"BROKER_URL": f"redis://127.0.0.1:{BROKER}"},
+    },
+    "django-tasks-db": {"BACKEND": "django_tasks_db.DatabaseBackend"},
+}.get(CONTENDER, {"BACKEND": "flowactor.ext.django.Backend", "OPTIONS": OPTIONS})
 settings.configure(
     DATABASES={
         "default": {
@@ -36,7 +52,7 @@ settings.configure(
     INSTALLED_APPS=APPS.get(CONTENDER, ["flowactor.ext.django"]),
     FLOWACTOR={"connect": f"127.0.0.1:{BROKER}", "app": "apps.jobs_site:app"},
     USE_TZ=True,
-    **({"TASKS": TASKS} if CONTENDER.startswith("task") else {}),
+    **({"TASKS": {"default": BACKEND}} if "task" in CONTENDER else {}),
 )
 django.setup()
 
@@ -93,6 +109,20 @@ elif CONTENDER == "procrastinate":
 
     def enqueue(order):
         task.defer(order=order)
+
+elif CONTENDER == "django-vtasks":
+    from django_vtasks import task
+
+    receipt = task(receipt)
+
+    def enqueue(order):
+        transaction.on_commit(lambda: receipt.enqueue(order))
+
+elif CONTENDER == "django-tasks-db":
+    from django.tasks import task
+
+    receipt = task(receipt)
+    enqueue = receipt.enqueue
 
 elif CONTENDER.startswith("task"):
     from django.tasks import task
