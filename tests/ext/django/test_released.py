@@ -24,4 +24,6 @@ def test_settings(release):
 @pytest.mark.parametrize("release", RELEASES)
 def test_classes_that_are_stored_as_values_keep_their_fields(release):
     """This covers all integrations. It is in this folder because it needs Django's settings."""
+    for library in ("langgraph", "pydantic_ai", "sqlalchemy"):
+        pytest.importorskip(library)  # without it, the integration's classes would seem to be gone
     assert not list(value_classes.breaks(release, "flowactor.ext"))
