@@ -37,6 +37,7 @@ NEVER_STORED = frozenset(
         "ext.django.conf.ByQueue",
         "ext.django.conf.Config",
         "ext.django.jobs.Progress",
+        "ext.langgraph.retries._Caller",
         "ext.outbox.Refusal",
         "ext.outbox.StepRow",
         "ext.outbox.delivery.Batch",
