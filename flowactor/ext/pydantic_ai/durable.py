@@ -5,7 +5,7 @@ id comes from ``cache_key``, which the library calls opaque, so a test depends o
 """
 
 import weakref
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -33,6 +33,7 @@ from pydantic_ai.durable_exec import (
     ModelRequestId,
     RoleBasedOperationConfig,
     ToolsetCallToolId,
+    ToolsetGetToolsId,
     conversation_id_from_run_id,
     replay_scope,
 )
@@ -41,6 +42,7 @@ from pydantic_ai.messages import (
     ToolCallPart,
 )
 from pydantic_ai.models import Model, ModelRequestParameters
+from pydantic_ai.toolsets import AbstractToolset
 
 import flowactor as fa
 from flowactor.ext.pydantic_ai.answers import Answers, Body
@@ -51,6 +53,7 @@ from flowactor.ext.pydantic_ai.errors import (
     is_graph_signal,
     retry_after,
 )
+from flowactor.ext.pydantic_ai.mcp_sessions import mcp_toolset, with_live_session
 from flowactor.ext.pydantic_ai.records import (
     AgentRecords,
     checkpoint_name,
@@ -145,10 +148,18 @@ async def _call_mcp_tool(body: Body, tool: str | None) -> object:
 class _Backend(JournalCallableOperationBackend[None]):
     """Executes each of the library's durable units as one ``fa.compute``."""
 
-    def __init__(self, agent_name: str, model_id: str | None, *, records_events: bool) -> None:
+    def __init__(
+        self,
+        agent_name: str,
+        model_id: str | None,
+        toolsets: Callable[[], Sequence[AbstractToolset[Any]]],
+        *,
+        records_events: bool,
+    ) -> None:
         config = RoleBasedOperationConfig(model=None, event=None, capability=None, tool=None)
         super().__init__(agent_name=agent_name, default_model_id=model_id, config=config)
         self._agent: Final = agent_name
+        self._toolsets: Final = toolsets
         self._records_events: Final = records_events
 
     async def execute(
@@ -169,6 +180,12 @@ class _Backend(JournalCallableOperationBackend[None]):
         # A dynamic toolset may turn out to be an MCP server.
         if isinstance(operation_id, ToolsetCallToolId) and operation_id.toolset_kind != "function":
             body = partial(_call_mcp_tool, body, context.tool_name if context else None)
+        if (
+            isinstance(operation_id, ToolsetCallToolId | ToolsetGetToolsId)
+            and operation_id.toolset_kind == "mcp"
+            and (server := mcp_toolset(self._toolsets(), operation_id.toolset_id))
+        ):
+            body = partial(with_live_session, server, body)
         record = partial(record_unit, context)
         if (answers := _answers_of(self._agent)) is None:
             return await record(name, body)
@@ -244,7 +261,12 @@ class Durable(BaseDurabilityCapability[Any]):
 
     def get_durable_operation_backend(self) -> _Backend:
         """Called by pydantic-ai."""
-        return _Backend(self.name, self.default_model_id, records_events=self._records_events)
+        return _Backend(
+            self.name,
+            self.default_model_id,
+            lambda: self.agent.toolsets if self.agent else (),
+            records_events=self._records_events,
+        )
 
     def get_default_run_id(self) -> str | None:
         """An id that is the same in all attempts of the step."""

@@ -1,7 +1,9 @@
 """A call whose answer an MCP server has lost is repeated with its key. Real errors are not."""
 
+import asyncio
 import secrets
 import sys
+import threading
 
 import pytest
 from fastmcp.client.transports import StdioTransport
@@ -85,3 +87,35 @@ def test_only_a_lost_answer_is_retried(trouble, is_dynamic, keys, tmp_path):
         assert node.client.execute(workflow.run, "Refund my order") == "done"
     sent = notes.read_text().split()
     assert (len(sent), len(set(sent))) == (2, keys)
+
+
+@pytest.mark.parametrize("keep_alive", [False, True])
+def test_a_retry_gets_a_new_session_while_another_run_holds_the_old_one(keep_alive, tmp_path):
+    """pydantic-ai itself would reconnect only after that run has ended."""
+    notes, is_waiting = tmp_path / "notes", threading.Event()
+    arguments = ["-c", SERVER, str(notes), "stop"]
+    transport = StdioTransport(
+        sys.executable, arguments, keep_alive=keep_alive, log_file=tmp_path / "log"
+    )
+    shop = MCPToolset(transport, id="shop", process_tool_call=with_key, init_timeout=60)
+
+    async def respond_or_wait(messages, info):
+        if messages[0].parts[0].content == "wait":
+            is_waiting.set()
+            await asyncio.Event().wait()
+        return await respond(messages, info)
+
+    model = FunctionModel(respond_or_wait)
+    agent = Agent(model, name="a", toolsets=[shop], capabilities=[Durable()])
+    workflow = agent_workflow(
+        agent, retry=fa.RetryPolicy(initial_interval=0.01, maximum_attempts=4)
+    )
+    config = fa.NodeConfig(data=tmp_path / "node", listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App([workflow]), config) as node:
+        other = node.client.start(workflow.run, "wait")
+        assert is_waiting.wait(60)
+        assert node.client.execute(workflow.run, "Refund my order") == "done"
+        other.cancel()
+        other.wait(60)
+    sent = notes.read_text().split()
+    assert (len(sent), len(set(sent))) == (2, 1)

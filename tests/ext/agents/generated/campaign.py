@@ -229,7 +229,9 @@ class Batch:
             for effect in each.events(hangs="stop") + each.events(hangs="timeout"):
                 if effect.pid in self.killed or each.calls[effect.call].tool == "plain":
                     continue
-                while not each.events(kind="cancelled", call=effect.call):
+                ends = ["cancelled"] + ["raised"] * (each.calls[effect.call].tool == "mcp")
+                # A restart of the MCP server may have ended the call first.
+                while not any(each.events(kind=kind, call=effect.call) for kind in ends):
                     if time.monotonic() > deadline:
                         each.write("left running")
                         break
