@@ -32,6 +32,7 @@ from flowactor.workflow import logger as fa_logger
 
 _CONTEXT: Final = ("workflow_id", "run_id", "step", "attempt")
 """Attributes that records of users' code have."""
+_ANY_RECORD: Final = logging.makeLogRecord({})
 _ENGINE: Final = "flowactor"
 _SETTINGS: Final = "FLOWACTOR_WORKER_LOGGING"
 """The environment variable that passes the log level and ``as_json`` to worker processes."""
@@ -204,7 +205,7 @@ def _has_no_other_console(own: logging.Handler, record: logging.LogRecord) -> bo
 def _is_switched_off(console: logging.Handler) -> bool:
     """True for a console that is only for development. Django gives one to every project."""
     return any(
-        type(each).__name__ == "RequireDebugTrue" and not each.filter(logging.makeLogRecord({}))
+        type(each).__name__ == "RequireDebugTrue" and not each.filter(_ANY_RECORD)
         for each in console.filters
         if isinstance(each, logging.Filter)
     )
