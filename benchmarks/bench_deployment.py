@@ -2,7 +2,8 @@
 processes each. The cluster starts on one machine, grows under load, and later replaces its founder.
 
 The views of ``soaks/django_site.py`` start workflows, send signals and enqueue tasks through the
-outbox, under a steady load with bursts. A seeded schedule kills single processes, whole machines,
+outbox, under a steady load with bursts. The cluster starts with many finished runs. A seeded
+schedule freezes machines, and kills single processes, whole machines, the processes of tasks,
 workers of gunicorn, database connections and the database. Some runs fail until their bug is fixed,
 and are then retried in bulk. An agent answers tickets with parallel tools, one of which fails once.
 
@@ -18,10 +19,14 @@ The effects in the database are checked all the time, and the ledger of plain st
 minute, a line shows the memory and the disk space in use. A wrong result is printed at once, and
 the soak continues. The exit code is then 1, and the logs and the data are kept.
 
+Progress is judged too. A probe task goes through the outbox every two seconds, and must never wait
+for more than 30. An order may take longer only behind a burst. Each such period is listed at the
+end, with what happened during it.
+
     sudo apt-get install postgresql
     pip install -e '.[pydantic-ai]' 'django>=6' 'psycopg[binary]' 'gunicorn>=26'
 
-    python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from 0.7.0]
+    python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from 0.8.0]
 """
 
 import argparse
@@ -51,8 +56,9 @@ from soaks.harness import (
     option_parser,
     python,
 )
-from soaks.ledger import FOLDER
-from soaks.orders import REPORTS, Effect, Fate, Sale, fix_below, peaks, wrong_tools
+from soaks.ledger import FOLDER, Spans, read_ledger
+from soaks.orders import PROBES, REPORTS, Effect, Fate, Sale, Stage, fix_below, peaks, wrong_tools
+from soaks.progress import events_during, stalls
 from support.programs import POSTGRES, Postgres, free_ports, send
 
 from flowactor.extending import RunView
@@ -65,7 +71,7 @@ TYPES = "type=Checkout,django_task"
 
 class Deployment(Soak):
     program = ("-m", "soaks.manage", "flowactor")
-    kinds = (*["process", "machine", "connection"] * 2, "gunicorn", "database")
+    kinds = (*["process", "machine", "freeze", "connection"] * 2, "child", "gunicorn", "database")
 
     def __init__(self, options: argparse.Namespace) -> None:
         super().__init__(options)
@@ -79,6 +85,9 @@ class Deployment(Soak):
         self.servers = [self.site]
         self.add_machine()
         self.tickets: list[str] = []
+        self.probes: list[float] = []
+        """The time at which each probe was sent."""
+        self.bursts: list[float] = []
         self.database = Postgres(options.postgres, FOLDER / "postgres", postgres)
         self.customers, self.repairing = asyncio.Semaphore(CUSTOMERS), asyncio.Lock()
         self.sleeping = self.random.sample(range(options.trials), options.trials)
@@ -136,20 +145,31 @@ class Deployment(Soak):
 
     def burst(self) -> None:
         self.say(f"a burst of {self.options.burst} orders")
+        self.bursts.append(time.monotonic())
         self.add_orders(self.options.burst)
 
     async def keep_bursting(self) -> None:
         while await self.pause(self.options.every):
             self.burst()
 
-    async def start_trials(self) -> None:
+    async def keep_probing(self) -> None:
+        while await self.pause(2):
+            self.probes.append(time.monotonic())
+            self.tasks.create_task(self.send_probe(len(self.probes) - 1))
+
+    async def send_probe(self, number: int) -> None:
+        with self.checking(f"probe {number}"):
+            await self.request("POST", f"/probes/{number}")
+
+    async def start_many(self, workflow: str, count: int) -> None:
         async def start_each(numbers: Iterator[int]) -> None:
             for number in numbers:
-                await insist(partial(self.client.start, "Trial", number, id=f"trial-{number}"))
+                name = f"{workflow.lower()}-{number}"
+                await insist(partial(self.client.start, workflow, number, id=name))
 
-        numbers = iter(self.sleeping)
+        numbers = iter(range(count))
         await asyncio.gather(*(start_each(numbers) for _ in range(32)))
-        self.say(f"{len(self.sleeping)} trials are sleeping")
+        self.say(f"started {count} runs of {workflow}")
 
     async def keep_waking_trials(self) -> None:
         while self.sleeping and await self.pause(3):
@@ -228,7 +248,12 @@ class Deployment(Soak):
     async def replace_founder(self) -> None:
         """As docs/operating/cluster.md says: add the new machine first."""
 
+        async def slots() -> dict[int, int]:
+            view = await insist(self.client.status)
+            return {group.group: group.slots for group in view.placements}
+
         async def replace() -> None:
+            before = await slots()
             self.add_machine()
             await insist(self.check_whole, NotYetError)
             founder = self.machines[0]
@@ -239,20 +264,33 @@ class Deployment(Soak):
                 self.wrong(f"{founder.name} has left the cluster with exit code {code}")
             self.machines.remove(founder)
             self.servers.remove(founder)
+            if (after := await slots()) != before:
+                self.wrong(f"replacing a machine has changed the groups from {before} to {after}")
 
         await self.outage("replace the founder", replace)
 
     # -- faults -----------------------------------------------------------------------------------
 
     async def kill_one(self, kind: str) -> None:
-        if kind in ("process", "machine"):
-            await super().kill_one(kind)
+        if kind == "freeze" and not any(machine.is_old for machine in self.machines):
+            await self.freeze_one()
+            return
+        if kind in ("process", "machine", "freeze"):  # a frozen 0.8.0 can block the outbox
+            await super().kill_one("machine" if kind == "freeze" else kind)
             return
         choice, down_seconds = self.random.choice((1, 2)), self.random.choice((0.5, 3, 15))
         await self.await_step([pid for machine in self.machines for pid in machine.pids()])
 
         async def kill_worker() -> None:
             send([self.site.pids()[choice]], signal.SIGKILL)
+
+        async def kill_child() -> None:
+            """The process that has rendered the latest receipt."""
+            last = (x[-1] for (_, stage), x in read_ledger().items() if stage == Stage.RECEIPT)
+            pid = max(last, key=lambda execution: execution.began).pid
+            if any(pid in machine.pids() for machine in self.machines):
+                send([pid], signal.SIGKILL)
+            await asyncio.sleep(1)
 
         async def kill_connections() -> None:
             for _ in range(2 * choice - 1):
@@ -268,6 +306,7 @@ class Deployment(Soak):
             await asyncio.to_thread(self.database.start)
 
         faults = {
+            "child": ("kill the process of a task", kill_child),
             "gunicorn": ("kill a worker of gunicorn", kill_worker),
             "connection": ("kill all database connections", kill_connections),
             "database": ("crash the database", crash_database),
@@ -375,6 +414,8 @@ class Deployment(Soak):
         for query in ("status=open", "type=Trial status=running"):
             if (count := await self.client.search(query).count()) != len(self.sleeping):
                 raise NotYetError(f"{count} runs have {query}, instead of {len(self.sleeping)}")
+        if (count := await self.client.search("type=visit").count()) != self.options.finished:
+            raise NotYetError(f"{count} finished runs are left of {self.options.finished}")
         if count := len(await self.failed()):
             await self.repair(len(self.sales))
             raise NotYetError(f"{count} runs have failed")
@@ -396,6 +437,26 @@ class Deployment(Soak):
         for name, peak, bound in peaks(ledger):
             (self.wrong if peak > bound else self.say)(f"{name}: {peak}, at most {bound}")
 
+    async def check_progress(self) -> None:
+        """List the periods in which work has waited too long. Only a burst excuses slow orders."""
+        statement = "SELECT what, min(at) FROM shop_effect WHERE number = %s GROUP BY what"
+        ran = {int(number): at for number, at in await self.sql(statement, PROBES)}
+        probes = [(sent, ran.get(number, math.inf)) for number, sent in enumerate(self.probes)]
+        self.say(f"the slowest of {len(probes)} probes took {max(b - a for a, b in probes):.1f} s")
+        self.report_stalls("probes", probes, [])
+        orders = [(x.placed, x.finished) for x in self.sales if not x.waits_for_repair]
+        self.report_stalls("orders", orders, self.bursts)
+
+    def report_stalls(self, work: str, waits: Spans, bursts: list[float]) -> None:
+        for stall in stalls(waits):
+            has_burst = any(stall.overlaps(at - 1, at + 1) for at in bursts)
+            events = ["a burst"] * has_burst + events_during(stall, self.events)
+            (self.say if has_burst else self.wrong)(
+                f"from {stall.since - self.began:.0f} to {stall.to - self.began:.0f} s,"
+                f" {stall.waits} {work} waited for up to {stall.longest_seconds:.0f} s, during:"
+                f" {'; '.join(events) or 'no fault'}"
+            )
+
     # -- the whole soak ---------------------------------------------------------------------------
 
     async def run(self) -> None:
@@ -408,10 +469,12 @@ class Deployment(Soak):
             server.start()
         async with connected(",".join(self.addresses)) as self.client:
             await insist(self.check_whole, NotYetError)
-            await self.start_trials()
+            await self.start_many("visit", self.options.finished)
+            await self.start_many("Trial", self.options.trials)
             async with asyncio.TaskGroup() as self.tasks:
                 self.tasks.create_task(self.keep_waking_trials())
                 self.tasks.create_task(self.keep_opening_tickets())
+                self.tasks.create_task(self.keep_probing())
                 for task in (self.sell(), self.watch(), self.report("postgres")):
                     self.tasks.create_task(task)
                 await self.grow()
@@ -427,6 +490,7 @@ class Deployment(Soak):
                 await insist(self.check_drained, NotYetError)
                 await insist(self.check_whole, NotYetError)
         await self.check_ledger()
+        await self.check_progress()
 
 
 if __name__ == "__main__":
@@ -434,6 +498,7 @@ if __name__ == "__main__":
     parser.add_argument("--burst", type=int, default=200, help="the orders in a burst")
     parser.add_argument("--every", type=float, default=300, help="seconds between bursts")
     parser.add_argument("--trials", type=int, default=50_000, help="the sleeping runs")
+    parser.add_argument("--finished", type=int, default=150_000, help="the old, finished runs")
     parser.add_argument("--deploy-every", type=float, default=240, help="seconds between deploys")
     parser.add_argument("--postgres", type=Path, default=POSTGRES, help="the folder of pg_ctl")
     if (chosen := parser.parse_args()).postgres is None:

@@ -1,10 +1,9 @@
-"""The Django site of ``bench_deployment.py``. It runs on 0.5.0 and later.
+"""The Django site of ``bench_deployment.py``. It runs on 0.8.0 and later.
 
 Transactional steps and tasks insert an ``Effect``, and plain ones append to the ledger. No
 constraint hides a duplicate, or an effect of an order that was rolled back.
 
-Each deploy raises ``RELEASE``, which edits a schedule. The first deploy also patches ``Trial``
-and gives the tasks their options, which need all nodes to be upgraded.
+Each deploy raises ``RELEASE``, which edits a schedule. The first deploy also patches ``Trial``.
 """
 
 import os
@@ -18,6 +17,7 @@ from django.core.wsgi import get_wsgi_application
 from django.db import models, transaction
 from django.http import HttpResponse
 from django.tasks import task
+from django.template import Context, Engine
 from django.urls import path
 
 import flowactor as fa
@@ -27,6 +27,7 @@ from soaks.orders import (
     FIRST_RELEASE,
     MAILS,
     PARCELS,
+    PROBES,
     REPORTS,
     RETENTION_SECONDS,
     TIMER_SECONDS,
@@ -36,6 +37,7 @@ from soaks.orders import (
 )
 
 RETENTION = fa.Retention(completed=RETENTION_SECONDS)
+RECEIPT = "{% for line in lines %}{{ order }}: {{ line|floatformat:2 }}{% endfor %}"
 RELEASE = int(os.environ["SOAK_RELEASE"])
 TASK_OPTIONS = {
     "*.invoice": {
@@ -43,6 +45,8 @@ TASK_OPTIONS = {
         "retry_on": ["django.db.OperationalError"],
     },
     "*.mail": {"start_to_close": 120, "expires": 3600},
+    "*.receipt": {"retry": fa.RetryPolicy(maximum_interval=5), "process": True},
+    "*.probe": {"retry": fa.RetryPolicy(maximum_interval=2)},
     "soaks.django_site.report": {
         "schedule": {"every": 45, "args": [RELEASE]},
         "retry": fa.RetryPolicy(maximum_interval=5),
@@ -50,11 +54,6 @@ TASK_OPTIONS = {
         "start_to_close": 5,
     },
 }
-HAS_TASK_OPTIONS = RELEASE > FIRST_RELEASE
-IS_BEFORE_0_8 = LEVEL < 11
-"""These versions lack ``fa.resources`` on a node that has joined, and repeat a tool if a parallel
-one fails. The site avoids both faults until it is upgraded.
-"""
 settings.configure(
     ALLOWED_HOSTS=["127.0.0.1"],
     DATABASES={
@@ -81,11 +80,11 @@ settings.configure(
     TASKS={
         "default": {
             "BACKEND": "flowactor.ext.django.Backend",
-            "QUEUES": ["default", "mails"],
+            "QUEUES": ["default", "mails", "receipts", "probes"],
             "OPTIONS": {
                 "concurrency": {"default": 10, "mails": MAILS},
                 "retention": RETENTION,
-                **({"tasks": TASK_OPTIONS} if HAS_TASK_OPTIONS else {}),
+                "tasks": TASK_OPTIONS,
             },
         }
     },
@@ -154,10 +153,7 @@ def write(number: int, what: str) -> None:
 
 def call_provider(seconds: float) -> None:
     """Wait as for another service, in the pool of the app's lifespan."""
-    if IS_BEFORE_0_8:
-        time.sleep(seconds)
-    else:
-        fa.resources(ThreadPoolExecutor).submit(time.sleep, seconds).result()
+    fa.resources(ThreadPoolExecutor).submit(time.sleep, seconds).result()
 
 
 def work(number: int, stage: Stage) -> None:
@@ -181,6 +177,21 @@ def invoice(number: int) -> int:
 @task(queue_name="mails")
 def mail(number: int, stage: int) -> None:
     work(number, Stage(stage))
+
+
+@task(queue_name="receipts")
+def receipt(number: int) -> None:
+    """Computes in a child process."""
+    with in_ledger(Stage.RECEIPT, f"order-{number}"):
+        order = Order.objects.get(number=number)
+        Engine().from_string(RECEIPT).render(Context({"order": order, "lines": range(300)}))
+
+
+@task(queue_name="probes")
+@once
+def probe(number: int) -> None:
+    """Has a queue of its own, so its delay shows whether the cluster makes progress."""
+    write(PROBES, str(number))
 
 
 @task(takes_context=True)
@@ -256,6 +267,12 @@ class Checkout:
         self.payments.append(part)
 
 
+@fa.workflow(retention=fa.Retention(completed=7 * 86_400))
+async def visit(number: int) -> int:
+    """Its finished runs stand for the past of an old site."""
+    return number
+
+
 @fa.workflow
 class Trial:
     """Sleeps for a month, unless the customer subscribes."""
@@ -283,6 +300,7 @@ def place(_, number: int) -> HttpResponse:
         start(fa.call(Checkout.run, number, queue=CHECKOUTS), id=str(order))
         send(fa.Message.signal(str(order), Checkout.pay, 0))
         mail.enqueue(number, Stage.WELCOME.value)
+        receipt.enqueue(number)
         order.invoice = invoice.enqueue(number).id
         order.save()
         with transaction.atomic():
@@ -301,6 +319,12 @@ def pay(_, number: int, part: int) -> HttpResponse:
     return HttpResponse("done")
 
 
+@transaction.atomic
+def send_probe(_, number: int) -> HttpResponse:
+    probe.enqueue(number)
+    return HttpResponse("done")
+
+
 def show_invoice(_, number: int) -> HttpResponse:
     result = invoice.get_result(Order.objects.get(number=number).invoice)
     return HttpResponse(result.return_value if result.status == "SUCCESSFUL" else result.status)
@@ -308,6 +332,7 @@ def show_invoice(_, number: int) -> HttpResponse:
 
 urlpatterns = [
     path("level", lambda _: HttpResponse(LEVEL)),
+    path("probes/<int:number>", send_probe),
     path("orders/<int:number>", place),
     path("orders/<int:number>/pay/<int:part>", pay),
     path("orders/<int:number>/invoice", show_invoice),

@@ -180,6 +180,8 @@ class Soak:
         self.sales: list[Any] = []
         """The orders, each with an ``id`` and the times ``placed`` and ``finished``."""
         self.outages: Spans = []
+        self.events: list[tuple[float, float, str]] = []
+        """All faults and restarts, each with its start, its end and its name."""
         self.counts: Counter[str] = Counter()
         self.is_over = asyncio.Event()
 
@@ -315,6 +317,7 @@ class Soak:
         with self.checking(f"the recovery from '{what}'"):
             await insist(self.check_whole, NotYetError)
         self.outages[-1] = (since, time.monotonic())
+        self.events.append((since, time.monotonic(), what))
 
     async def kill_for(self, seconds: float) -> None:
         end = time.monotonic() + seconds
@@ -326,7 +329,7 @@ class Soak:
     async def next_fault(self) -> None:
         self.coming = self.coming or self.random.sample(self.kinds, len(self.kinds))
         await self.kill_one(kind := self.coming.pop())
-        self.counts[f"{kind} kills"] += 1
+        self.counts[f"faults ({kind})"] += 1
 
     async def await_step(self, pids: list[int]) -> None:
         """Wait a little for a step in these processes, since a fault is harder to survive then."""
@@ -351,6 +354,25 @@ class Soak:
 
         what = f"a process of {server.name}" if kind == "process" else server.name
         await self.outage(f"kill {what}", fault)
+
+    async def freeze_one(self) -> None:
+        """Stop all processes of a machine, whose connections stay open. It then either continues
+        where it was, or is rebooted.
+        """
+        machine = self.random.choice(self.machines)
+        seconds, wakes = self.random.choice((5, 45, 90)), self.random.random() < 0.5
+        await self.await_step(machine.pids())
+
+        async def fault() -> None:
+            send(pids := machine.pids(), signal.SIGSTOP)
+            await asyncio.sleep(seconds)
+            if wakes:
+                send(pids, signal.SIGCONT)
+            else:
+                machine.kill()
+
+        then = "wake" if wakes else "reboot"
+        await self.outage(f"freeze {machine.name} for {seconds} s, and then {then} it", fault)
 
     async def restart(
         self, server: Server, *, signals_all: bool = False, **changes: object

@@ -16,8 +16,8 @@ MAILS, PARCELS = 4, 3
 """The limits of a queue of tasks, and of a queue of steps."""
 FIRST_RELEASE = 2
 """The release of the site's own code before the first deploy."""
-REPORTS = -1
-"""The effects of the periodic task have this in place of an order's number."""
+REPORTS, PROBES = -1, -2
+"""The effects of the periodic task and of the probes have these in place of an order's number."""
 
 
 class Fate(Enum):
@@ -33,7 +33,7 @@ class Fate(Enum):
 class Stage(IntEnum):
     """The plain steps and tasks, as they appear in the ledger."""
 
-    VALIDATE, SHIP, WELCOME, FAREWELL = range(4)
+    VALIDATE, SHIP, WELCOME, FAREWELL, RECEIPT = range(5)
 
 
 class Tool(IntEnum):
@@ -78,6 +78,10 @@ class Sale:
     def fate(self) -> Fate:
         return Fate.of(self.number)
 
+    @property
+    def waits_for_repair(self) -> bool:
+        return self.fate in (Fate.BUG_IN_SAGA, Fate.BUG_AFTER_SAGA, Fate.BUG_IN_TASK)
+
     def is_complete(self, effects: list[Effect]) -> bool:
         """Whether all effects are there. Raises ``ValueError`` if one of them is wrong."""
         if self.fate is Fate.ROLLED_BACK:
@@ -100,7 +104,7 @@ class Sale:
         return found == wanted and invoices == 1
 
     def wrong_steps(self, ledger: Ledger, outages: Spans) -> Iterator[str]:
-        stages = {Stage.WELCOME: None, Stage.VALIDATE: None}
+        stages = {Stage.WELCOME: None, Stage.RECEIPT: None, Stage.VALIDATE: None}
         if self.fate is not Fate.DECLINED:
             stages[Stage.SHIP] = Stage.VALIDATE
         stages[Stage.FAREWELL] = [*stages][-1]

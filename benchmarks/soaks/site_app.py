@@ -39,7 +39,7 @@ def refund() -> str:
 def look_up() -> str:
     """It fails once, after ``notify`` has ended and while ``refund`` is still running."""
     site.call_provider(seconds=0.3)
-    if fa.step_info().attempt == 1 and not site.IS_BEFORE_0_8:
+    if fa.step_info().attempt == 1:
         raise ConnectionError("the warehouse does not answer")
     return "found"
 
@@ -59,7 +59,7 @@ async def lifespan() -> AsyncIterator[ThreadPoolExecutor]:
 
 
 app = make_app(
-    [site.Checkout, site.Trial, agent_workflow(agent)],
+    [site.Checkout, site.Trial, site.visit, agent_workflow(agent)],
     queues=[site.CHECKOUTS, site.CARRIER],
     retention=site.RETENTION,
     lifespan=lifespan,

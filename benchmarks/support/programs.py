@@ -13,12 +13,12 @@ POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
 
 
 def family(process: int) -> list[int]:
-    """The process, followed by its descendants."""
+    """The process, followed by its children, and then by their descendants."""
     children = []
     for path in Path(f"/proc/{process}/task").glob("*/children"):
         with suppress(OSError):  # the thread has ended
-            children += path.read_text().split()
-    return [process, *(each for child in children for each in family(int(child)))]
+            children += map(int, path.read_text().split())
+    return [process, *children, *(each for child in children for each in family(child)[1:])]
 
 
 def send(processes: list[int], number: int) -> None:

@@ -90,6 +90,17 @@ def test_the_soak_of_the_deployment_shows_wrong_effects(monkeypatch, tmp_path):
         orders.Sale(orders.Fate.ROLLED_BACK.value).is_complete(right[-1:])
 
 
+def test_the_soak_finds_the_periods_in_which_work_has_waited(monkeypatch, tmp_path):
+    """Long waits that overlap are one period, and work that never ended counts too."""
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    monkeypatch.setenv("SOAK_FOLDER", str(tmp_path))
+    progress = load("soaks.progress")
+    first, last = progress.stalls([(0, 30), (20, 70), (10, 45), (65, 80), (100, float("inf"))])
+    assert first == (10, 70, 2, 50)
+    assert (last.since, last.waits) == (100, 1)
+    assert progress.events_during(first, [(0, 9, "kill"), (5, 11, "freeze")]) == ["freeze"]
+
+
 @pytest.mark.long
 def test_the_main_benchmark_prints_its_tables(tmp_path):
     """It measures a real node, saves the figures and prints four Markdown tables."""

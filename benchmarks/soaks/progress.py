@@ -1,0 +1,43 @@
+"""Finds the periods in which the work of a soak has waited too long."""
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from soaks.ledger import Spans
+
+WAIT_SECONDS_MAX = 30
+"""No fault of a minority should delay work for longer."""
+
+
+class Stall(NamedTuple):
+    """A period that is covered by waits of more than ``WAIT_SECONDS_MAX``."""
+
+    since: float
+    to: float
+    waits: int
+    longest_seconds: float
+
+    def overlaps(self, since: float, to: float) -> bool:
+        return since < self.to and self.since < to
+
+
+def stalls(waits: Spans) -> Iterator[Stall]:
+    """Merge the long waits that overlap."""
+    current = None
+    for since, to in sorted(waits):
+        if to - since <= WAIT_SECONDS_MAX:
+            continue
+        if current and since <= current.to:
+            longest = max(current.longest_seconds, to - since)
+            current = Stall(current.since, max(current.to, to), current.waits + 1, longest)
+            continue
+        if current:
+            yield current
+        current = Stall(since, to, 1, to - since)
+    if current:
+        yield current
+
+
+def events_during(stall: Stall, events: Iterable[tuple[float, float, str]]) -> list[str]:
+    """The names of the events that overlap a stall. Each event has its start and its end."""
+    return [what for since, to, what in events if stall.overlaps(since, to)]
