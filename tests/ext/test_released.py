@@ -74,7 +74,7 @@ def test_long_conversations_of_format_8_continue(tmp_path):
     assert continued(8, tmp_path, "script_v8.py") == ["then " * 10 + "now"] * 2
 
 
-@pytest.mark.parametrize("data_format", [9, 10, 11])
+@pytest.mark.parametrize("data_format", [9, 10, 11, 12])
 def test_a_script_takes_a_decision(data_format, tmp_path, monkeypatch):
     """It has repaired the call for Bob, and has stopped to ask about the call for Dan."""
     monkeypatch.setenv("FLOWACTOR_RETRY", "reuse")
@@ -82,12 +82,24 @@ def test_a_script_takes_a_decision(data_format, tmp_path, monkeypatch):
     assert billed == ["ann first", "bob then", "cid first", "dan first"]
 
 
-def test_an_interrupted_tool_of_format_11_keeps_its_key(tmp_path):
+@pytest.mark.parametrize("data_format", [11, 12])
+def test_an_interrupted_tool_keeps_its_key(data_format, tmp_path):
     """The tool before it does not run again."""
-    assert continued(11, tmp_path, "script_v11.py") == ["found then, paid now", 1]
+    assert continued(data_format, tmp_path, "script_v11.py") == ["found then, paid now", 1]
 
 
-@pytest.mark.parametrize("data_format", [10, 11])
+def test_an_approval_of_format_12_sends_the_draft_that_was_shown(tmp_path):
+    """The interrupted node runs again, and gets the result of its earlier call."""
+    expected = ["registered then", "drafted then, approved now"]
+    assert continued(12, tmp_path, "script_v12.py") == expected
+
+
+def test_a_signal_in_the_django_outbox_of_format_12_is_delivered(tmp_path):
+    """Its run has already completed a transactional step."""
+    assert continued(12, tmp_path, "script_v12_django.py") == ["reserved then", "paid then"]
+
+
+@pytest.mark.parametrize("data_format", [10, 11, 12])
 def test_django_tasks_finish(data_format, tmp_path):
     """They were waiting in a queue, for a retry, or in the outbox. One had already finished."""
     assert continued(data_format, tmp_path, "script_v10.py") == [
@@ -99,7 +111,7 @@ def test_django_tasks_finish(data_format, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("data_format", "call"), [(7, "call then"), *((each, "call now") for each in range(8, 12))]
+    ("data_format", "call"), [(7, "call then"), *((each, "call now") for each in range(8, 13))]
 )
 def test_a_script_continues(data_format, call, tmp_path):
     """Its journal, the rows of its outbox, and the checkpoints of its graph and its agent. Since
