@@ -141,6 +141,7 @@ async def make(folder: Path, name: str, size: int) -> list[ExportedHistory]:
         await base.balanced(client)
         await cluster.host_guest()
         assert (await client.get_handle("recovered").describe()).status is fa.RunStatus.PARKED
+        await (await client.start("crediting", id="replaced")).wait()
         if size == 1:
             await leave_passing_rows(client)
         await trio.sleep(REST_SECONDS)
@@ -150,6 +151,7 @@ async def make(folder: Path, name: str, size: int) -> list[ExportedHistory]:
         await trio.sleep(30)
         await client.debounce(v8.stamp.run, "new", id="pending", quiet=HOUR)
         await start_retries(client)
+        await client.get_handle("replaced").fork(id="replaced-retry", keys="new")
         await client.start(v12.mailing, id="mailing")
         await client.start(v12.travelling, id="travelling")
         for number in range(4):

@@ -26,6 +26,7 @@ RESULTS = {
     **{f"sleeping-{number}": ["woken then", "woken now"] for number in range(v12.SLEEPERS)},
     **{f"task-{number}": "rendered now" for number in range(4)},
     "recovered": "Oslo now",
+    "replaced-retry": "cid now",
     "mailing": "sent now",
     "travelling": "compensated now",
 }

@@ -51,6 +51,29 @@ async def ordering(order: str) -> str:
         raise
 
 
+@fa.step(retry=ONCE)
+async def credit() -> str:
+    """It fails for Bob after a checkpoint, which the credit for Cid must not inherit."""
+    customer = fa.current_context()["customer"]
+    noted = await fa.compute("note", lambda: fa.current_context()["customer"])
+    if customer == "bob":
+        raise ConnectionError(customer)
+    await v8.until_opened()
+    return await v8.stamped(noted)
+
+
+@fa.workflow
+async def crediting() -> str:
+    with fa.context(customer="cid"):
+        return await credit()
+
+
+@fa.workflow(name="crediting")
+async def broken_crediting() -> str:
+    with fa.context(customer="bob"):
+        return await credit()
+
+
 @fa.step(cancel_timeout=HOUR)
 async def book() -> None:
     """It does not stop when it is cancelled."""
@@ -162,5 +185,5 @@ CODE = (
     *(Grumpy, greeting, fanning, Crowded, Desk, Diary, Shelf, v8.stamp, v8.upload),
 )
 """The worker needs ``upload``."""
-APP = fa.App([*CODE, posting], queues=[TASKS, LINE])
-BROKEN_APP = fa.App([*CODE, broken_posting], queues=[TASKS, LINE])
+APP = fa.App([*CODE, posting, crediting], queues=[TASKS, LINE])
+BROKEN_APP = fa.App([*CODE, broken_posting, broken_crediting], queues=[TASKS, LINE])
