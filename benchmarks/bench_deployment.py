@@ -61,11 +61,13 @@ from soaks.orders import PROBES, REPORTS, Effect, Fate, Sale, Stage, fix_below, 
 from soaks.progress import events_during, stalls
 from support.programs import POSTGRES, Postgres, free_ports, send
 
+from flowactor import Retention
 from flowactor.extending import RunView
 from flowactor.limits import LEVEL
 
 CUSTOMERS = 8
 """This many orders are being placed and paid at once, at most."""
+FOR_A_WEEK = Retention(completed=7 * 86_400)
 TYPES = "type=Checkout,django_task"
 
 
@@ -161,11 +163,11 @@ class Deployment(Soak):
         with self.checking(f"probe {number}"):
             await self.request("POST", f"/probes/{number}")
 
-    async def start_many(self, workflow: str, count: int) -> None:
+    async def start_many(self, workflow: str, count: int, **options: object) -> None:
         async def start_each(numbers: Iterator[int]) -> None:
             for number in numbers:
                 name = f"{workflow.lower()}-{number}"
-                await insist(partial(self.client.start, workflow, number, id=name))
+                await insist(partial(self.client.start, workflow, number, id=name, **options))
 
         numbers = iter(range(count))
         await asyncio.gather(*(start_each(numbers) for _ in range(32)))
@@ -469,7 +471,7 @@ class Deployment(Soak):
             server.start()
         async with connected(",".join(self.addresses)) as self.client:
             await insist(self.check_whole, NotYetError)
-            await self.start_many("visit", self.options.finished)
+            await self.start_many("visit", self.options.finished, retention=FOR_A_WEEK)
             await self.start_many("Trial", self.options.trials)
             async with asyncio.TaskGroup() as self.tasks:
                 self.tasks.create_task(self.keep_waking_trials())

@@ -267,7 +267,7 @@ class Checkout:
         self.payments.append(part)
 
 
-@fa.workflow(retention=fa.Retention(completed=7 * 86_400))
+@fa.workflow
 async def visit(number: int) -> int:
     """Its finished runs stand for the past of an old site."""
     return number
