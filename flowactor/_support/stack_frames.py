@@ -88,11 +88,17 @@ def is_user(frame: FrameType) -> bool:
     )
 
 
+def _is_written_by_user(frame: FrameType) -> bool:
+    """Like ``is_user``, but not for code that a library has generated, as for a dataclass."""
+    has_no_file = frame.f_code.co_filename.startswith("<")
+    return is_user(frame) and (not has_no_file or top_package(frame) == "__main__")
+
+
 def is_in_awaited_library(innermost: FrameType) -> bool:
     """True if a coroutine of a library is running, rather than the user's code or an ordinary
     function that this code has called.
     """
-    inside_user_code = takewhile(lambda frame: not is_user(frame), frames_from(innermost))
+    inside_user_code = takewhile(lambda x: not _is_written_by_user(x), frames_from(innermost))
     return any(frame.f_code.co_flags & CO_COROUTINE for frame in inside_user_code)
 
 
@@ -100,5 +106,5 @@ def user_line(innermost: FrameType) -> str:
     """Return ``file:line`` of the innermost frame of the user's code, or of ``innermost`` itself if
     the stack has no such frame.
     """
-    frame = next(filter(is_user, frames_from(innermost)), innermost)
+    frame = next(filter(_is_written_by_user, frames_from(innermost)), innermost)
     return f"{frame.f_code.co_filename}:{frame.f_lineno or frame.f_code.co_firstlineno}"

@@ -276,6 +276,9 @@ async def prepare(seconds):
 """
     + "    time.sleep(pause)\n" * 40
     + """
+async def generate(seconds):
+    exec(f"sleep({seconds / 40})\\n" * 40, {"sleep": time.sleep})
+
 async def wait(seconds):
     time.sleep(seconds)
 """
@@ -283,7 +286,9 @@ async def wait(seconds):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("function", "is_reported"), [("prepare", False), ("wait", True)])
+@pytest.mark.parametrize(
+    ("function", "is_reported"), [("prepare", False), ("generate", False), ("wait", True)]
+)
 async def test_an_awaited_library_may_be_slow_if_it_moves(function, is_reported, node_of, events):
     """A library that prepares itself on a busy machine is not the step's fault."""
     library = {"__name__": "library"}
