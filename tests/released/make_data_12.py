@@ -83,7 +83,7 @@ async def leave_passing_rows(client: fa.Client) -> None:
     await trio.sleep(REST_SECONDS)
     await client.get_actor(v12.Grumpy, "one").discard()
     await client.execute(v12.fanning, id="fanning")
-    for gap in range(0, 40, 2):  # with some gap, the second word arrives as the run is ending
+    for gap in range(60):  # with some gap, the second word arrives as the run is ending
         crowded = await client.start(Crowded.run, id=f"crowded-{gap}")
         await trio.sleep(0.1)
         async with trio.open_nursery() as nursery:
@@ -153,15 +153,16 @@ async def make(folder: Path, name: str, size: int) -> list[ExportedHistory]:
         await start_retries(client)
         await client.get_handle("replaced").fork(id="replaced-retry", keys="new")
         await client.start(v12.mailing, id="mailing")
-        await client.start(v12.travelling, id="travelling")
+        travelling = await client.start(v12.travelling, id="travelling")
         for number in range(4):
             await client.start(v12.TASK, id=f"task-{number}")
         await trio.sleep(REST_SECONDS)
         await client.backup(folder / "backups")
         async with trio.open_nursery() as nursery:
             if size > 1:  # the node keeps its tasks, and hands over its other runs
-                cluster.nodes[2].task_wait = TaskWait(600)
-                nursery.start_soon(cluster.nodes[2].drain, 1)
+                node = cluster.nodes[2 if (await travelling.describe()).owner == 1 else 1]
+                node.task_wait = TaskWait(600)
+                nursery.start_soon(node.drain, 1)
             histories = await pack(cluster, client, name)
             nursery.cancel_scope.cancel()
         return histories
