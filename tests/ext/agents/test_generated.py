@@ -43,6 +43,14 @@ def skips_a_customer(conversation):
     return conversation.edit == "skip" and not conversation.kinds & {"kill", "timeout", "stop"}
 
 
+def skips_an_argument(conversation):
+    return skips_a_customer(conversation) and not conversation.uses_context
+
+
+def skips_a_context(conversation):
+    return skips_a_customer(conversation) and conversation.uses_context
+
+
 def test_chats_on_a_worker_keep_their_keys_through_a_restore(warm, tmp_path):
     """The later turns keep them too, although the answers before them have changed."""
 
@@ -63,7 +71,8 @@ def test_no_tool_acts_twice(warm, tmp_path):
         ("discard-siblings", has_slow_sibling, "a sibling's error repeated a call"),
         ("pass-over-calls", renames_a_called_tool, "a finished call ran again"),
         ("checkpoint-keys", is_restored, "a call has two keys"),
-        ("resume-other-work", skips_a_customer, "two calls share a key"),
+        ("resume-other-work", skips_an_argument, "two calls share a key"),
+        ("resume-other-work", skips_a_context, "a customer got the results of another"),
     ],
 )
 def test_an_undone_rule_is_noticed(mutant, condition, fault, warm, tmp_path):

@@ -68,7 +68,7 @@ class Release:
         returns = (x for x in parts if x.part_kind == "tool-return" and x.content == "done")
         done = {number_in(part.tool_call_id) for part in returns}
         tried = {number_in(x.tool_call_id) for x in parts if x.part_kind == "tool-call"}
-        self.write("request", done=sorted(done), attempt=this_attempt())
+        self.write("request", turn=turn, done=sorted(done), attempt=this_attempt())
         self.fail_if_planned(
             sum(x.turn < turn or x.number in done for x in self.conversation.calls)
         )

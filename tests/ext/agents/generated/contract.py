@@ -7,7 +7,7 @@ from tests.ext.agents.generated.conversations import HARMLESS_DEPLOYS, Conversat
 
 
 def faults_of(conversation: Conversation) -> list[str]:
-    checks = (_keys, _repetitions, _approvals, _ends)
+    checks = (_keys, _repetitions, _approvals, _customers, _ends)
     return sorted({fault for check in checks for fault in check(conversation)})
 
 
@@ -15,6 +15,12 @@ def _approvals(conversation: Conversation) -> Iterator[str]:
     shown = {event.draft for event in conversation.events(kind="shown")}
     if any(event.draft not in shown for event in conversation.events(kind="used")):
         yield "a text was used that nobody had approved"
+
+
+def _customers(conversation: Conversation) -> Iterator[str]:
+    for request in conversation.events(kind="request") if conversation.host == "loop" else ():
+        if any(conversation.calls[number].turn != request.turn for number in request.done):
+            yield "a customer got the results of another"
 
 
 def _keys(conversation: Conversation) -> Iterator[str]:
