@@ -9,6 +9,10 @@ finished attempts have left running are *spared*.
 A worker imports the function by name, and exchanges only bytes and log records with the node. The
 timeout starts after the import. A worker exits after 10 idle minutes.
 
+Log handlers may block, so they run in a thread while the node keeps reading. Otherwise one
+attempt's records would hide the heartbeats and outcomes of the next ones. An outcome waits for the
+records before it, but not beyond its attempt's time limit.
+
 **Costs.** The pool uses four private names of the standard library:
 ``subprocess._args_from_interpreter_flags``, ``resource_tracker._resource_tracker``,
 ``forkserver._forkserver`` and ``_inheriting``. Run ``tests/steps/test_processes.py`` for each new
@@ -50,6 +54,8 @@ from flowactor.workflow import Cancelled, Reporter, StepInfo, encode_failure
 _GUARD: Final = Path(__file__).with_name("worker_guard.py")
 _READ_BYTES: Final = 64 * 1024
 _PIPE_BYTES_MAX: Final = 1024 * 1024
+_RECORDS_BYTES_MAX: Final = 256 * 1024
+"""A worker that is this far ahead of the log handlers has to wait for them."""
 _AT_START: Final = (
     " before it had imported the step; see its error output. A worker process imports the main"
     ' module again, so a script must start its node under `if __name__ == "__main__":`'
@@ -60,6 +66,7 @@ _CODES_OF_STOP_SIGNALS: Final = frozenset(
 )
 
 _End = socket.socket | FileIO
+_Record = tuple[bytes, Reporter | None]
 
 
 class Pool(Protocol):
@@ -95,6 +102,7 @@ class ProcessLink:
         entries: the attempts that were sent and have no outcome yet, in order. The first is the
             current one, as far as the node has read the reports.
         since: when the first entry became the first.
+        finished: the attempts whose outcomes wait until their log records have been handled.
     """
 
     def __init__(self, pool: Pool, recycling: Recycling) -> None:
@@ -118,6 +126,7 @@ class ProcessLink:
         self._recycling: Final = recycling
         self.entries: Final = deque[Entry[Job]]()
         self.since = 0.0
+        self.finished: Final[dict[Entry[Job], Ending]] = {}
         self._reading: Final = trio.CancelScope()
         self._unsent: Final = bytearray()
         self._writer: Final = trio.lowlevel.ParkingLot()  # ``_write`` waits here for unsent data
@@ -130,8 +139,9 @@ class ProcessLink:
         self._is_killed = False  # ``_kill`` was called, although the process may still exist
         self._exit_code = -int(signal.SIGKILL)  # assumed unless the guard reports another
         self._has_imported = False  # any report but a log shows that the main module was imported
-        # The attempts whose outcomes wait until their log records have been handled.
-        self._finished: Final = deque[tuple[Entry[Job], Ending]]()
+        self._has_read_all = False
+        self._records: list[_Record] = []  # not yet passed to the log handlers
+        self._logging: trio.Event | None = None  # exists while ``_log`` runs, which then sets it
         self._refusal: Failure | None = None  # replaces the outcome of the current attempt
 
     @staticmethod
@@ -146,6 +156,11 @@ class ProcessLink:
     def is_usable(self) -> bool:
         """True if the worker can take another job."""
         return not (self._is_killed or self._is_due_for_recycling or self._reading.cancel_called)
+
+    @property
+    def is_needed(self) -> bool:
+        """True if the worker can take another job, or the link still has attempts."""
+        return bool(self.entries or self.finished) or self.is_usable
 
     @property
     def is_ready_for_more(self) -> bool:
@@ -177,6 +192,11 @@ class ProcessLink:
             for _ in range(count):
                 self._pool.put_back(self.entries.pop())
             self._rest_if_idle()
+
+    def deliver(self, entry: Entry[Job]) -> None:
+        """Pass on the attempt's outcome now, if it is only waiting for the log handlers."""
+        if entry in self.finished:
+            self._pool.finish(entry, self.finished.pop(entry))
 
     def interrupt(self, entry: Entry[Job]) -> bool:
         """Kill the worker if it is running this attempt, and return whether that was the case."""
@@ -225,7 +245,8 @@ class ProcessLink:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._notice_end, guard)
                     nursery.start_soon(self._write)
-                    await self._read()
+                    await self._read(nursery)
+                    await self._wait_for_handlers()
                     nursery.cancel_scope.cancel()
         except (OSError, RuntimeError) as error:
             self._trouble = error
@@ -233,6 +254,7 @@ class ProcessLink:
             self._reading.cancel()
             # A slow log handler must not cost the finished attempts their outcomes.
             self._take_all(self._reports.read(_PIPE_BYTES_MAX) or b"")
+            self._has_read_all = True
             # A worker that cannot start fails its attempt, which would otherwise start the next.
             if self._has_imported:
                 self.take_back()
@@ -246,7 +268,7 @@ class ProcessLink:
             while self.entries:
                 seconds = trio.current_time() - self.since
                 self._note_end(Ending(self._failure(self.entries[0].item), seconds, seconds))
-            self._deliver()
+            self._deliver_all()
             self._pool.wake()
 
     def _failure(self, job: Job) -> Failure | Disturbed | None:
@@ -311,35 +333,64 @@ class ProcessLink:
 
     # -- what the worker reports ------------------------------------------------------------------
 
-    async def _read(self) -> None:
-        """Take reports until the worker has ended. Log handlers may block, so they get a thread."""
-        one_thread = trio.CapacityLimiter(1)
+    async def _read(self, tasks: trio.Nursery) -> None:
+        """Take reports until the worker has ended."""
         while not self._is_due_for_recycling:
             await trio.lowlevel.wait_readable(self._reports)
             data = self._reports.read(_READ_BYTES)
             if data == b"":
                 return
             # ``data`` is None if nothing could be read yet.
-            if records := self._take_all(data or b""):
-                await trio.to_thread.run_sync(
-                    handle_records, records, abandon_on_cancel=True, limiter=one_thread
-                )
-            self._deliver()
+            self._take_all(data or b"")
+            if self._logging is not None:
+                if sum(len(record) for record, _ in self._records) > _RECORDS_BYTES_MAX:
+                    await self._wait_for_handlers()
+            elif self._records:
+                self._logging = trio.Event()
+                tasks.start_soon(self._log, self._logging)
+            else:
+                self._deliver_all()
             # A worker that reports a lot would fill the pipe during a pause.
             if len(self.entries) > 1 and len(data or b"") < _READ_BYTES // 2:
                 await trio.sleep_until(self._pool.next_reading(self))
 
-    def _take_all(self, data: bytes) -> list[tuple[bytes, Reporter | None]]:
-        """Handle the reports in ``data``, except for the log records, which are returned."""
-        records = []
+    async def _log(self, done: trio.Event) -> None:
+        """Pass the records to the log handlers, and deliver the outcomes that wait for them."""
+        one_thread = trio.CapacityLimiter(1)
+        while self._records:
+            records, self._records = self._records, []
+            finished = list(self.finished)
+            await trio.to_thread.run_sync(
+                self._handle, records, abandon_on_cancel=True, limiter=one_thread
+            )
+            for entry in finished:
+                self.deliver(entry)
+        self._deliver_all()
+        self._logging = None
+        done.set()
+
+    def _handle(self, records: list[_Record]) -> None:
+        """In a thread. If the link has ended meanwhile, this also handles the remaining records."""
+        handle_records(records)
+        if self._has_read_all:
+            handle_records(self._records)
+
+    async def _wait_for_handlers(self) -> None:
+        if self._logging is not None:
+            await self._logging.wait()
+
+    def _take_all(self, data: bytes) -> None:
+        """Handle the reports in ``data``, except for the log records, which are queued."""
         for kind, payload in self._reader.feed(data):
             if kind is ReportKind.LOG:
-                reporter = self.entries[0].item.info.reporter if self.entries else None
-                records.append((payload, reporter))
+                job = self.entries[0].item if self.entries else None
+                reporter = None if job is None else job.info.reporter
+                self._records.append((payload, reporter))
+                if job is not None and reporter is not None and job.begun < math.inf:
+                    reporter.begin()  # like a heartbeat, a record restarts that timeout
             elif self.entries:
                 self._has_imported = True
                 self._take(self.entries[0], kind, payload)
-        return records
 
     def _take(self, entry: Entry[Job], kind: ReportKind, payload: bytes) -> None:
         """Handle one report about the current attempt."""
@@ -369,18 +420,22 @@ class ProcessLink:
             self._pool.wake()
 
     def _note_end(self, ending: Ending) -> None:
-        """End the current attempt. ``_deliver`` passes its outcome on."""
+        """End the current attempt. ``deliver`` passes its outcome on."""
         if self._refusal is not None:
             ending = ending._replace(outcome=self._refusal)
             self._refusal = None
-        self._finished.append((self.entries.popleft(), ending))
+        entry = self.entries.popleft()
+        self.finished[entry] = ending
+        job = entry.item
+        if job.call.heartbeat and job.info.reporter is not None:
+            job.info.reporter.set_waiting(True)  # no more heartbeats are due
         self._is_due_for_recycling = ending.is_last
         self.since = trio.current_time()
         self._rest_if_idle()
 
-    def _deliver(self) -> None:
-        while self._finished:
-            self._pool.finish(*self._finished.popleft())
+    def _deliver_all(self) -> None:
+        for entry in list(self.finished):
+            self.deliver(entry)
 
 
 def not_started(info: StepInfo, error: Exception) -> Failure:

@@ -20,12 +20,13 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor._support.lazy_classes import frozen
+from flowactor.codec.payloads.context import STEP_INFO
 from flowactor.errors import StepFailed
 from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure, Frame
 from flowactor.workflow import logger, step_context
 from flowactor.workflow.engine.errors.failures import decode_failure, encode_failure
-from flowactor.workflow.steps.calls import Reporter, current_step
+from flowactor.workflow.steps.calls import Reporter, StepInfo, current_step
 
 _PLAIN: Final = (str, int, float, bool, bytes, type(None))
 
@@ -66,7 +67,7 @@ def handle_records(records: Iterable[tuple[bytes, Reporter | None]]) -> None:
             if isinstance(failure, Failure):
                 error = _rebuilt(failure)
                 record.exc_info = type(error), error, error.__traceback__
-            with nullcontext() if info is None else step_context(evolve(info, reporter=reporter)):
+            with nullcontext() if info is None else _in_step(info, reporter):
                 target = logging.getLogger(record.name)
                 if is_for_handlers and not target.disabled:
                     target.handle(record)
@@ -75,6 +76,14 @@ def handle_records(records: Iterable[tuple[bytes, Reporter | None]]) -> None:
         except BaseException:  # noqa: BLE001  # not logged: logging is what failed
             with suppress(OSError, ValueError):
                 traceback.print_exc()
+
+
+@contextmanager
+def _in_step(info: StepInfo, reporter: Reporter | None) -> Iterator[None]:
+    """``step_context`` would tell the reporter that the body begins, but it may have ended."""
+    with step_context(info):
+        STEP_INFO.set(evolve(info, reporter=reporter))
+        yield
 
 
 def _rebuilt(failure: Failure) -> Exception:

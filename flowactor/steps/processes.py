@@ -135,6 +135,7 @@ class WorkerProcesses:
         """See ``BodyRunner``."""
         entry: Entry[Job] = job.running
         for link in self._links:
+            link.deliver(entry)
             if entry in link.entries and link.interrupt(entry):
                 job.grace_seconds = math.inf  # its caller must not continue beside its programs
         if self._order.take(entry):
@@ -215,7 +216,7 @@ class WorkerProcesses:
 
     def _hand_out(self) -> float:
         """Return the time at which an attempt with others behind it will turn out to be slow."""
-        self._links = [link for link in self._links if link.entries or link.is_usable]
+        self._links = [link for link in self._links if link.is_needed]
         slow_since = trio.current_time() - _SHORT_SECONDS
         for link in self._links:
             if len(link.entries) > 1 and link.since <= slow_since:

@@ -1,5 +1,6 @@
 """A step in a process that notes its start in a file, and then does what its name says."""
 
+import logging
 import os
 import time
 from pathlib import Path
@@ -14,6 +15,8 @@ def act(folder: str, name: str, padding: str = "") -> int:
     if "wait" in name:
         while not Path(folder, name).exists():
             time.sleep(0.005)
+    if "shout" in name:
+        logging.getLogger(__name__).error(name)
     if "nap" in name:
         time.sleep(0.05)
     if "crash" in name:
@@ -25,6 +28,15 @@ def act(folder: str, name: str, padding: str = "") -> int:
 @fa.step(process=True, at_most_once=True)
 def act_once(folder: str, name: str) -> int:
     return act.function(folder, name)
+
+
+@fa.step(process=True, heartbeat=2, retry=fa.RetryPolicy(maximum_attempts=1))
+def act_briskly(folder: str, name: str, heartbeats: int) -> int:
+    process = act.function(folder, name)
+    for _ in range(heartbeats):
+        time.sleep(0.1)
+        fa.heartbeat()
+    return process
 
 
 @fa.workflow

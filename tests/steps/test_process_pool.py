@@ -23,7 +23,7 @@ from flowactor.storage.log_store import LogStore
 from flowactor.workflow import StepInfo
 from flowactor.workflow.steps.definition import call_of
 from tests.concurrency.gil.paced import until
-from tests.steps.scripted import act, act_once, act_twice
+from tests.steps.scripted import act, act_briskly, act_once, act_twice
 
 pytestmark = pytest.mark.processes
 
@@ -97,6 +97,27 @@ def pool_of(tmp_path, monkeypatch):
     return enter
 
 
+class HangingHandler(logging.Handler):
+    """Blocks until ``works`` is set, like a handler whose mail server does not answer."""
+
+    def __init__(self):
+        super().__init__()
+        self.works, self.messages = threading.Event(), []
+
+    def emit(self, record):
+        self.messages.append(record.getMessage())
+        self.works.wait(120)
+
+
+@pytest.fixture
+def handler():
+    hanging, logger = HangingHandler(), logging.getLogger(act.function.__module__)
+    logger.addHandler(hanging)
+    yield hanging
+    hanging.works.set()
+    logger.removeHandler(hanging)
+
+
 @pytest.mark.long
 async def test_a_process_continues_while_its_node_is_busy(pool_of):
     """It runs the attempts that were sent ahead, but never one that is at-most-once."""
@@ -149,6 +170,39 @@ async def test_a_cancellation_kills_no_other_attempt(pool_of):
         pool.release("wait-2")
         assert await pool.results("wait-1", "wait-2") == [pool.outcomes["warm-0"]] * 2
         assert pool.log() == ["wait-1", "wait-2"]
+
+
+@pytest.mark.long
+async def test_a_slow_log_handler_changes_no_outcome(pool_of, handler):
+    """The attempts behind the one that logs keep their results, time limits and log records."""
+    async with pool_of(1) as pool:
+        await pool.occupy("wait-shout")
+        await pool.start("quick", seconds=1)
+        await pool.start("wait-then-shout")
+        await pool.start("wait-forever", seconds=0.1)
+        pool.release("wait-shout")
+        until(lambda: "wait-then-shout" in pool.log())  # the node reads all of this at once
+        assert await pool.results("quick") == [pool.outcomes["warm-0"]]
+        pool.release("wait-then-shout")
+        assert await pool.results("wait-forever") == [None]
+        assert await pool.results("wait-shout", "wait-then-shout") == [pool.outcomes["warm-0"]] * 2
+        handler.works.set()
+        await eventually(lambda: handler.messages == ["wait-shout", "wait-then-shout"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("heartbeats", [0, 25])
+async def test_a_slow_log_handler_causes_no_heartbeat_timeout(
+    node_of, tmp_path_factory, handler, heartbeats
+):
+    """Meanwhile, the body has either ended or keeps sending heartbeats."""
+    folder = str(tmp_path_factory.mktemp("steps"))
+    async with node_of(fa.App([act_briskly]), embedded=True, processes=1) as node:
+        handle = await node.client.start(act_briskly.run, folder, "shout", heartbeats)
+        await eventually(lambda: handler.messages)
+        await trio.sleep(2.5)
+        handler.works.set()
+        assert isinstance(await handle.result(), int)
 
 
 @pytest.mark.long
