@@ -150,6 +150,9 @@ class FinishingCalls:
         await _cancel(self._running)
 
     def _accepts(self, task: _Task) -> bool:
+        # A library's task may begin a call after its block was cancelled. The heir gets that call.
+        if self._heir is not None:
+            return self._heir._accepts(task)
         return self._is_open and task.get_loop() is self._opener.get_loop()
 
     async def _run(

@@ -55,6 +55,34 @@ async def nested(bank):
         group.create_task(bank.fail())
 
 
+async def begun_too_late(bank):
+    """A library ends its block first, and cancels its own task only after that has begun a call."""
+    has_ended = asyncio.Event()
+
+    async def work():
+        await has_ended.wait()
+        await bank.order()
+
+    async def library():
+        try:
+            async with finishing_calls():
+                worker = asyncio.create_task(work())
+                await asyncio.Event().wait()
+        finally:
+            has_ended.set()
+            await bank.has_begun.wait()
+            worker.cancel()
+            await asyncio.wait([worker])
+
+    async def fail():
+        await asyncio.sleep(0)
+        raise ConnectionError
+
+    async with finishing_calls(), asyncio.TaskGroup() as group:
+        group.create_task(library())
+        group.create_task(fail())
+
+
 def attempt(body, bank, *, is_cancelled=False):
     """The events and checkpoints, before the end of the event loop cancels everything."""
 
@@ -77,7 +105,7 @@ def attempt(body, bank, *, is_cancelled=False):
         return asyncio.run(main())
 
 
-each_body = pytest.mark.parametrize("body", [gathered, grouped, nested])
+each_body = pytest.mark.parametrize("body", [gathered, grouped, nested, begun_too_late])
 
 
 @each_body
