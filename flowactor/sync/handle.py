@@ -350,8 +350,8 @@ class WorkflowHandle(Generic[R]):
         does not say which calls caused it, name their step as ``repair``. The fork then begins at
         the first failure of that step, and still keeps finished work.
 
-        The retry of a child whose parent has gone on without it logs a warning, because the parent
-        may have done its work in another way. With ``matching="strict"``, it is refused instead.
+        The retry of a child whose parent has continued without it logs a warning, because the
+        parent may have done its work in another way. With ``matching="strict"``, it is refused.
 
         With ``keys="keep"``, the unfinished steps that the fork resumes keep their idempotency
         keys, so that a service can recognize a call whose answer was lost. With ``keys="new"`` they

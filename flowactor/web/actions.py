@@ -146,7 +146,7 @@ UPDATE: Final = Action(
 
 DESPITE_PARENT: Final = ActionField(
     "despite_parent",
-    "Retry even if the parent has gone on without this work",
+    "Retry even if the parent has continued without this work",
     'it may have done the work in another way; this means matching="checked"',
     checked="yes",
 )

@@ -18,7 +18,6 @@ import trio
 from attrs import evolve
 
 from flowactor.client.connection.request_sender import RequestSender, expect
-from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.keys import Keys
 from flowactor.client.forks.parents import Parents
 from flowactor.client.forks.planning import (
@@ -26,7 +25,7 @@ from flowactor.client.forks.planning import (
     children_after,
     fork_request,
     restarted_children,
-    with_cause,
+    with_cause_if_failed,
 )
 from flowactor.client.forks.relatives import Relatives
 from flowactor.client.handle import WorkflowHandle, read_origin
@@ -67,7 +66,7 @@ class BulkForks:
         self._restarts: Final[dict[RunId, set[str]]] = {}  # the cache of ``_restarted_by``
         self._keys: Final = cast("Keys | None", bulk.keys or None)
         self._relatives: Final = Relatives(sender, self._keys)
-        self._parents: Final = Parents(sender)
+        self._parents: Final = Parents(sender, bulk.repair)
         self._reading: Final = trio.Lock()  # held while that cache is being filled
 
     async def prepare(
@@ -96,7 +95,7 @@ class BulkForks:
             return None
         bulk = self._bulk
         origin, answers = await read_origin(self._sender, workflow_id, run_id)
-        origin = self._with_cause(origin)
+        origin = with_cause_if_failed(origin, bulk.repair)
         undone_above = await self._relatives.undone_above(view, origin)
         plan = partial(
             fork_request,
@@ -135,15 +134,6 @@ class BulkForks:
                 raise Refused(f"its child {child.workflow_id} would be restarted with new keys")
             joins[child.workflow_id] = self._id_of_fork(child.run_id)
         return evolve(plan(joins), continues=newest)
-
-    def _with_cause(self, origin: ExportedHistory) -> ExportedHistory:
-        """Apply ``repair``. A selected run in which that step has not failed is retried as usual,
-        because it may be the parent or the child of a run in which it has.
-        """
-        try:
-            return with_cause(origin, self._bulk.repair)
-        except (NotFound, InvalidInput):
-            return origin
 
     async def _is_continued(self, run: RunView) -> bool:
         """True if another fork has done the run's work, is doing it, or is itself retried."""
@@ -207,9 +197,8 @@ class BulkForks:
                 run = WorkflowHandle[Any](self._sender, parent.workflow_id, parent.run_id, Any)
                 if await self._is_selected(parent):
                     with suppress(NotFound):  # it has not called that step
-                        child_ids = children_after(
-                            self._with_cause(await run.export()), self._bulk.name
-                        )
+                        origin = with_cause_if_failed(await run.export(), self._bulk.repair)
+                        child_ids = children_after(origin, self._bulk.name)
                 self._restarts[parent.run_id] = child_ids
             return self._restarts[parent.run_id]
 

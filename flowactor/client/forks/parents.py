@@ -1,9 +1,13 @@
-"""Asks before the retry of a child whose parent has gone on without it.
+"""Asks before the retry of a child whose parent has continued without it.
 
 Suppose that an order ships with one carrier in a child, falls back to another when that child
 fails, and completes. A retry of the child sends a second parcel. But if the parent is a batch that
 has skipped a failed item, the same retry is the repair. The histories look alike, so only a person
 can tell.
+
+There are two cases without doubt. A parent that has ended because of the child's failure still
+needs that work. And a parent that has abandoned the child, and ended before it, never saw the
+failure. Any other parent may have reacted to it.
 
 A strict retry is therefore refused until its caller chooses another matching, which the terminal
 and the dashboard offer as a confirmation. Any other retry logs a warning. Asking before the fork
@@ -11,6 +15,7 @@ exists needs no replicated rule, and leaves nothing to clean up if the answer is
 """
 
 import logging
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import trio
@@ -18,11 +23,12 @@ import trio
 from flowactor.client.calls.histories import read_history
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.client.forks.finished_work import RunWork
+from flowactor.client.forks.planning import restarted_children, with_cause_if_failed
 from flowactor.client.forks.relatives import Relatives
 from flowactor.errors import Forbidden, InvalidInput, NotFound
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, RunId, actor_of
 from flowactor.machine.commands import Send
-from flowactor.machine.messages.kinds import ParentClose, StartChild, Wanted
+from flowactor.machine.messages.kinds import ParentClose, StartChild
 from flowactor.machine.replies import RunStatus
 from flowactor.protocol.run_views import RunView
 
@@ -38,28 +44,37 @@ def to_confirm(error: InvalidInput) -> str:
 
 
 class _Children(NamedTuple):
-    """The workflow ids of a run's children, by what the run has done about their end."""
+    """The workflow ids of the children to whose failure a finished run has not reacted.
 
-    awaited: set[str]
+    Attributes:
+        needed: a retry of the run would wait for them.
+        left_running: they were abandoned, and the run ended before they did.
+    """
+
+    needed: set[str]
     left_running: set[str]
 
 
 class Parents:
-    """Reads the ancestors of runs. Use it in the event loop of the sender's channel."""
+    """Reads the ancestors of runs. Use it in the event loop of the sender's channel.
 
-    def __init__(self, sender: RequestSender) -> None:
+    ``repair`` is that option of a bulk retry, which also applies to the parents.
+    """
+
+    def __init__(self, sender: RequestSender, repair: str = "") -> None:
         self._sender: Final = sender
+        self._repair: Final = repair
         self._relatives: Final = Relatives(sender, None)
         self._children: Final[dict[RunId, _Children]] = {}
         self._reading: Final = trio.Lock()
 
     async def check(self, run: RunView, matching: str) -> None:
-        """Refuse or warn if an ancestor has gone on without this run, which is to be retried.
+        """Refuse or warn if an ancestor has continued without this run, which is to be retried.
 
         Raises:
-            InvalidInput: one has, and the matching is strict.
+            InvalidInput: an ancestor has, and the matching is strict.
         """
-        if not (what := await self._gone_on_without(run)):
+        if not (what := await self._continued_without(run)):
             return
         problem = (
             f"{run.workflow_id!r} worked for a parent, and {what}. If that run has done the work in"
@@ -69,37 +84,30 @@ class Parents:
             raise InvalidInput(problem + _ADVICE)
         logging.getLogger("flowactor").warning("%s", problem)
 
-    async def _gone_on_without(self, run: RunView) -> str:
-        """Say which ancestor has gone on without a run. Ancestors that have failed are skipped."""
+    async def _continued_without(self, run: RunView) -> str:
+        """Say which ancestor has continued without a run. The result is empty if none has."""
         seen = set[str]()
-        child: RunView | None = run
-        while child and child.run_id not in seen:
-            seen.add(child.run_id)
-            if not (parent_id := child.family.parent):  # for a fork, only its origin has one
-                origin = child.repair.forked_from
-                child = await self._readable(origin.workflow_id, origin.run_id) if origin else None
-                continue
+        while child := await self._relatives.original_child(run, seen):
+            parent_id = child.family.parent
             if actor_of(parent_id)[0] in BUILT_IN_TYPES:
-                return ""
-            parent = await self._readable(parent_id)
+                break
+            try:
+                parent = await self._relatives.find(parent_id)
+            except Forbidden:
+                parent = None
             if parent is None:
                 return f"{parent_id!r} cannot be read, but may have completed without it"
-            if parent.version == ACTOR_VERSION:
-                return ""
-            if parent.status is RunStatus.COMPLETED:
-                is_wanted = child.workflow_id in (await self._children_of(parent)).left_running
-                return "" if is_wanted else f"{parent_id!r} has completed without it"
-            if parent.status.is_open:
-                has_gone_on = child.workflow_id in (await self._children_of(parent)).awaited
-                return f"{parent_id!r} has continued without it" if has_gone_on else ""
-            child = parent
+            if parent.status.is_open or parent.version == ACTOR_VERSION:
+                return f"{parent_id!r} has continued without it"
+            children = await self._children_of(parent)
+            is_completed = parent.status is RunStatus.COMPLETED
+            if child.workflow_id not in children.needed | children.left_running:
+                verb = "completed" if is_completed else "continued"
+                return f"{parent_id!r} has {verb} without it"
+            if is_completed:
+                break
+            run = parent  # its own parent may have reacted to its failure
         return ""
-
-    async def _readable(self, workflow_id: str, run_id: str = "") -> RunView | None:
-        try:
-            return await self._relatives.find(workflow_id, run_id)
-        except Forbidden:
-            return None
 
     async def _children_of(self, parent: RunView) -> _Children:
         """A bulk retry of many children reads their parent's history only once."""
@@ -111,22 +119,20 @@ class Parents:
     async def _read_children(self, parent: RunView) -> _Children:
         children = _Children(set(), set())
         try:
-            work = RunWork(
-                await read_history(self._sender, parent.workflow_id, parent.run_id, opened=True)
+            history = await read_history(
+                self._sender, parent.workflow_id, parent.run_id, opened=True
             )
         except (NotFound, Forbidden):
             return children
+        work = RunWork(history)
         for effect in work.every:
-            send = effect.command
-            if not isinstance(send, Send) or not isinstance(send.message, StartChild):
-                continue
-            # Only a start that waits for the child's end has no use for an acknowledgement.
-            is_awaited = send.wanted is Wanted.REFUSAL
-            if send.key in work.replies:
-                if is_awaited:
-                    children.awaited.add(send.target)
-            elif not is_awaited and send.message.on_parent_close is ParentClose.ABANDON:
-                children.left_running.add(send.target)
+            match effect.command:
+                case Send(message=StartChild(on_parent_close=ParentClose.ABANDON)) as start:
+                    if start.key not in work.replies:
+                        children.left_running.add(start.target)
+        with suppress(InvalidInput):  # the parent cannot be retried, so it needs no child
+            starts = restarted_children(with_cause_if_failed(history, self._repair), None, "")
+            children.needed.update(start.target for start in starts)
         return children
 
 

@@ -210,6 +210,16 @@ def with_cause(origin: ExportedHistory, repair: str) -> ExportedHistory:
     return evolve(origin, rows=tuple(rows))
 
 
+def with_cause_if_failed(origin: ExportedHistory, repair: str) -> ExportedHistory:
+    """Apply ``repair`` in a bulk retry. A run in which that step has not failed is retried as
+    usual, because it may be the parent or the child of a run in which it has.
+    """
+    try:
+        return with_cause(origin, repair)
+    except (NotFound, InvalidInput):
+        return origin
+
+
 def check_forkable(run: RunView) -> None:
     """Raise ``InvalidInput`` for a keyed actor."""
     if run.version == ACTOR_VERSION:

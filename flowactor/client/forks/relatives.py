@@ -143,6 +143,20 @@ class Relatives:
 
     # -- ancestors --------------------------------------------------------------------------------
 
+    async def original_child(self, run: RunView, seen: set[str]) -> RunView | None:
+        """The run itself if it has a parent, or else the child of which it is a fork, if any.
+
+        ``seen`` collects run ids, so that a walk over ancestors ends even if ids were reused.
+        """
+        found: RunView | None = run
+        while found and found.run_id not in seen:
+            seen.add(found.run_id)
+            if found.family.parent:
+                return found
+            origin = found.repair.forked_from
+            found = await self.find(origin.workflow_id, origin.run_id) if origin else None
+        return None
+
     async def undone_above(self, run: RunView, history: ExportedHistory) -> str:
         """Name a call by which an ancestor may have undone the work of a run.
 
@@ -154,19 +168,14 @@ class Relatives:
         if not UnknownOutcomes(history, RunWork(history)).names():
             return ""
         seen = set[str]()
-        child: RunView | None = run
-        while child and child.run_id not in seen:
-            seen.add(child.run_id)
-            if not (parent_id := child.family.parent):  # for a fork, only its origin has one
-                origin = child.repair.forked_from
-                child = await self.find(origin.workflow_id, origin.run_id) if origin else None
-                continue
+        ancestor: RunView | None = run
+        while ancestor and (child := await self.original_child(ancestor, seen)):
             try:
-                child, cleanup = await self._parent_of(child)
+                ancestor, cleanup = await self._parent_of(child)
             except (NotFound, Forbidden):
-                return f"{parent_id!r}, whose history cannot be read,"
+                return f"{child.family.parent!r}, whose history cannot be read,"
             if cleanup:
-                return f"{cleanup} in {parent_id!r}"
+                return f"{cleanup} in {child.family.parent!r}"
         return ""
 
     async def _parent_of(self, child: RunView) -> tuple[RunView | None, str]:

@@ -1,4 +1,4 @@
-"""The retry of a child asks first if its parent has gone on without it."""
+"""The retry of a child asks first if its parent has continued without it."""
 
 from contextlib import suppress
 
@@ -39,32 +39,67 @@ async def order(name: str, how: str) -> None:
     if how == "abandons":
         await fa.start_child(shipment, "post", id=name, on_parent_close="abandon")
         return
+    if how == "continued":
+        await fa.sleep(3600)
     if how == "fails":
         await fa.execute_child(shipment, "post", id=name)
+        return
+    if how == "wraps the error":
+        try:
+            await fa.execute_child(shipment, "post", id=name)
+        except fa.WorkflowFailed as error:
+            raise fa.NonRetryableError("the order cannot be shipped") from error
         return
     with suppress(fa.WorkflowFailed):
         if how == "nests":
             await fa.execute_child(warehouse, name)
-        elif how == "keeps a handle":
+        elif how.startswith("keeps a handle"):
             await (await fa.start_child(shipment, "post", id=name)).result()
         else:
             await fa.execute_child(shipment, "post", id=name)
     await ship("courier")
-    if how == "stays open":
+    if how.endswith("stays open"):
         await fa.sleep(3600)
+    if how == "continues as new":
+        fa.continue_as_new(order, name, "continued")
+    if how == "fails later":
+        await ship("pigeon")
 
 
-APP = fa.App([order, warehouse, shipment])
+@fa.actor
+class Dispatcher:
+    @fa.signal
+    async def dispatch(self, name: str) -> None:
+        try:
+            await fa.execute_child(shipment, "post", id=name)
+        except fa.WorkflowFailed:
+            await ship("courier")
+
+
+APP = fa.App([order, warehouse, shipment, Dispatcher])
+FALLBACKS = [
+    "completes",
+    "keeps a handle",
+    "nests",
+    "stays open",
+    "keeps a handle, and stays open",
+    "continues as new",
+    "fails later",
+    "is an actor",
+]
 
 
 @pytest.fixture(autouse=True)
 def the_post_is_down():
     parcels.clear()
-    down.add("post")
+    down.update({"post", "pigeon"})
 
 
 async def failed_child(client, how):
-    await client.start(order, "parcel", how, id="order")
+    if how == "is an actor":
+        await client.get_actor(Dispatcher, "order").signal(Dispatcher.dispatch, "parcel")
+    else:
+        await client.start(order, "parcel", how, id="order")
     await trio.sleep(3)
     child = client.get_handle("parcel")
     assert await settled(child) is fa.RunStatus.FAILED
@@ -73,14 +108,14 @@ async def failed_child(client, how):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("how", ["completes", "keeps a handle", "nests", "stays open"])
+@pytest.mark.parametrize("how", FALLBACKS)
 async def test_a_strict_retry_is_refused_and_another_warns(tmp_path, autojump_clock, caplog, how):
     """No second parcel goes out unless the caller chooses a matching that only warns."""
     async with cluster(tmp_path, APP, 1) as nodes:
         child = await failed_child(nodes.client(1), how)
-        with pytest.raises(fa.InvalidInput, match=r"'order' has \w+ without it"):
+        with pytest.raises(fa.InvalidInput, match=r"order' has \w+ without it"):
             await child.fork(keys="keep", matching="strict")
-        failed = nodes.client(1).select(unresolved=True)
+        failed = nodes.client(1).select(id_prefix="parcel", unresolved=True)
         assert await failed.fork(keys="keep", matching="strict") == 0
         assert "without it" in caplog.text
         await trio.sleep(3)
@@ -103,9 +138,9 @@ async def test_the_retry_of_a_retry_asks_too(tmp_path, autojump_clock):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("how", ["abandons", "fails"])
+@pytest.mark.parametrize("how", ["abandons", "fails", "wraps the error"])
 async def test_work_that_is_still_wanted_needs_no_question(tmp_path, autojump_clock, caplog, how):
-    """A parent that has failed, or has never waited for the child, has no fallback."""
+    """A parent that failed because of the child, or never waited for it, has no fallback."""
     async with cluster(tmp_path, APP, 1) as nodes:
         child = await failed_child(nodes.client(1), how)
         await (await child.fork(keys="keep", matching="strict")).result()
