@@ -5,7 +5,6 @@ the last of them ends. Once the server has stopped, every request in that sessio
 busy node, no retry would reach a server that has restarted.
 """
 
-import asyncio
 import re
 import sys
 import weakref
@@ -14,6 +13,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+import anyio
 from pydantic_ai.toolsets import AbstractToolset
 
 from flowactor.ext.pydantic_ai.answers import Body
@@ -28,7 +28,8 @@ _ENDED: Final = re.compile(
 class _Sessions:
     """The lock for replacing the session of one client, and the sessions that have ended."""
 
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    # asyncio's lock would belong to the first event loop, but a toolset may outlive its node.
+    lock: anyio.Lock = field(default_factory=anyio.Lock)
     ended: weakref.WeakSet[Any] = field(default_factory=weakref.WeakSet)
 
 

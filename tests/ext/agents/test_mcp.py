@@ -7,6 +7,7 @@ import threading
 
 import pytest
 from fastmcp.client.transports import StdioTransport
+from mcp.server.mcpserver import MCPServer
 from pydantic_ai import Agent
 from pydantic_ai.mcp import MCPToolset
 from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
@@ -119,3 +120,27 @@ def test_a_retry_gets_a_new_session_while_another_run_holds_the_old_one(keep_ali
         other.wait(60)
     sent = notes.read_text().split()
     assert (len(sent), len(set(sent))) == (2, 1)
+
+
+def test_a_toolset_can_be_used_by_one_node_after_another(tmp_path):
+    """That happens in a test suite. Each node has its own event loop, and parallel calls compete
+    for the toolset's session.
+    """
+    server = MCPServer("shop")
+
+    @server.tool()
+    async def stock() -> int:
+        return 3
+
+    @server.tool()
+    async def price() -> int:
+        return 450
+
+    agent = Agent(
+        "test", name="a", toolsets=[MCPToolset(server, id="shop")], capabilities=[Durable()]
+    )
+    workflow = agent_workflow(agent, retry=fa.RetryPolicy(maximum_attempts=1))
+    for name in ("first", "second"):
+        config = fa.NodeConfig(data=tmp_path / name, listen="127.0.0.1:0", bootstrap=True)
+        with fa.sync.Node(fa.App([workflow]), config) as node:
+            assert "450" in node.client.execute(workflow.run, "Is there any tea?")
