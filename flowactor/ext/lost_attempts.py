@@ -83,6 +83,8 @@ class WatchedAttempt:
 
     Attributes:
         mark, session: the step's mark, and the session that has taken it, or None.
+        has_time_limits: False for an at-most-once step, which cannot be given back. It waits for
+            its connection as long as necessary, for example in the queue of a busy PgBouncer.
     """
 
     def __init__(
@@ -90,6 +92,8 @@ class WatchedAttempt:
     ) -> None:
         self.mark = ""
         self.session: int | None = None
+        info = fa.step_info()
+        self.has_time_limits: Final = not info.is_at_most_once or bool(info.task)
         self._call: Final = call
         self._watcher: Final = _WATCHERS.get(database) or _WATCHERS.setdefault(database, _Watcher())
         self._on_new_connection: Final = on_new_connection
@@ -99,18 +103,24 @@ class WatchedAttempt:
         self._has_warned = False
         self._is_called = False
         self._has_returned = False
+        self._function_error: BaseException | None = None
         self._wait: _Wait | None = None  # None while the application's code is running
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         self._cleanup.close()
+        original, self._function_error = self._function_error, None
+        # The rollback was cut short, which must not replace the function's own error.
+        if self._socket.is_shut_down and original is not None and error is not original:
+            raise original
 
     def begin(self, driver: Any) -> None:
         """Call this with the driver's connection, before its first statement."""
         self._cleanup.close()
-        self._socket = self._cleanup.enter_context(DriverSocket(driver, time_limits.ANSWER_SECONDS))
+        seconds = time_limits.ANSWER_SECONDS if self.has_time_limits else math.inf
+        self._socket = self._cleanup.enter_context(DriverSocket(driver, seconds))
 
     def take_mark(self, sessions: Sessions, home: str) -> bool:
         """Call this in the transaction. Returns False if an earlier attempt is in the way.
@@ -170,7 +180,8 @@ class WatchedAttempt:
         self._wait = None
         try:
             yield
-        except BaseException:
+        except BaseException as error:
+            self._function_error = error
             self.limit_cleanup()
             raise
         self._has_returned = True

@@ -393,7 +393,7 @@ class Bodies:
             is_last_attempt=begin.is_last_attempt,
             task=begin.task,
             place=QueuePlace(begin.queue, priority=begin.priority) if begin.queue else None,
-            is_at_most_once=call.in_process and not begin.is_repeatable,
+            is_at_most_once=not begin.is_repeatable if call.in_process else call.at_most_once,
             around=None if trace is None else partial(below, trace),
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,

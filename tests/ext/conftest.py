@@ -105,9 +105,9 @@ def serving(command, port, folder):
         server.wait()
 
 
-@pytest.fixture(scope="session")
-def postgres_port():
-    """Starts one server for the session, and yields its port."""
+@contextmanager
+def postgres_server():
+    """Start a server, and yield its port."""
     with tempfile.TemporaryDirectory(prefix="flowactor-postgres-") as folder:
         options = without_root(folder)
         data, log = Path(folder, "data"), Path(folder, "log")
@@ -124,6 +124,20 @@ def postgres_port():
             yield port
         finally:
             run_postgres_program("pg_ctl", "stop", "--mode=immediate", "-D", data, **options)
+
+
+@pytest.fixture(scope="session")
+def postgres_port():
+    """Starts one server for the session, and yields its port."""
+    with postgres_server() as port:
+        yield port
+
+
+@pytest.fixture
+def other_postgres():
+    """A database on a second server."""
+    with postgres_server() as port:
+        yield PostgresDatabase(port, "postgres")
 
 
 @pytest.fixture

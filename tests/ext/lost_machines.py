@@ -13,10 +13,12 @@ No call leaves a connection open, so a forked child can make any of them.
 """
 
 import itertools
+import threading
 import time
 from contextlib import contextmanager, suppress
 from functools import partial
 
+import psycopg
 import pytest
 
 import flowactor as fa
@@ -27,6 +29,7 @@ from flowactor.ext.outbox.relay import Round
 from flowactor.steps.outcomes import failure_of
 from flowactor.testing import step_attempt
 from tests.ext import freezing
+from tests.ext.conftest import HOST, USER, pgbouncer
 
 pytestmark = pytest.mark.processes
 
@@ -104,6 +107,30 @@ def book(site, key, port, *, first=1, pause=lambda: None, may_count=0):
                 if may_count < 0:
                     raise
     raise AssertionError("the step has never succeeded")
+
+
+def check_at_most_once(site, database, folder):
+    """A step that is never retried waits for PgBouncer's only session, beyond the time limit."""
+
+    @fa.step(at_most_once=True)
+    def book_once(port: int) -> int:
+        has_begun.set()
+        return site.book(port, "a", lambda: None)
+
+    has_begun = threading.Event()
+    config = fa.NodeConfig(data=folder / "node", listen="127.0.0.1:0", bootstrap=True)
+    with (
+        pgbouncer(site.port, default_pool_size=1) as port,
+        psycopg.connect(host=HOST, port=port, user=USER, dbname=database) as other,
+        fa.sync.Node(fa.App([book_once]), config) as node,
+    ):
+        other.execute("SELECT 1")
+        run = node.client.start(book_once.run, port)
+        assert has_begun.wait(60)
+        time.sleep(3 * time_limits.ANSWER_SECONDS)
+        other.rollback()
+        assert run.result() == 1
+    assert site.booked("a") == 1
 
 
 def in_child(function):

@@ -367,10 +367,10 @@ class StepRunner:
             cluster=self.cluster(),
             task=self._group.machine.retention.task_of(run),
             is_last_attempt=0 < pending.rule.attempts_max <= attempt,
+            is_at_most_once=_is_at_most_once(call, pending),
         )
         if call.in_process:
-            place = self._place_of(run, pending)
-            info = evolve(info, place=place, is_at_most_once=_is_at_most_once(call, pending))
+            info = evolve(info, place=self._place_of(run, pending))
         if kept := self._group.machine.lineage.kept_key_of(run.run_id, pending.command):
             info = _with_kept_key(info, call, kept)
         # ``StepReports.is_waiting`` takes the presence of ``recorded`` to mean that the body has

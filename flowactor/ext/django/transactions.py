@@ -147,7 +147,9 @@ def _try_once(
     is_in_test_case = connection.in_atomic_block
     driver = None
     try:
-        with own_connections.connecting_in_time(connection):
+        in_time = own_connections.connecting_in_time(connection)
+        with in_time if attempt.has_time_limits else nullcontext():
+            connection.ensure_connection()
             driver = connection.connection
             attempt.begin(driver)
             sessions = Tables(tables.alias, is_in_test_case=is_in_test_case).sessions

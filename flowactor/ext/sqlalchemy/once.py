@@ -9,7 +9,7 @@ instead. ``JoinedSession`` keeps the function's session inside this transaction,
 import functools
 import inspect
 from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -162,13 +162,15 @@ class Transactions:
         return step
 
     def _watched(self, call: OnceCall) -> WatchedAttempt:
-        return WatchedAttempt(call, self._engine.url, self._access.call_on_new_connection)
+        # Engines with equal URLs can reach different servers, for example through ``creator=``.
+        database = (self._engine.url, id(self._engine))
+        return WatchedAttempt(call, database, self._access.call_on_new_connection)
 
     @contextmanager
     def _connecting(self, attempt: WatchedAttempt) -> Iterator[None]:
         """Around taking a connection: give the attempt back if the database cannot be reached."""
         try:
-            with connecting_in_time():
+            with connecting_in_time() if attempt.has_time_limits else nullcontext():
                 yield
         except Exception as error:
             # SQLAlchemy does not wrap all errors that asyncpg raises while it connects.

@@ -241,8 +241,8 @@ class StepInfo:
     ``retry_decision`` has the arguments of ``extending.decide_retry``, if the body has called it,
     and ``retry_advice`` has those of each call of ``extending.advise_retry``.
     ``is_last_attempt`` means that a failure now would exhaust the policy's ``maximum_attempts``.
-    ``place`` and ``is_at_most_once`` are set only for a step with ``process=True``, and tell the
-    pool of processes when it is the step's turn.
+    ``is_at_most_once`` means that the step is not repeated after an interruption. ``place`` is set
+    only for a step with ``process=True``, and tells the pool when it is the step's turn.
     """
 
     workflow_id: str

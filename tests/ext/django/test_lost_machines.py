@@ -115,6 +115,12 @@ def test_the_relay_is_frozen_with_other_settings(site, tmp_path):
     lost_machines.check_relay(site, tmp_path, freezing.freeze, 5, wakes=True)
 
 
+@pytest.mark.parametrize("setup", [x for x in PLAIN if x.id == "plain-postgres"], indirect=True)
+def test_an_at_most_once_step_waits_for_a_busy_pooler(site, tmp_path):
+    """It has no second attempt, so giving up the connection would fail it."""
+    lost_machines.check_at_most_once(site, connections.settings[site.alias]["NAME"], tmp_path)
+
+
 @pytest.mark.parametrize("wakes", [False, True], ids=["lost", "wakes"])
 @pytest.mark.parametrize("setup", SERVERS, indirect=True)
 def test_once_is_frozen_at_every_request(site, request, wakes):

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 
+import psycopg
 import pytest
 import sqlalchemy as sql
 from sqlalchemy.ext.asyncio import create_async_engine
@@ -171,6 +172,19 @@ def test_the_connection_goes_silent_at_the_commit(site):
     assert site.booked("a") == 1
 
 
+@pytest.mark.parametrize("site", ["mysql-pymysql", "postgres-asyncpg"], indirect=True)
+def test_a_slow_rollback_does_not_replace_the_error_of_the_function(site):
+    """MySQL needs a long time to roll back a large import, and the step does not wait for that."""
+
+    def refuse():
+        proxy.silence(ends_sessions=False)
+        raise LookupError("the import is invalid")
+
+    with freezing.Proxy(site.port) as proxy, pytest.raises(LookupError):
+        book(site, "a", proxy.port, pause=refuse)
+    assert site.booked("a") == 0
+
+
 @pytest.mark.parametrize("site", ["postgres-asyncpg"], indirect=True)
 def test_a_relay_is_frozen_in_the_middle_of_a_statement(site, tmp_path):
     """asyncpg prepares a statement in a request of its own. PostgreSQL's timeout for idle
@@ -187,6 +201,12 @@ def test_a_relay_is_frozen_in_the_middle_of_a_statement(site, tmp_path):
 
 
 # -- an outage ------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("site", ["postgres-psycopg"], indirect=True)
+def test_an_at_most_once_step_waits_for_a_busy_pooler(site, tmp_path):
+    """It has no second attempt, so giving up the connection would fail it."""
+    lost_machines.check_at_most_once(site, site.url.database, tmp_path)
 
 
 def test_an_outage_uses_no_attempt(site, monkeypatch):
@@ -261,6 +281,38 @@ def test_a_slow_attempt_in_another_process_is_left_alone(site, tmp_path, monkeyp
         until(has_answered_twice)
         may_end.touch()
         assert (successor.result(), slow.wait(), site.booked("a")) == (1, 0, 1)
+
+
+def test_engines_with_the_same_url_may_reach_different_servers(
+    postgres, other_postgres, monkeypatch
+):
+    """``creator=`` leaves the URL empty. A session must not be looked up on the other server."""
+    monkeypatch.setattr(lost_attempts, "LOOK_SECONDS", 0.05)
+    connections, running = [], []
+
+    def connect(server):
+        connections.append(server)
+        return psycopg.connect(
+            host=server.host, port=server.port, user=server.user, dbname=server.name
+        )
+
+    def write(session) -> None:
+        running.append(session)
+        until(lambda: len(running) == 2)
+        before = len(connections)
+        until(lambda: len(connections) > before + 6)  # each look of a watcher connects
+        session.execute(sql.insert(Entry).values(text="a"))
+
+    def book_on(server):
+        creator = partial(connect, server)
+        engine = sql.create_engine("postgresql+psycopg://", creator=creator, poolclass=sql.NullPool)
+        db = Database(engine, Base.metadata)
+        Base.metadata.create_all(engine)
+        return partial(attempt, db.once(write))
+
+    steps = [book_on(postgres), book_on(other_postgres)]
+    with ThreadPoolExecutor(2) as threads:
+        assert list(threads.map(lambda step: step(), steps)) == [None, None]
 
 
 @contextmanager
