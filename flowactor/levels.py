@@ -709,7 +709,7 @@ NEWEST_TIME_ONLY: Final = 12
 """From this level on, a schedule with the policy ``skip`` starts only its newest due time."""
 
 DEPARTED_NODES: Final = 12
-"""From this level on, groups forget the nodes that have left the cluster for good."""
+"""From this level on, groups forget the nodes that have left the cluster permanently."""
 
 NEW_MACHINES_WAIT: Final = 12
 """From this level on, a machine that joins gets a group of its own only after a wait."""

@@ -106,7 +106,7 @@ class _Timer:
         self.reset()
 
     def reset(self) -> None:
-        """Start afresh. A forked child has no thread, and must not touch its parent's sockets."""
+        """Start over. A forked child has no thread, and must not touch its parent's sockets."""
         self.lock = Lock()
         self.sockets = set[DriverSocket]()
         self._is_running = False

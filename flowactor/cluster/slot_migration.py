@@ -125,7 +125,7 @@ class SlotMigrator:
     def _is_batch_due(self, group: ExecutionGroup, move: MoveId, proposed_at: float) -> bool:
         """True once the last batch of a deletion is applied. Batches normally follow each tick.
 
-        Nobody waits for the deletion, so a slower batch is followed by a rest of the same length.
+        The deletion is not urgent, so a slower batch is followed by a pause of the same length.
         """
         key = (group.group, move)
         now = trio.current_time()

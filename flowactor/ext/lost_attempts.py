@@ -23,7 +23,7 @@ retried without being counted. An error inside the function is the function's ow
 
 **Rejected alternatives.** A timeout for idle transactions would end a step that waits for an API.
 Keeping the transaction busy from another thread is unsafe with most drivers. The cluster cannot say
-which processes are alive, because it does not know those of executors.
+which processes are alive, because it does not know the processes of executors.
 """
 
 import hashlib
@@ -78,7 +78,7 @@ class WatchedAttempt:
 
     Args:
         call: the call of the step.
-        database: identifies the database among those of this process.
+        database: identifies the database within this process.
         on_new_connection: the watcher's access to it.
 
     Attributes:

@@ -78,7 +78,7 @@ class Sessions:
             self.query(f"SET {', '.join(restored)}")
 
     def end_silent_transactions(self) -> None:
-        """End those of flowactor's own transactions that have outlasted their limit. PostgreSQL
+        """End flowactor's own transactions if they have exceeded their time limit. PostgreSQL
         does not count a session as idle while it sends a result, or has received part of a request.
         """
         if self._is_postgres and self.server.has_marks:

@@ -407,7 +407,7 @@ class ScheduleActor:
             count = f"{'more than ' if has_earlier else ''}{len(events)}"
             times = f"{count} of its times, up to {events[-1].time}"
         logger.warning(
-            "schedule %s has left out %s (%s). To run what is missing, use `flowactor schedules"
+            "schedule %s has left out %s (%s). To run the missed times, use `flowactor schedules"
             " backfill`",
             self.name,
             times,

@@ -200,8 +200,8 @@ class CheckpointedCalls:
     """The unfinished calls of a fork's origin that have recorded checkpoints. Since level 12.
 
     Attributes:
-        calls: what a call in the same place is compared with. They have no keys, and only those
-            that have run an agent have their arguments.
+        calls: the calls that the fork compares with its own calls in the same places. They have
+            no keys, and only calls that have run an agent have their arguments.
         may_start_over: the caller has chosen the fork's ``keys``.
     """
 

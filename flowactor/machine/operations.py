@@ -207,8 +207,8 @@ class FinishSteps:
     """A node has begun to drain. It keeps its runs until it releases them or proposes
     ``DrainNode``, and gets a new one only if no other node can take it. Since level 10.
 
-    With ``hands_over``, the node has stopped waiting for all its runs but those in ``kept``. They
-    go to nodes that are not stopping, as far as there are any.
+    With ``hands_over``, the node has stopped waiting for its runs, except for the ``kept`` runs.
+    The other runs go to nodes that are not stopping, if there are any.
     """
 
     node: NodeId
@@ -258,7 +258,7 @@ class WakeRuns:
 @record(2433)
 @frozen
 class ForgetNodes:
-    """These nodes have left the cluster for good, so their reports can go. Since level 12."""
+    """These nodes have left permanently, so their reports can be deleted. Since level 12."""
 
     nodes: tuple[NodeId, ...]
 

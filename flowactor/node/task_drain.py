@@ -4,8 +4,8 @@ A step is written to be repeated, but a Django task usually is not. So ``flowact
 drain with this wait, unless no task is running. During the wait:
 
 - No step or task begins on this node, and new work goes to the other nodes.
-- Steps get their usual time. After that, all runs but those of the awaited tasks are handed over,
-  and so is the leadership. A process manager that kills the node then interrupts only the tasks.
+- Steps get their usual time. Then the node hands over its leadership and all runs except the
+  awaited tasks. A process manager that kills the node then interrupts only the tasks.
 - If no other node can take them, the relay of an outbox keeps running here, and workers keep
   getting attempts. Otherwise one long task would stop all workers of a single node.
 

@@ -63,7 +63,7 @@ class ForeignFiles:
     advice: str = attrs.field(
         init=False,
         default="The node is adding its own files to these, so deleting the directory to start"
-        " afresh would delete them too. Give the node a directory of its own.",
+        " over would delete them too. Give the node a directory of its own.",
     )
 
 

@@ -26,7 +26,7 @@ def note_announcement(topology: Topology, before: NodeRecord, clock_ns: int) -> 
 
 
 def end_waits(topology: Topology, clock_ns: int) -> None:
-    """End the waits that are over, and those of machines that have departed."""
+    """End each wait that has expired, or whose machine has left the cluster."""
     for machine in sorted(topology.newcomers):
         if _end_ns(topology, machine) <= clock_ns or topology.has_departed(machine):
             del topology.newcomers[machine]

@@ -246,7 +246,7 @@ class Topology:
         return min(node.feature_level for node in self.nodes.values() if not node.state.is_gone)
 
     def has_departed(self, node: NodeId) -> bool:
-        """Return True if the node has left the cluster for good. False for a future node."""
+        """Return True if the node has left the cluster permanently. False for a future node."""
         known = self.nodes.get(node)
         return known is not None and known.state.is_gone
 

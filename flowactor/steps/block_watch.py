@@ -51,7 +51,7 @@ class _Block:
         location: the line of user code at the first look that has blamed the step, or else at the
             first look.
         position: the instruction at the last look, and when a look has first found it.
-        is_blamed: a look has found the user's own work, or a library that stands still.
+        is_blamed: a look has found the user's own work, or a library that makes no progress.
         is_known: the loop's ``on_block`` has been called.
         is_reported: ``_report_block`` has handled it, which happens only once it has ended or
             lasted long.

@@ -156,7 +156,7 @@ class WorkerProcesses:
         """See ``Pool``."""
         job = entry.item
         if self._is_closed and not job.is_given_up:
-            self._order.put_back(entry)  # the end of the node is no outcome, and ``cancel`` follows
+            self._order.put_back(entry)  # a stop is not an outcome, and ``cancel`` follows
             return
         self._order.remove(entry, ending.seconds)
         self._advise_if_mostly_waiting(ending)

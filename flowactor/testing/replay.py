@@ -276,7 +276,7 @@ def _replay(
             interpreter.activate(now_ns, unread)
     except (
         UndecidedCall
-    ) as question:  # the code agrees with the history, but the retry cannot go on
+    ) as question:  # the code agrees with the history, but the retry cannot continue
         return evolve(result, problem=f"it waits for an answer: {question}")
     except (UnreadableValue, UnhandledSignal) as error:
         return evolve(result, verdict=Verdict.MISMATCH, problem=str(error))

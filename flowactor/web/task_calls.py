@@ -1,7 +1,7 @@
 """The arguments of the Django tasks in a list of runs.
 
 A list does not contain the inputs of its runs, so each task's history is read. The list refreshes
-itself every few seconds, and so the texts are cached. As in ``histories``, each account has its own
+itself every few seconds, so the strings are cached. As in ``histories``, each account has its own
 entries, because accounts may see different values.
 """
 
@@ -19,7 +19,7 @@ from flowactor.protocol.run_views import RunView
 from flowactor.security import Account
 
 _READ_SECONDS_MAX: Final = 2
-"""How long a list waits for arguments. It then shows those that it has."""
+"""How long a list waits for arguments. It then shows the arguments that have arrived."""
 _DECODED_BYTES_MAX: Final = 64 * 1024
 """For larger arguments, a list shows only their size."""
 _ARGUMENT_LENGTH_MAX: Final = 40
@@ -36,8 +36,8 @@ class TaskCalls:
     async def read(
         self, account: Account, client: Client, runs: Sequence[RunView]
     ) -> dict[str, str]:
-        """Return the arguments of the tasks among ``runs``, by run id. It leaves out those that the
-        account may not read, or that do not arrive in time.
+        """Return the arguments of the tasks among ``runs``, by run id. Arguments are left out if
+        the account may not read them, or if they do not arrive in time.
         """
         texts: dict[str, str] = {}
 

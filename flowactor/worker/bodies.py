@@ -236,7 +236,7 @@ class Bodies:
                 self._keep(body)
 
     def cut_off_steps(self) -> int:
-        """Cancel all bodies but those of tasks, so that they run elsewhere. Return their number."""
+        """Cancel all bodies except tasks, so that they run elsewhere. Return their number."""
         steps = [body for body in self._running if not (body.task or body.is_cancelled)]
         for body in steps:
             body.is_cut_off = True

@@ -12,7 +12,7 @@ the second key.
 **A change must preserve** these rules (``tests/features/repair/test_kept_keys.py``):
 
 - A call that has completed, or that a saga has compensated, never passes on its key here.
-  ``unknown_outcomes`` lists those about which the fork must ask.
+  ``unknown_outcomes`` lists the calls that the fork must ask about.
 - A key is passed on with its arguments, which ``workflow.engine.retries.kept_arguments`` compares.
 - The keys depend only on the origin's history, so a retry that is repeated after a restore gets the
   same keys.
@@ -171,7 +171,7 @@ def with_kept_keys(plan: ForkPlan, steps: UnfinishedSteps) -> ForkPlan:
 
 def without_kept_arguments(plan: ForkPlan, *, only_unknown: bool = False) -> ForkPlan:
     """Shrink a plan by leaving only the digests of the arguments that belong to its kept keys, or
-    only of those that belong to its checkpointed calls and its calls of unknown outcome.
+    of just the arguments of its checkpointed calls and its calls of unknown outcome.
     """
 
     def shrunk(event: RunEvent) -> RunEvent:

@@ -7,7 +7,7 @@ compensated it. Every other step and update is *unknown*. For children, see ``re
 
 Keeping the key of an unknown call is *doubtful* if the call may have been undone. The bank would
 answer that it has already charged the card, and the order would ship although the charge was
-voided. That may have happened if:
+cancelled. That may have happened if:
 
 - a saga has compensated the call's block with ``on_failure``, or before the call had ended,
 - the run made another call while it was handling an error, or reacted to the failure by calling
@@ -15,7 +15,7 @@ voided. That may have happened if:
 - the run's parent did one of these things after it had started the run, or
 - the call is an update that has failed, because the caller cannot see what the handler has done.
 
-A fork can only stop before a call that its code makes anew. So ``UnknownOutcomes.point_before``
+A fork can only stop before a call that its code makes again. So ``UnknownOutcomes.point_before``
 moves the fork point back if the fork would otherwise copy a doubtful call and execute it at once.
 """
 
@@ -115,7 +115,7 @@ class UnknownOutcomes:
     # -- what a fork gets -------------------------------------------------------------------------
 
     def point_before(self, point: ForkPoint) -> ForkPoint:
-        """Move a fork point back until the fork makes each doubtful call anew."""
+        """Move a fork point back until the fork makes each doubtful call again."""
         positions = {each.key: each.position for each in self._work.every}
         chosen_by_caller = self._work.sagas.kept_at(point)
         while True:
@@ -136,7 +136,7 @@ class UnknownOutcomes:
     def for_fork(
         self, point: ForkPoint, *, may_ask: bool, agents: Collection[StepKey] = ()
     ) -> UnknownCalls | None:
-        """The calls that a fork must account for. Those that it copies keep their keys anyway.
+        """The calls that a fork must account for. Copied calls keep their keys anyway.
 
         ``agents`` are the resumed steps that have run an agent. Their tools may have acted even if
         their error was final, so the fork must notice if its code makes such a call elsewhere.

@@ -1,7 +1,7 @@
 """Lets flowactor import a user's module while workflow code is executing.
 
 A module may read the clock or open files when it is imported. The rules for workflow code forbid
-that, so they are suspended for the import, and so are its time limits. This is in the codec,
+that, so these rules and the time limits are suspended for the import. This is in the codec,
 because decoding can need it.
 """
 

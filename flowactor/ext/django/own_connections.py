@@ -22,7 +22,7 @@ def connecting_in_time(connection: Any) -> Iterator[None]:
     def connect() -> None:
         def open_in_time(parameters: dict[str, Any]) -> Any:
             driver = time_limits.connect_in_time(open_new, driver_name, parameters)
-            # Django goes on to send its settings.
+            # Django sends its settings next.
             set_up.enter_context(DriverSocket(driver, time_limits.ANSWER_SECONDS))
             return driver
 

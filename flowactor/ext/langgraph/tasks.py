@@ -8,7 +8,7 @@ interrupt and for its ``retry_policy``. ``TaskWatcher`` follows the tasks as a c
 **After an interrupt,** the task gets the results and the keys that ``kept_calls`` has stored under
 its *address*. Unlike LangGraph's id of the task, the address survives ``update_state``. A call with
 other data stops the graph: its old result would ignore a person's edit, and a new result could be a
-second payment, or a text that nobody has approved.
+second payment, or a message that was never approved.
 
 **In a retry,** LangGraph keeps counting the task's subgraphs and inner tasks, so they start from
 scratch and look new. Matching their calls would not help, because a model that is asked again makes
@@ -263,7 +263,8 @@ class TaskWatcher(BaseCallbackHandler):
                 task,
                 key,
                 "its subgraph or task has started from scratch after an interrupt. Edit the state"
-                " with Command(update=) instead of update_state",
+                " with Command(update=) instead of update_state. If it belongs to a graph with"
+                " another thread, run that graph as a subgraph, or in a node of its own",
             )
         if kept := self._kept.entries.get(("call", task.address, key)):
             old_arguments, old_data, _ = kept

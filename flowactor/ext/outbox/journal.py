@@ -212,7 +212,7 @@ def add_note(
     """Insert a note: an entry that is not a delivered row, and that stays until it is deleted.
 
     ``origin`` names the kind of note. No cluster has such an origin, so queries for delivered rows
-    never find it, not even those of earlier versions.
+    never find it, even in earlier versions.
     """
     entry = JournalEntry(
         key=key,

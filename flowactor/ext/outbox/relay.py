@@ -371,7 +371,7 @@ class Round:
         where = _held_by(lease)
         if not (is_own or is_forced):
             where.append(("renewed", "exact", lease.renewed))
-        # Tests and ``flowactor dev`` start afresh on purpose.
+        # Tests and ``flowactor dev`` start with empty data on purpose.
         is_deliberate = is_gone or system.is_development()
         is_replacing = not is_own and bool(new_lease.usurped) and not is_deliberate
 

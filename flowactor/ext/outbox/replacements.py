@@ -53,7 +53,7 @@ def unconfirmed(tables: Tables, own: Lease, relay: str) -> list[Trouble]:
     advice = (
         "This happens if a node starts with a new, empty data directory. To get the old runs back,"
         " start a node with the old directory, which takes the outbox back, and stop this cluster"
-        " once its own runs have finished. Keep --data in a place that outlasts deploys. If the"
+        " once its own runs have finished. Keep --data in a place that survives deploys. If the"
         f" old runs are not needed, confirm that with `flowactor start {shlex.quote(relay)} true`."
     )
     return [Trouble(summary, advice)]

@@ -109,7 +109,7 @@ class Tables(Protocol):
 class UseTables(Protocol):
     """Calls a function with the ``Tables`` of a new transaction, in a place where it may block,
     such as a thread. The transaction has the limits of ``Sessions.limit_transaction``, and its
-    statements have those of ``time_limits.limited_statements``.
+    statements have the limits of ``time_limits.limited_statements``.
     """
 
     async def __call__(self, function: Callable[[Tables], T], /) -> T: ...

@@ -56,7 +56,7 @@ def check_mcp_result(tool: str, result: object) -> None:
     """
     match result:
         case {"kind": "model_retry", "message": str(message)} if _LOST_MCP_CALL.fullmatch(message):
-            raise ConnectionError(f"the MCP server has not answered the call of {tool}: {message}")
+            raise ConnectionError(f"the MCP server did not answer the call of {tool}: {message}")
 
 
 def is_from_provider(error: BaseException) -> bool:

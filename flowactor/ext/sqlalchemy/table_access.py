@@ -107,7 +107,7 @@ def _prepare_time_limits(dialect: sql.Dialect) -> None:
             return sql.util.await_only(asyncio.wait_for(connecting, given.get("connect_timeout")))
 
         dbapi_connection = time_limits.connect_in_time(open_connection, dialect.driver, parameters)
-        # SQLAlchemy goes on to inspect the server, and to call the application's listeners.
+        # SQLAlchemy then inspects the server, and calls the application's listeners.
         driver = dialect.get_driver_connection(dbapi_connection)
         set_up.enter_context(DriverSocket(driver, time_limits.ANSWER_SECONDS))
         return dbapi_connection

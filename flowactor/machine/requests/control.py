@@ -243,7 +243,7 @@ class RerunCall(_Decision):
     """Execute the doubtful call of a parked retry, as new work with a new idempotency key.
 
     The reason of the parked run names the call. Choose this for a call that the failed item never
-    reached, for example, or for a payment that the failed run has voided.
+    reached, for example, or for a payment that the failed run has cancelled.
     """
 
     command = "rerun"

@@ -29,7 +29,7 @@ _BATCH: Final = 32
 """The first ``_ALONE`` activations are replayed one by one, and the rest in batches this large."""
 
 OnReplayed = Callable[[int, Sequence[Command]], None]
-"""Gets the time of a replayed activation, and its commands as this code would issue them anew."""
+"""Gets the time of a replayed activation, and its commands as this code would issue them now."""
 
 
 @fast_frozen

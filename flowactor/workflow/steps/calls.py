@@ -239,7 +239,7 @@ class StepInfo:
     a worker process. ``cluster`` is the origin and the id of the cluster, if a node runs the step.
     ``task`` names the run's Django task in the node's metrics and spans.
     ``retry_decision`` has the arguments of ``extending.decide_retry``, if the body has called it,
-    and ``retry_advice`` has those of each call of ``extending.advise_retry``.
+    and ``retry_advice`` has the arguments of each call of ``extending.advise_retry``.
     ``is_last_attempt`` means that a failure now would exhaust the policy's ``maximum_attempts``.
     ``is_at_most_once`` means that the step is not repeated after an interruption. ``place`` is set
     only for a step with ``process=True``, and tells the pool when it is the step's turn.

@@ -2,7 +2,7 @@
 
 Suppose that a bank has charged a card, but its answer was lost. Other modules decide which of the
 fork's calls resumes that call, and gets its idempotency key. They can miss it, for example if a
-deploy has renamed the step. And the key is wrong if the failed run has voided the charge since.
+deploy has renamed the step. And the key is wrong if the failed run has since cancelled the charge.
 
 So every call that the fork executes passes this check, whatever those modules have decided::
 
@@ -62,7 +62,7 @@ class UnaccountedCall(UndecidedCall):
 class _Suspicion(NamedTuple):
     """A new call may repeat the unknown call with this index.
 
-    ``arguments`` are those with which it can keep the key, or None if it cannot.
+    ``arguments`` are the arguments with which it can keep the key, or None if it cannot.
     """
 
     number: int
@@ -192,7 +192,7 @@ class KeptKeys:
         return None if is_other_call else first
 
     def _similar_to(self, call: EarlierCall) -> Iterator[int]:
-        """The unknown calls with the same name. If the name is new, those whose values it has."""
+        """The unknown calls with the same name. For a new name, the calls with its values."""
         is_new = name_digest(call) not in self._known
         values = _argument_values(call) if is_new else set()
         for number, unknown in self._unaccounted.items():
