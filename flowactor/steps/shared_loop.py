@@ -6,6 +6,8 @@ in the loop that first used it.
 """
 
 import asyncio
+import os
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -31,6 +33,10 @@ class LoopOfProcess:
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
         asyncio.set_event_loop(self._loop)
+        if sys.version_info < (3, 12):
+            # Forks that ran this loop would share its selector, and take each other's wake-ups.
+            # Later versions of Python drop the current loop in a fork by themselves.
+            os.register_at_fork(after_in_child=_use_new_loop)
 
     @contextmanager
     def running(self) -> Iterator[asyncio.AbstractEventLoop]:
@@ -58,3 +64,7 @@ class LoopOfProcess:
         finally:
             loop.call_soon_threadsafe(stop)
             thread.join()
+
+
+def _use_new_loop() -> None:
+    asyncio.set_event_loop(asyncio.new_event_loop())

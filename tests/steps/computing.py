@@ -1,5 +1,6 @@
 """Steps that run in worker processes."""
 
+import asyncio
 import contextvars
 import decimal
 import logging
@@ -75,6 +76,19 @@ def uses_pools() -> list[int]:
         fa.logger.warning("from a fork")
         return [-1]
     return [*results, os.waitpid(child, 0)[1]]
+
+
+def _loop_is_inherited(parents_loop: int) -> bool:
+    try:
+        return id(asyncio.get_event_loop()) == parents_loop
+    except (RuntimeError, DeprecationWarning):  # the newer Pythons give a fork no loop
+        return False
+
+
+@fa.step(process=True, retry=ONCE)
+def forks_inherit_loop() -> bool:
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+        return pool.submit(_loop_is_inherited, id(asyncio.get_event_loop())).result()
 
 
 TENANT = contextvars.ContextVar("tenant", default="none")

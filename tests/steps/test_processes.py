@@ -189,6 +189,13 @@ async def test_a_process_step_can_use_multiprocessing(node_of, caplog):
 
 
 @pytest.mark.long
+async def test_a_fork_does_not_get_the_event_loop_of_its_process(node_of):
+    """Forks that ran the same loop would take each other's wake-ups, and hang."""
+    async with node_of(fa.App([computing.forks_inherit_loop]), embedded=True) as node:
+        assert not await node.client.execute(computing.forks_inherit_loop.run)
+
+
+@pytest.mark.long
 async def test_attempts_share_a_limited_pool_but_no_context(node_of):
     """One worker runs all steps if the pool has size 1, each with fresh context variables."""
     async with node_of(app, embedded=True, processes=1) as node:
