@@ -49,6 +49,7 @@ from flowactor.steps.process_reports import ReportKind, ReportReader
 from flowactor.steps.signal_reach import OWN_CHILDREN
 from flowactor.steps.stopping import Disturbed
 from flowactor.steps.worker import Ending, Recycling, WorkerJob, preparation
+from flowactor.steps.worker_guard import PROTOCOL
 from flowactor.workflow import Cancelled, Reporter, StepInfo, encode_failure
 
 _GUARD: Final = Path(__file__).with_name("worker_guard.py")
@@ -295,8 +296,9 @@ class ProcessLink:
         descriptors = (*self._descriptors, tracker)
         flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # noqa: SLF001
         paths = [path for path in data["sys_path"] if isinstance(path, str)]
+        lifeline, *others = map(str, descriptors)
         return await trio.lowlevel.open_process(
-            [interpreter, *flags, _GUARD, *map(str, descriptors), *paths],
+            [interpreter, *flags, _GUARD, lifeline, PROTOCOL, *others, *paths],
             stdin=subprocess.DEVNULL,
             pass_fds=descriptors,
             start_new_session=True,

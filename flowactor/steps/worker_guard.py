@@ -8,8 +8,9 @@ left running, and sends the worker's exit code to the node.
 It runs no user code and imports only the standard library, so it is small and always responsive.
 On Linux it adopts orphans, and so also finds programs that have left its process group.
 
-Arguments: the descriptors of the lifeline, the jobs, their tickets, the reports and the resource
-tracker of ``multiprocessing``, followed by the entries of ``sys.path``.
+Arguments: the descriptor of the lifeline, the node's ``PROTOCOL``, the descriptors of the jobs,
+their tickets, the reports and the resource tracker of ``multiprocessing``, and then the entries of
+``sys.path``. The first two must keep their places in every version.
 
 macOS does not list children, so there the guard kills its whole process group if an attempt is in
 progress, and otherwise only the worker.
@@ -26,6 +27,9 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 __all__: list[str] = []
+
+PROTOCOL: Final = "protocol-2"
+"""Raise the number if a node of the last release cannot use this version's worker processes."""
 
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _NOTICE_BYTES: Final = 1024 * 1024
@@ -126,13 +130,27 @@ def _kill(children: set[int]) -> None:
             os.waitpid(child, 0)
 
 
+def _wait_for_restart(lifeline: int) -> NoReturn:
+    """Keep the attempt waiting. A failure would lose a step that has no retries."""
+    sys.stderr.write(
+        "another version of flowactor was installed while this node or worker was running. Its"
+        " steps and tasks that need a new process wait until you restart it\n"
+    )
+    sys.stderr.flush()
+    os.read(lifeline, 1)  # this returns when the node cancels the attempt, or ends
+    sys.exit(1)
+
+
 def _main() -> None:
-    lifeline, *worker_descriptors = map(int, sys.argv[1:6])
+    lifeline = int(sys.argv[1])
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     # The node decides what these mean. Programs would inherit SIG_IGN, but not a handler.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: None)
+    if sys.argv[2] != PROTOCOL:
+        _wait_for_restart(lifeline)
+    worker_descriptors = [int(each) for each in sys.argv[3:7]]
     _adopt_orphans()
     notice = _Notice()
     if worker := os.fork():
@@ -143,7 +161,7 @@ def _main() -> None:
     os.close(lifeline)
     with suppress(OSError):  # if memory runs out, Linux should kill the step rather than the node
         Path("/proc/self/oom_score_adj").write_text("1000")
-    sys.path[:] = sys.argv[6:]
+    sys.path[:] = sys.argv[7:]
     from flowactor.steps.worker import serve
 
     serve(notice.write, *worker_descriptors)
