@@ -14,7 +14,7 @@ spec: # no replicas: the autoscaler sets them
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 630 # --drain, plus 15 s
+      terminationGracePeriodSeconds: 630 # --drain, plus at least 15 s
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
