@@ -38,10 +38,20 @@ def next_wait_end_ns(topology: Topology) -> int | None:
 
 
 def waiting_nodes(topology: Topology) -> frozenset[NodeId]:
-    """Return the processes for which no group may be created yet."""
+    """Return the processes for which no group may be created yet.
+
+    The existing groups have room for one process of a machine each. Processes that already have a
+    seat count first, whatever the order in which they have joined.
+    """
     groups = sum(group.is_active for group in topology.groups.values())
-    new = (node for node in topology.nodes.values() if node.machine in topology.newcomers)
-    return frozenset(node.id for node in new if node.core < groups)
+    waiting = set[NodeId]()
+    for machine in topology.newcomers:
+        processes = sorted(
+            topology.processes_of(machine),
+            key=lambda node: (not _has_seat(topology, node.id), node.core),
+        )
+        waiting.update(node.id for node in processes[:groups])
+    return frozenset(waiting)
 
 
 def idle_until_ns(topology: Topology, node: NodeRecord) -> int:

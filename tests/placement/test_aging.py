@@ -1,6 +1,7 @@
 """The management group of an old or large cluster: departed nodes, new machines and sized moves."""
 
 import sys
+from itertools import permutations
 
 import pytest
 
@@ -106,6 +107,17 @@ def test_more_cores_do_not_wait():
     cluster.remove_machine(1)
     cluster.add_core(new)
     assert len(cluster.topology.groups) == 2
+
+
+@pytest.mark.parametrize("order", list(permutations((1, 2, 3))))
+def test_a_larger_machine_gets_its_missing_groups_at_once(order):
+    """Its processes can announce themselves in any order, and each needs a different group."""
+    cluster = Machines(1, 1, 1)
+    machine = cluster.add_machine()
+    for core in order:
+        cluster.add_process(((CORE_LABEL, str(core)), (MACHINE_LABEL, str(machine))))
+        cluster.settle()
+    assert len(cluster.topology.groups) == 4
 
 
 def test_older_levels_keep_their_rules():
