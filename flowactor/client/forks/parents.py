@@ -1,4 +1,4 @@
-"""Asks before the retry of a child whose parent has continued without it.
+"""Asks before the retry of a child whose parent may have continued without it.
 
 Suppose that an order ships with one carrier in a child, falls back to another when that child
 fails, and completes. A retry of the child sends a second parcel. But if the parent is a batch that
@@ -12,6 +12,9 @@ failure. Any other parent may have reacted to it.
 A strict retry is therefore refused until its caller chooses another matching, which the terminal
 and the dashboard offer as a confirmation. Any other retry logs a warning. Asking before the fork
 exists needs no replicated rule, and leaves nothing to clean up if the answer is no.
+
+An actor or an open parent that has abandoned the child usually just hands out work. Programs retry
+such children unattended, so even a strict retry only warns.
 """
 
 import logging
@@ -44,15 +47,24 @@ def to_confirm(error: InvalidInput) -> str:
 
 
 class _Children(NamedTuple):
-    """The workflow ids of the children to whose failure a finished run has not reacted.
+    """The workflow ids of some children of a run.
 
     Attributes:
-        needed: a retry of the run would wait for them.
-        left_running: they were abandoned, and the run ended before they did.
+        needed: the run has ended, and its retry would wait for them.
+        abandoned: they were started with ``on_parent_close="abandon"``.
+        left_running: they were abandoned, and the run has not seen them end.
     """
 
     needed: set[str]
+    abandoned: set[str]
     left_running: set[str]
+
+
+class _Doubt(NamedTuple):
+    """Why a retry may repeat work, and whether a strict retry asks because of that."""
+
+    reason: str
+    asks: bool = True
 
 
 class Parents:
@@ -74,18 +86,18 @@ class Parents:
         Raises:
             InvalidInput: an ancestor has, and the matching is strict.
         """
-        if not (what := await self._continued_without(run)):
+        if not (doubt := await self._continued_without(run)):
             return
         problem = (
-            f"{run.workflow_id!r} worked for a parent, and {what}. If that run has done the work in"
-            " another way, a retry does it a second time"
+            f"{run.workflow_id!r} worked for a parent, and {doubt.reason}. If that run has done the"
+            " work in another way, a retry does it a second time"
         )
-        if matching == "strict":
+        if matching == "strict" and doubt.asks:
             raise InvalidInput(problem + _ADVICE)
         logging.getLogger("flowactor").warning("%s", problem)
 
-    async def _continued_without(self, run: RunView) -> str:
-        """Say which ancestor has continued without a run. The result is empty if none has."""
+    async def _continued_without(self, run: RunView) -> _Doubt | None:
+        """Say which ancestor may have continued without a run, if any."""
         seen = set[str]()
         while child := await self._relatives.original_child(run, seen):
             parent_id = child.family.parent
@@ -96,18 +108,19 @@ class Parents:
             except Forbidden:
                 parent = None
             if parent is None:
-                return f"{parent_id!r} cannot be read, but may have completed without it"
-            if parent.status.is_open or parent.version == ACTOR_VERSION:
-                return f"{parent_id!r} has continued without it"
+                return _Doubt(f"{parent_id!r} cannot be read, but may have completed without it")
             children = await self._children_of(parent)
+            if parent.status.is_open or parent.version == ACTOR_VERSION:
+                asks = child.workflow_id not in children.abandoned
+                return _Doubt(f"{parent_id!r} may have continued without it", asks)
             is_completed = parent.status is RunStatus.COMPLETED
             if child.workflow_id not in children.needed | children.left_running:
-                verb = "completed" if is_completed else "continued"
-                return f"{parent_id!r} has {verb} without it"
+                verb = "has completed" if is_completed else "may have continued"
+                return _Doubt(f"{parent_id!r} {verb} without it")
             if is_completed:
                 break
             run = parent  # its own parent may have reacted to its failure
-        return ""
+        return None
 
     async def _children_of(self, parent: RunView) -> _Children:
         """A bulk retry of many children reads their parent's history only once."""
@@ -117,7 +130,14 @@ class Parents:
             return self._children[parent.run_id]
 
     async def _read_children(self, parent: RunView) -> _Children:
-        children = _Children(set(), set())
+        children = _Children(set(), set(), set())
+        if parent.version == ACTOR_VERSION:  # it has no history, but lists its recent children
+            children.abandoned.update(
+                child.workflow_id
+                for child in parent.family.children
+                if child.on_parent_close == ParentClose.ABANDON.value
+            )
+            return children
         try:
             history = await read_history(
                 self._sender, parent.workflow_id, parent.run_id, opened=True
@@ -128,8 +148,11 @@ class Parents:
         for effect in work.every:
             match effect.command:
                 case Send(message=StartChild(on_parent_close=ParentClose.ABANDON)) as start:
+                    children.abandoned.add(start.target)
                     if start.key not in work.replies:
                         children.left_running.add(start.target)
+        if parent.status.is_open:
+            return children
         with suppress(InvalidInput):  # the parent cannot be retried, so it needs no child
             starts = restarted_children(with_cause_if_failed(history, self._repair), None, "")
             children.needed.update(start.target for start in starts)

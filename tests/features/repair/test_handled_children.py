@@ -36,8 +36,10 @@ async def warehouse(name: str) -> None:
 
 @fa.workflow
 async def order(name: str, how: str) -> None:
-    if how == "abandons":
+    if how.startswith("abandons"):
         await fa.start_child(shipment, "post", id=name, on_parent_close="abandon")
+        if how.endswith("stays open"):
+            await fa.sleep(3600)
         return
     if how == "continued":
         await fa.sleep(3600)
@@ -75,6 +77,10 @@ class Dispatcher:
         except fa.WorkflowFailed:
             await ship("courier")
 
+    @fa.signal
+    async def hand_out(self, name: str) -> None:
+        await fa.start_child(shipment, "post", id=name, on_parent_close="abandon")
+
 
 APP = fa.App([order, warehouse, shipment, Dispatcher])
 FALLBACKS = [
@@ -98,6 +104,8 @@ def the_post_is_down():
 async def failed_child(client, how):
     if how == "is an actor":
         await client.get_actor(Dispatcher, "order").signal(Dispatcher.dispatch, "parcel")
+    elif how == "abandons as an actor":
+        await client.get_actor(Dispatcher, "order").signal(Dispatcher.hand_out, "parcel")
     else:
         await client.start(order, "parcel", how, id="order")
     await trio.sleep(3)
@@ -113,7 +121,7 @@ async def test_a_strict_retry_is_refused_and_another_warns(tmp_path, autojump_cl
     """No second parcel goes out unless the caller chooses a matching that only warns."""
     async with cluster(tmp_path, APP, 1) as nodes:
         child = await failed_child(nodes.client(1), how)
-        with pytest.raises(fa.InvalidInput, match=r"order' has \w+ without it"):
+        with pytest.raises(fa.InvalidInput, match=r"order' (has|may have) \w+ without it"):
             await child.fork(keys="keep", matching="strict")
         failed = nodes.client(1).select(id_prefix="parcel", unresolved=True)
         assert await failed.fork(keys="keep", matching="strict") == 0
@@ -146,6 +154,19 @@ async def test_work_that_is_still_wanted_needs_no_question(tmp_path, autojump_cl
         await (await child.fork(keys="keep", matching="strict")).result()
     assert parcels == ["post"]
     assert "second time" not in caplog.text
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("how", ["abandons, and stays open", "abandons as an actor"])
+async def test_work_that_was_handed_out_only_warns(tmp_path, autojump_clock, caplog, how):
+    """A program that retries such children unattended keeps working."""
+    async with cluster(tmp_path, APP, 1) as nodes:
+        await failed_child(nodes.client(1), how)
+        failed = nodes.client(1).select(id_prefix="parcel", unresolved=True)
+        assert await failed.fork(keys="keep", matching="strict") == 1
+        await trio.sleep(3)
+    assert parcels == ["post"]
+    assert "may have continued without it" in caplog.text
 
 
 @pytest.mark.long
