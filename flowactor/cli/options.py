@@ -1,5 +1,6 @@
 """Options and error handling that all client commands share."""
 
+import copy
 import functools
 import json
 import os
@@ -182,6 +183,22 @@ token_option = click.option(
     default="",
     help="Use the rights of this token, not of the certificate.",
 )
+
+
+class _AppOption(click.Option):
+    """A required option, which the help does not call so if ``manage.py`` supplies a default."""
+
+    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
+        shown = copy.copy(self)
+        shown.required = self.name not in (ctx.default_map or {})
+        return click.Option.get_help_record(shown, ctx)
+
+
+def app_option(purpose: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """The option ``--app``, as the argument ``app_path``, with this help text."""
+    return click.option(
+        "--app", "app_path", cls=_AppOption, required=True, metavar="MODULE:ATTR", help=purpose
+    )
 
 
 def keys_option(purpose: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:

@@ -196,7 +196,8 @@ def _is_attended() -> bool:
     "--keys",
     type=click.Choice(["keep", "new"]),
     help="The idempotency keys of the steps that the fork resumes. The default is 'keep' at a"
-    f" terminal, and otherwise 'new'. {ABOUT_NEW_KEYS}",
+    " terminal. Elsewhere the keys are new, and the fork warns if it may repeat a call; unlike with"
+    f" 'new', an agent's step then resumes even if its arguments have changed. {ABOUT_NEW_KEYS}",
 )
 @client_command
 async def fork(

@@ -49,6 +49,7 @@ from flowactor.cli.options import (
     ADDRESSES_METAVAR,
     DEFAULT_ADDRESS,
     Seconds,
+    app_option,
     call_to_exit,
     check_addresses,
     json_option,
@@ -162,12 +163,8 @@ Example:
     type=click.Path(path_type=Path, file_okay=False),
     help="Data directory of this node. Created if it does not exist.",
 )
-@click.option(
-    "--app",
-    "app_path",
-    required=True,
-    metavar="MODULE:ATTR",
-    help="The flowactor App with the workflows to run. Modules in the current directory are found.",
+@app_option(
+    "The flowactor App with the workflows to run. Modules in the current directory are found."
 )
 @click.option(
     "--bootstrap", is_flag=True, help="Create a new cluster: of --peers, or of this node alone."
@@ -268,7 +265,7 @@ Example:
     "--processes",
     type=click.IntRange(min=1),
     show_default="the number of usable CPUs",
-    help="Number of worker processes for steps with process=True.",
+    help="Number of processes for steps with process=True.",
 )
 @recycle_after_option
 @recycle_above_option

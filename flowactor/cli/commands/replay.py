@@ -8,7 +8,7 @@ import click
 
 from flowactor.cli.commands.node import fix_hash_seed, load_app
 from flowactor.cli.exit_codes import Exit
-from flowactor.cli.options import call_to_exit, json_option, keys_option
+from flowactor.cli.options import app_option, call_to_exit, json_option, keys_option
 from flowactor.cli.output import Output
 from flowactor.errors import ConfigurationError
 from flowactor.testing.replay import Replayed, Report, replay_histories
@@ -30,13 +30,7 @@ Example:
     required=True,
     type=click.Path(path_type=Path, exists=True),
 )
-@click.option(
-    "--app",
-    "app_path",
-    required=True,
-    metavar="MODULE:ATTR",
-    help="The flowactor App with the workflows to check.",
-)
+@app_option("The flowactor App with the workflows to check.")
 @click.option(
     "--lenient", is_flag=True, help="Allow workflow code to use clocks, random numbers and files."
 )

@@ -34,6 +34,7 @@ from flowactor.cli.init_process import fork_if_init
 from flowactor.cli.node_logging import start_logging
 from flowactor.cli.options import (
     Seconds,
+    app_option,
     call_to_exit,
     connect_option,
     json_option,
@@ -65,13 +66,8 @@ Example:
   python -m flowactor worker --app gpu:app --connect 127.0.0.1:7400 --slots 2 --drain 60
 """
 )
-@click.option(
-    "--app",
-    "app_path",
-    required=True,
-    metavar="MODULE:ATTR",
-    help="The flowactor App that lists the steps to execute. Modules in the current directory are"
-    " found.",
+@app_option(
+    "The flowactor App that lists the steps to execute. Modules in the current directory are found."
 )
 @connect_option
 @click.option(

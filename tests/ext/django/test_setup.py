@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from importlib.util import find_spec
 
 import pytest
+from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
@@ -113,6 +114,20 @@ def test_commands_reach_the_cluster_from_the_settings(client, capsys, monkeypatc
     assert "django_outbox" in json.dumps(capsys.readouterr().out)
     with pytest.raises(CommandError, match="exit code 4"):
         call_command("flowactor", "show", "nothing")
+
+
+def test_the_key_file_is_no_default_for_the_keys_of_a_retry(client, tmp_path, monkeypatch):
+    """Both options are called ``--keys``. The retry must get as far as looking for the run."""
+    monkeypatch.delenv("FLOWACTOR_CONNECT", raising=False)
+    encrypted = override_settings(FLOWACTOR=settings.FLOWACTOR | {"keys": tmp_path / "keys"})
+    with encrypted, pytest.raises(CommandError, match="exit code 4"):
+        call_command("flowactor", "retry", "nothing")
+
+
+def test_the_help_does_not_ask_for_the_app_of_the_settings(capsys):
+    """The app is the only required option of a worker."""
+    call_command("flowactor", "worker", "--help")
+    assert "required" not in capsys.readouterr().out
 
 
 def test_a_command_that_takes_the_app_as_an_argument_gets_it_too(client, monkeypatch):

@@ -63,7 +63,11 @@ def _defaults(command: click.Command, config: conf.Config) -> dict[str, Any]:
     """The defaults for a command and its subcommands. Options and variables take precedence."""
     # Click looks defaults up by parameter name, so map each flag or argument to that name.
     parameter_names = {
-        flag: each.name for each in command.params for flag in each.opts if each.name
+        flag: each.name
+        for each in command.params
+        for flag in each.opts
+        # The --keys of a fork chooses idempotency keys, and has nothing to do with the key file.
+        if each.name and not (flag == "--keys" and isinstance(each.type, click.Choice))
     }
     values: dict[str, Any] = dict.fromkeys(("--app", "app_path"), _APP)
     values |= {"--keys": config.keys, "--compress": config.compress}
