@@ -52,6 +52,18 @@ def new_machine_does_not_wait(original: Original, topology: Topology) -> frozens
 
 
 @mutant(
+    newcomers.waiting_nodes,
+    rule="replacing_moves_no_slot",
+    test="tests/placement/test_aging.py::test_a_larger_machine_gets_its_missing_groups_at_once",
+)
+def processes_wait_by_their_core(original: Original, topology: Topology) -> frozenset[NodeId]:
+    """The first processes of a new machine wait, although a later one has taken their seat."""
+    groups = sum(group.is_active for group in topology.groups.values())
+    new = (node for node in topology.nodes.values() if node.machine in topology.newcomers)
+    return frozenset(node.id for node in new if node.core < groups)
+
+
+@mutant(
     Machine.restored,
     rule="restore_keeps_queue_order",
     test="tests/cluster/test_restored_queues.py::test_serial_queues_keep_their_order",
