@@ -241,7 +241,8 @@ def test_a_node_with_four_cores(operator):
     # The supervisor repeats the command line, so the command needs an interpreter of its own.
     node = operator.type(f"exec {sys.executable} -m {operator.command('--cores 4')}").serving()
     confirm(operator, "127.0.0.1:7400", place_orders(operator, "127.0.0.1:7400"))
-    until(lambda: json.loads(operator.run("status --json"))["runs_unchecked"] == 0)
+    status = "flowactor status --json"
+    until(lambda: json.loads(operator.type(status).wait())["runs_unchecked"] == 0)
     operator.run("failures=1")
     assert "single machine; failures=1 needs 3 machines" in operator.run("flowactor status")
     node.stop()
