@@ -124,6 +124,13 @@ def test_the_key_file_is_no_default_for_the_keys_of_a_retry(client, tmp_path, mo
         call_command("flowactor", "retry", "nothing")
 
 
+def test_a_backup_is_not_served_at_the_address_of_the_cluster(client, tmp_path, capsys):
+    """The site would read old results from it while its own node is down."""
+    with pytest.raises(CommandError, match="exit code 2"):
+        call_command("flowactor", "backup", "inspect", str(tmp_path))
+    assert "Missing option '--listen'" in capsys.readouterr().err
+
+
 def test_the_help_does_not_ask_for_the_app_of_the_settings(capsys):
     """The app is the only required option of a worker."""
     call_command("flowactor", "worker", "--help")

@@ -16,6 +16,8 @@ _APP: Final = f"{conf.PACKAGE}.project:app"
 _HASH_SEED: Final = "PYTHONHASHSEED"
 _DJANGO_OPTIONS: Final = ("--settings", "--pythonpath")
 """Django has applied these before it loads the command."""
+_OTHER_MEANINGS: Final = (("fork", "--keys"), ("retry", "--keys"), ("inspect", "--listen"))
+"""These options choose idempotency keys, and an address that the site must not connect to."""
 
 
 class Command(BaseCommand):
@@ -66,8 +68,7 @@ def _defaults(command: click.Command, config: conf.Config) -> dict[str, Any]:
         flag: each.name
         for each in command.params
         for flag in each.opts
-        # The --keys of a fork chooses idempotency keys, and has nothing to do with the key file.
-        if each.name and not (flag == "--keys" and isinstance(each.type, click.Choice))
+        if each.name and (command.name, flag) not in _OTHER_MEANINGS
     }
     values: dict[str, Any] = dict.fromkeys(("--app", "app_path"), _APP)
     values |= {"--keys": config.keys, "--compress": config.compress}
