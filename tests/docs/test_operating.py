@@ -259,7 +259,7 @@ def test_a_rolling_deployment_with_empty_disks(operator):
     ]
     operator.environment["FLOWACTOR_CONNECT"] = operator.local(addresses[5])
     orders = place_orders(operator, addresses[0])
-    for step in ("Start a new node", "Wait until it has copied", "Stop an old node"):
+    for step in ("Start a new node", "Wait until it has copied", "stop an old node"):
         operator.step(step)
     for n in range(3, 6):
         changes = {"10.0.0.4:7400": addresses[n], peers: ",".join(addresses[n - 3 : n])}
