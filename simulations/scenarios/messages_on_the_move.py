@@ -16,7 +16,7 @@ from simulations.workflows import app
 STORY = ScenarioTest(
     scenario=Scenario(
         app=app,
-        acts=(*each_family(3.5), *each_family(3.8, 1)),
+        acts=tuple(act for wave in range(4) for act in each_family(3.5 + wave * 0.3, wave)),
         changes=(
             Tune((("automatic", 0), ("balanced", 0)), 0.5),
             Found((1, 2, 3), 1.5),
