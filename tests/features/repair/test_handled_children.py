@@ -60,6 +60,8 @@ async def order(name: str, how: str) -> None:
         else:
             await fa.execute_child(shipment, "post", id=name)
     await ship("courier")
+    if how == "reports the failure":
+        raise fa.NonRetryableError("one parcel is missing")
     if how.endswith("stays open"):
         await fa.sleep(3600)
     if how == "continues as new":
@@ -167,6 +169,18 @@ async def test_work_that_was_handed_out_only_warns(tmp_path, autojump_clock, cap
         await trio.sleep(3)
     assert parcels == ["post"]
     assert "may have continued without it" in caplog.text
+
+
+@pytest.mark.long
+async def test_the_repair_of_a_bulk_retry_also_applies_to_parents(tmp_path, autojump_clock):
+    """The parent's error names no call, so only ``repair`` says that it still needs the child."""
+    async with cluster(tmp_path, APP, 1) as nodes:
+        await failed_child(nodes.client(1), "reports the failure")
+        failed = nodes.client(1).select(id_prefix="parcel", unresolved=True)
+        assert await failed.fork(keys="keep", matching="strict") == 0
+        assert await failed.fork(keys="keep", matching="strict", repair="shipment") == 1
+        await trio.sleep(3)
+    assert parcels == ["courier", "post"]
 
 
 @pytest.mark.long
