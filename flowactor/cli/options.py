@@ -186,7 +186,7 @@ token_option = click.option(
 
 
 class _AppOption(click.Option):
-    """A required option, which the help does not call so if ``manage.py`` supplies a default."""
+    """A required option. Its help omits "required" when ``manage.py`` supplies a default."""
 
     def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
         shown = copy.copy(self)
