@@ -6,6 +6,7 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.identity import slot_of
+from flowactor.limits import RECONNECT_SECONDS_MAX
 from flowactor.protocol.workers import Beat, Ended, Nodes, Offer, Raised
 from flowactor.worker import bodies
 from tests.cluster.harness import OUTSIDE
@@ -33,7 +34,8 @@ async def test_restarting_every_node_repeats_no_body(sites, autojump_clock, how)
             await trio.sleep(15)
             await site.nodes.start(number)
             await site.nodes.settle()
-        await trio.sleep(1)  # until the restarted node can ask the owner about the worker
+        # Only the owner knows the worker, and it may not have redialled the restarted node yet.
+        await trio.sleep(RECONNECT_SECONDS_MAX + 1)
         handle = site.client.get_handle("a")
         [(state, _, worker, attempt)] = await steps_of(handle)
         assert (state, worker) == ("running", "w")
