@@ -51,10 +51,12 @@ def connect_in_time(
         limits = {"timeout": ANSWER_SECONDS}
     elif driver_name in ("psycopg", "psycopg2", "mysqldb", "asyncmy", "aiomysql"):
         limits = {"connect_timeout": ANSWER_SECONDS}
-    elif driver_name == "pymysql" and "read_timeout" not in parameters:
-        # Its ``connect_timeout`` does not cover the server's greeting. ``read_timeout`` does, but
-        # it must not apply to the application's statements.
-        driver = connect({**parameters, "read_timeout": ANSWER_SECONDS})
-        driver._read_timeout = None  # noqa: SLF001  # there is no public way to change it
+    elif driver_name == "pymysql":
+        # Its ``connect_timeout`` covers neither the server's greeting nor the TLS handshake. These
+        # two timeouts do, but they must not apply to the application's statements.
+        added = [name for name in ("read_timeout", "write_timeout") if name not in parameters]
+        driver = connect({**parameters, **dict.fromkeys(added, ANSWER_SECONDS)})
+        for name in added:
+            setattr(driver, f"_{name}", None)  # there is no public way to change it
         return driver
     return connect({**limits, **parameters})
