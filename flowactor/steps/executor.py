@@ -152,7 +152,7 @@ class IsolatedSteps:
         if (own_hooks := getattr(declared, _SIDE_LOOP, None)) is not None:
             job.call = evolve(call, around=own_hooks)
             return self._side_loop()
-        self._canary.note_body(job.is_over)
+        self._canary.note_job(job)
         if call.on and self.is_on_executor(call):
             return self._executors[call.on]
         if call.is_plain:

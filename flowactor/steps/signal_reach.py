@@ -22,17 +22,21 @@ import select
 import signal
 import socket
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from io import FileIO
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from flowactor._support.fork_safety import hide_from_forks
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.steps.interpreter_path import choose_interpreter
+
+if TYPE_CHECKING:
+    from flowactor.steps.jobs import Job
 
 SAME_MOMENT_SECONDS: Final = 0.1
 """A program that has ended this shortly before the signal arrived may have received it first."""
@@ -87,14 +91,15 @@ class Canary:
         # is older than ``SAME_MOMENT_SECONDS``, if there is such a sample.
         self._samples: Final[deque[tuple[float, object]]] = deque()
         self._hit_at = -math.inf
-        self._bodies: list[Callable[[], bool]] = []
-        self._has_bodies = trio.Event()
+        # Weak, because finished jobs would pile up between samples, and cause garbage collections.
+        self._jobs: list[weakref.ref[Job]] = []
+        self._has_jobs = trio.Event()
 
-    def note_body(self, is_over: Callable[[], bool]) -> None:
-        """Keep sampling until ``is_over`` returns True. Call this in the node's event loop."""
-        self._bodies.append(is_over)
-        if not self._has_bodies.is_set():
-            self._has_bodies.set()
+    def note_job(self, job: "Job") -> None:
+        """Keep sampling until the job is over. Call this in the node's event loop."""
+        self._jobs.append(weakref.ref(job))
+        if not self._has_jobs.is_set():
+            self._has_jobs.set()
             self._restart()
             self.has_hit_programs()
 
@@ -102,14 +107,14 @@ class Canary:
         """Look for a signal while bodies are running."""
         try:
             while True:
-                await self._has_bodies.wait()
+                await self._has_jobs.wait()
                 await trio.sleep(_SAMPLE_SECONDS)
                 if self.has_hit_programs() and self._is_stopping():
                     self._hit_at = math.inf  # valid for the rest of this stop
                 self._restart()
-                self._bodies = [is_over for is_over in self._bodies if not is_over()]
-                if not self._bodies:
-                    self._has_bodies = trio.Event()
+                self._jobs = list(filter(_is_in_progress, self._jobs))
+                if not self._jobs:
+                    self._has_jobs = trio.Event()
         finally:
             with self._lock:
                 self._end_process()
@@ -141,6 +146,11 @@ class Canary:
         if self._process is not None:
             self._process.end()
             self._process = None
+
+
+def _is_in_progress(reference: "weakref.ref[Job]") -> bool:
+    job = reference()
+    return job is not None and not job.is_over()
 
 
 class _IdleProcess:
