@@ -71,7 +71,8 @@ def test_every_example_is_listed():
 
 def test_each_ratio_agrees_with_the_figures_above_it():
     """A reader who divides the two rows gets the same number."""
-    rows = [line.split("|")[1:-1] for line in (DOCS / "comparison.md").read_text().splitlines()]
+    page = (DOCS / "comparison.md").read_text().replace(",", "")  # as in 1,220
+    rows = [line.split("|")[1:-1] for line in page.splitlines()]
     triples = [rows[n - 2 : n + 1] for n, row in enumerate(rows) if row[:1] == [" **ratio** "]]
     assert triples
     for triple in triples:
