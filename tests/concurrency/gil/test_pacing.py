@@ -214,7 +214,7 @@ def test_no_body_is_credited_with_more_than_its_age(seed):
         time.sleep(quiet_seconds)
         with Bodies() as bodies:
             for _ in range(choose.randint(4, 12)):
-                bodies.start(partial(compute_in_c, choose.randint(5, 25)))
+                bodies.start(partial(compute_in_c, 4 * choose.randint(5, 25)))
                 time.sleep(choose.choice([0, 0, 0.01]))
         credited += bodies.credits
     assert credited
