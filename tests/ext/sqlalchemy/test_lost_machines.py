@@ -14,6 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 
 import psycopg
+import pymysql
 import pytest
 import sqlalchemy as sql
 from sqlalchemy.ext.asyncio import create_async_engine
@@ -427,3 +428,15 @@ def test_the_limits_and_marks_do_not_stay_with_a_session(site, monkeypatch):
     asyncio.run(db._use_tables(lambda tables: tables.update("lease", renewed=0)))
     assert state() == before
     engine.dispose()
+
+
+@pytest.mark.parametrize("own", [{}, {"read_timeout": 77}, {"write_timeout": 88}], ids=str)
+def test_pymysql_keeps_only_the_timeouts_of_the_application(mysql, own):
+    """The others limit the handshake, and would also end a statement that is slow on purpose."""
+
+    def connect(parameters):
+        return pymysql.connect(host=mysql.host, port=mysql.port, user=mysql.user, **parameters)
+
+    with connect(own) as plain, time_limits.connect_in_time(connect, "pymysql", own) as limited:
+        assert limited._read_timeout == plain._read_timeout
+        assert limited._write_timeout == plain._write_timeout
