@@ -85,9 +85,10 @@ class Nodes:
             here = Path(__file__).parent
             self.processes[number] = subprocess.Popen(command, cwd=here, stdout=log, stderr=log)
 
-    def wait_ready(self, number: int) -> None:
+    def wait_until(self, number: int, check: str) -> None:
+        """Wait until a node passes the check ``ready`` or ``safe-to-stop``."""
         for _ in range(POLLS_MAX):
-            url = f"http://{self._metrics[number]}/ready"
+            url = f"http://{self._metrics[number]}/{check}"
             with suppress(OSError), urllib.request.urlopen(url, timeout=60):
                 return
             if self.processes[number].poll() is not None:
@@ -97,13 +98,15 @@ class Nodes:
 
     def restart(self, number: int, how: signal.Signals, down_seconds: float) -> float:
         """Return how long the new process takes to become ready."""
+        if how is signal.SIGTERM and len(self.addresses) >= 3:  # as the manual's procedure does
+            self.wait_until(number, "safe-to-stop")
         process = self.processes.pop(number)
         process.send_signal(how)
         process.wait()
         time.sleep(down_seconds)
         began = time.monotonic()
         self.start(number)
-        self.wait_ready(number)
+        self.wait_until(number, "ready")
         return time.monotonic() - began
 
     def largest_mib(self) -> int:
@@ -247,7 +250,7 @@ def main() -> None:
             for number in range(options.nodes):
                 nodes.start(number)
             for number in range(options.nodes):
-                nodes.wait_ready(number)
+                nodes.wait_until(number, "ready")
             trio.run(measure, nodes, options)
         finally:
             for process in nodes.processes.values():
