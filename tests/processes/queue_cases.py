@@ -143,8 +143,11 @@ async def tick_through(client, kills, schedule):
     back = dt.datetime.now(dt.UTC)
     view = await until(describe, lambda view: view.next > back)
     assert view.next == zero + dealt_with(view) * SECOND
-    await client.schedules.put(evolve(schedule, every=NEVER_SECONDS))  # a pause holds the buffer
-    return first, zero, await describe()
+    # A pause would hold the buffer. And a time that is due at a change gets its turn only after the
+    # change, so end at a known time, and wait for it.
+    last = view.next + 2 * SECOND
+    await client.schedules.put(evolve(schedule, until=last))
+    return first, zero, await until(describe, lambda view: zero + dealt_with(view) * SECOND > last)
 
 
 async def starts(client, name, zero):
