@@ -77,7 +77,7 @@ class OnDemandThread:
             self._look()
             if self._has_work():
                 worked_at = monotonic()
-        release_tool()  # frees flowactor's ``sys.monitoring`` tool id, unless it is still needed
+        release_tool()  # frees flowactor's ``sys.monitoring`` tool id once no hook needs it
 
 
 def warn(message: str, *arguments: object, error: BaseException | None = None) -> None:

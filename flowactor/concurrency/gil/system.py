@@ -106,6 +106,8 @@ if sys.version_info >= (3, 12):
     # it is ``_BURST_SECONDS`` ahead of the clock. ``_may_yield`` allows one sleep before events are
     # disabled.
     _spent_until, _may_yield = 0.0, False
+    _is_release_due = False
+    """True from a call of ``release_tool`` until the next hook is attached."""
 
     def _on_event(code: CodeType, *_: object) -> object:
         """Call the thread's hook. Other threads disable each event that exceeds their budget."""
@@ -150,8 +152,10 @@ if sys.version_info >= (3, 12):
                 _enable(tool, disabled_code)
 
     def release_tool() -> None:
-        """Free flowactor's ``sys.monitoring`` tool id, unless a hook still needs it."""
+        """Free flowactor's ``sys.monitoring`` tool id, now or when the last hook is detached."""
+        global _is_release_due  # noqa: PLW0603
         with _CHANGING:
+            _is_release_due = True  # first, because ``detach`` reads it without the lock
             refresh_hooks()
             if _CODES:
                 return
@@ -188,8 +192,9 @@ if sys.version_info >= (3, 12):
             calls, jumps and returns count, since even disabled line events slow a loop by a fifth.
             """
             events = sum(_EVENTS) - (0 if lines else sys.monitoring.events.LINE)
-            global _may_yield
+            global _may_yield, _is_release_due  # noqa: PLW0603
             with _CHANGING:
+                _is_release_due = False
                 if (tool := _tool()) is not None:
                     codes = [frame.f_code for frame in frames]
                     _ATTACHED[self.thread], _may_yield = (self._on_line, codes), is_running
@@ -202,7 +207,11 @@ if sys.version_info >= (3, 12):
             # Another hook with the same thread id may have replaced this one.
             if _ATTACHED.get(self.thread, (None,))[0] is self._on_line:
                 _ATTACHED.pop(self.thread, None)
-                if not _ATTACHED:
+                if _ATTACHED:
+                    return
+                if _is_release_due:
+                    release_tool()
+                else:
                     refresh_hooks()
 
 else:

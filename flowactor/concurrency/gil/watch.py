@@ -129,6 +129,7 @@ class Enrolled:
         """
         self.gate = gate
         self.hook.attach(*frames, is_running=is_running, lines=False)
+        self.detach_if_unused()  # the thread may have removed the gate before the hook was attached
 
     def remove_gate(self) -> None:
         """Stop calling the gate."""

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from flowactor.concurrency.gil import PACER, system
+from flowactor.concurrency.gil import PACER, Enrolled, system
 from tests.concurrency.gil.paced import Bodies, until
 
 pytestmark = pytest.mark.processes
@@ -63,6 +63,10 @@ def test_sleeping_bodies_cost_other_threads_almost_no_events(code, monkeypatch):
     assert len(events) < budget
 
 
+def is_tool_id_taken():
+    return "flowactor" in map(sys.monitoring.get_tool, range(6))
+
+
 def test_no_hook_is_left_after_a_burst():
     """The thread of the pacer has ended, and flowactor's id in ``sys.monitoring`` is free."""
     taken = threading.Lock()
@@ -72,4 +76,43 @@ def test_no_hook_is_left_after_a_burst():
     until(lambda: not PACER._thread.is_running())
     assert not any([PACER._pauses.awake, PACER._pauses.asleep, PACER._holders, PACER._recent])
     if sys.version_info >= (3, 12):
-        until(lambda: "flowactor" not in map(sys.monitoring.get_tool, range(6)))
+        until(lambda: not is_tool_id_taken())
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="3.11 has no tool ids")
+def test_a_gate_that_outlives_the_pacer_frees_the_tool_id():
+    """One body of a burst can sleep for longer than the pacer's thread runs."""
+    may_pass = False
+
+    def gate(_):
+        if may_pass:
+            thread.remove_gate()
+
+    with Enrolled(is_busy=lambda: False) as thread:
+        thread.add_gate(gate, [sys._getframe()], is_running=True)
+        system.release_tool()  # as the pacer's thread does when it ends
+        was_taken = is_tool_id_taken()
+        may_pass = True
+        until(lambda: thread.gate is None)
+    assert was_taken
+    until(lambda: not is_tool_id_taken())
+
+
+def test_a_gate_that_is_removed_while_it_is_added_leaves_no_hook(monkeypatch):
+    """A body can end at that moment. The hook would slow down later bodies in the same thread."""
+    events = []
+    monkeypatch.setattr(Enrolled, "_on_line", lambda *_: events.append(None))
+    with Enrolled(is_busy=lambda: False) as thread:
+        attach = thread.hook.attach
+
+        def attach_too_late(*frames, **options):
+            thread.remove_gate()
+            attach(*frames, **options)
+
+        monkeypatch.setattr(thread.hook, "attach", attach_too_late)
+        thread.add_gate(print, [sys._getframe()], is_running=True)
+    events.clear()
+    small_function(threading.Lock())
+    events_afterwards = len(events)
+    thread.hook.detach()  # otherwise a failure would affect later tests
+    assert events_afterwards == 0
