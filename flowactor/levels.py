@@ -754,3 +754,5 @@ REPLACED_STEPS: Final = 12
 """From this level on, a fork's call can start without the checkpoints and the original key of the
 failed call whose place it takes, because it is other work.
 """
+
+# -- level 13 --------------------------------------------------------------------------------------

@@ -857,7 +857,7 @@ DIRECTORY_VERSION_SECONDS: Final = 10.0
 """How often a busy node writes a new version to its data directory. An old copy is recognized by
 the versions that it lacks.
 """
-LEVEL: Final = 12
+LEVEL: Final = 13
 """The highest group level that this version knows. Rules, records, fields and tables that the first
 release did not have name the level at which they begin (``docs/internals/levels.md``). The
 rules of released levels are fixed.
