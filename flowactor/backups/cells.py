@@ -6,13 +6,13 @@ would find deleted rows in free pages.
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 import apsw
 
 from flowactor.backups.manifest import GroupCopy
 from flowactor.backups.parts import read_part
+from flowactor.backups.temporary_copies import temporary_copy
 from flowactor.storage import DirectoryDisk
 from flowactor.storage.faults import translated
 from flowactor.stores import Store
@@ -42,7 +42,7 @@ def cells_with(needle: bytes, store: Store, name: str, copy: GroupCopy) -> Itera
 def _on_disk(store: Store, name: str, copy: GroupCopy) -> Iterator[Any]:
     """Join the stored parts of the state into a temporary file, and yield a connection to it."""
     with (
-        TemporaryDirectory(prefix="flowactor-search-") as folder,
+        temporary_copy() as folder,
         closing(DirectoryDisk(folder)) as disk,
         translated(f"the temporary copy of group {copy.group} in {folder}"),
     ):

@@ -6,8 +6,10 @@ import pty
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
+import tempfile
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -20,6 +22,7 @@ from trio.testing import MockClock
 import flowactor as fa
 from flowactor.backups.catalog import find_backup
 from flowactor.backups.manifest import backup_name, encode_manifest
+from flowactor.backups.temporary_copies import temporary_copy
 from flowactor.stores import MemoryStore, open_store
 from tests.cluster.harness import cluster
 from tests.docs.blocks import DOCS, files_of
@@ -208,3 +211,59 @@ def test_inspect_serves_a_temporary_copy(names, tmp_path):
         finally:
             process.terminate()
     assert (process.returncode, copy.exists()) == (0, False)
+
+
+@pytest.mark.long
+@pytest.mark.processes
+@pytest.mark.parametrize("ending", [signal.SIGHUP, signal.SIGKILL], ids=lambda each: each.name)
+def test_an_inspection_that_is_cut_off_leaves_no_copy(names, tmp_path, monkeypatch, ending):
+    """A dropped session deletes the copy at once. After a kill, the next copy deletes it."""
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    [address] = free_addresses(1)
+    words = [sys.executable, "-m", "flowactor", "backup", "inspect", "store", "--listen", address]
+    inherited = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+    with subprocess.Popen([*words, "--json"], stdout=subprocess.PIPE, text=True) as process:
+        try:
+            signal.signal(signal.SIGHUP, inherited)
+            copy = Path(json.loads(process.stdout.readline())["data"])
+            with temporary_copy():
+                assert list(copy.glob("state-*.db")), "a copy that is in use stays"
+        finally:
+            process.send_signal(ending)
+    assert (process.returncode, copy.exists()) == (-ending, ending == signal.SIGKILL)
+    with temporary_copy():
+        assert not copy.exists()
+    assert not list(tmp_path.glob("flowactor-*"))
+
+
+STOPPED_WHILE_COPYING = """
+import signal, sys
+from flowactor.cli.main import main
+from flowactor.storage import DirectoryDisk
+
+def open_and_stop(disk, name, *, open=DirectoryDisk.open):
+    open(disk, name)
+    print("stopped", flush=True)
+    signal.raise_signal(signal.SIGTERM)
+
+DirectoryDisk.open = open_and_stop
+main()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.processes
+@pytest.mark.parametrize("words", ["verify store", "inspect store --listen {}"])
+def test_a_signal_during_the_copy_deletes_it(names, tmp_path, words):
+    """The part that has been copied so far is not left behind."""
+    [address] = free_addresses(1)
+    ended = subprocess.run(
+        [sys.executable, "-c", STOPPED_WHILE_COPYING, "backup", *words.format(address).split()],
+        env={**os.environ, "TMPDIR": str(tmp_path), "PYTHONHASHSEED": "0"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert ended.stdout == "stopped\n", ended.stderr
+    assert not list(tmp_path.glob("flowactor-*"))

@@ -1,12 +1,14 @@
 """``backup``: creates, lists, verifies, inspects and restores backups."""
 
 import os
+import signal
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import Any
+from types import FrameType
+from typing import Any, Final
 
 import attrs
 import click
@@ -17,6 +19,7 @@ from flowactor.backups.blob_search import check_blobs_exist
 from flowactor.backups.catalog import find_backup, list_backups, newest_backups
 from flowactor.backups.manifest import Backup
 from flowactor.backups.restore import not_empty, restore_backup
+from flowactor.backups.temporary_copies import delete_copy, temporary_copy
 from flowactor.backups.verify import check_keys, verify_backup
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import (
@@ -39,6 +42,8 @@ from flowactor.storage import DirectoryDisk
 from flowactor.storage.directory import ENCRYPTED_FILE, LOCK_FILE
 from flowactor.stores import Store, open_store
 from flowactor.transport.addresses import reachable
+
+_ENDING_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
 
 
 def _store(_: click.Context, __: click.Parameter, url: str) -> Store:
@@ -247,7 +252,7 @@ def _print_keys(output: Output, found: Backup) -> None:
 def _verify(store: Store, found: Backup, blobs: list[Store], output: Output) -> dict[str, Any]:
     """Verify one backup, and return its JSON document. Without --json, also print the result."""
     with (
-        TemporaryDirectory(prefix="flowactor-verify-") as folder,
+        _folder_for_copy() as folder,
         closing(DirectoryDisk(folder)) as disk,
         _progress_bar(output, "verifying") as progress,
     ):
@@ -368,7 +373,7 @@ def inspect(
         found = find_backup(store, name)
         if found.keys and keys is None:
             raise ConfigurationError(f"the backup {found.name} has encrypted values: add --keys")
-        folder = Path(cleanup.enter_context(TemporaryDirectory(prefix="flowactor-inspect-")))
+        folder = cleanup.enter_context(_folder_for_copy())
         config = NodeConfig(data=folder, listen=listen, web=web, keys=keys)
         with closing(DirectoryDisk(folder)) as disk, _progress_bar(output, "copying") as progress:
             restore_backup(
@@ -390,6 +395,29 @@ def inspect(
 
     with ExitStack() as cleanup:
         run_node(prepare, on_ready, output, "error")
+
+
+@contextmanager
+def _folder_for_copy() -> Iterator[Path]:
+    """Yield a directory for a copy of a backup. It is also deleted if a signal ends the command."""
+    previous: dict[int, Any] = {}
+
+    def delete_and_end(number: int, _frame: FrameType | None) -> None:
+        delete_copy(folder)
+        signal.signal(number, previous[number])
+        signal.raise_signal(number)
+
+    with temporary_copy() as folder:
+        if threading.current_thread() is threading.main_thread():  # only it can handle signals
+            for ending in _ENDING_SIGNALS:
+                if signal.getsignal(ending) is not signal.SIG_IGN:  # as under nohup
+                    previous[ending] = signal.signal(ending, delete_and_end)
+        try:
+            yield folder
+        finally:
+            for number, handler in previous.items():
+                if signal.getsignal(number) is delete_and_end:  # the node installs its own
+                    signal.signal(number, handler)
 
 
 def _check_empty(data: Path) -> None:
