@@ -1,40 +1,41 @@
-"""Decodes text files in the encodings in which editors, shells and spreadsheets save them."""
+"""Turns the bytes of users' files into text. ``open_text`` is the only place that decodes them."""
 
 import json
-from collections.abc import Iterator
-from io import BufferedReader, TextIOWrapper
+from io import BufferedReader, BytesIO, TextIOWrapper
+from typing import Final
 
 from flowactor.errors import MalformedDataError
 
+UNDECODABLE: Final = "\N{REPLACEMENT CHARACTER}"
+"""Marks the invalid bytes in a text that was read with ``errors="replace"``."""
 
-def decode_text(data: bytes) -> str:
-    """Decode UTF-8, UTF-16 or UTF-32, with or without a byte-order mark.
 
-    Input without a mark must begin with two ASCII characters, as JSON does.
+def open_text(
+    file: BufferedReader, errors: str = "strict", newline: str | None = ""
+) -> TextIOWrapper:
+    """Read a binary file as Unicode text, by the rules of Python's ``json``.
+
+    The text is UTF-8, unless a byte-order mark or the zero bytes of its first character show that
+    it is UTF-16 or UTF-32. The mark is dropped. Code pages such as Windows-1252 cannot be told
+    apart, so their bytes are invalid. ``errors`` and ``newline`` are as for ``open``.
+    """
+    return TextIOWrapper(file, json.detect_encoding(file.peek(4)[:4]), errors, newline)
+
+
+def decode_text(data: bytes, errors: str = "strict") -> str:
+    """Return all the text that ``open_text`` reads from ``data``.
+
+    Pass ``errors="replace"`` only if each line stands alone, and one bad line must not invalidate
+    the others. The caller must then refuse any value that contains ``UNDECODABLE``.
 
     Raises:
-        MalformedDataError: it has another encoding. The message has the first byte that shows it.
+        MalformedDataError: a byte is invalid. The message names the byte and its line.
     """
-    encoding = json.detect_encoding(data)
     try:
-        return data.decode(encoding)
+        return open_text(BufferedReader(BytesIO(data)), errors).read()
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        wanted = "UTF-8" if encoding.startswith("utf-8") else encoding.upper()
+        line = error.object.count(b"\n", 0, error.start) + 1
         raise MalformedDataError(
-            f"not {wanted}: byte 0x{data[error.start]:02x} in line {line}. Save it as UTF-8"
+            f"not {error.encoding.upper()}: byte 0x{error.object[error.start]:02x} in line {line}."
+            " Save it as UTF-8"
         ) from error
-
-
-def utf8_lines(file: BufferedReader) -> Iterator[bytes]:
-    """The lines of a file as UTF-8 without a byte-order mark, if ``decode_text`` could read it."""
-    encoding = json.detect_encoding(file.peek(4)[:4])
-    if encoding == "utf-8":
-        yield from file
-        return
-    text = TextIOWrapper(file, encoding, "replace", newline="\n")
-    try:
-        for line in text:
-            yield line.encode()
-    finally:
-        text.detach()  # the caller closes the file

@@ -12,11 +12,11 @@ from typing import Any, Final
 
 import click
 
+from flowactor._support.text import decode_text
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.output import Output
 from flowactor.client import connect
 from flowactor.client.connection.options import parse_addresses
-from flowactor.codec.text import decode_text
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError, FlowactorError, MalformedDataError
 

@@ -23,6 +23,7 @@ from urllib.parse import quote
 from attrs import evolve, field
 
 from flowactor._support.lazy_classes import frozen
+from flowactor._support.text import decode_text
 from flowactor.codec import records
 from flowactor.codec.escaping import escaped_json
 from flowactor.codec.record_layouts import record
@@ -144,7 +145,7 @@ class ExportedHistory:
         Raises:
             MalformedDataError: ``data`` does not contain exactly one complete history.
         """
-        found = list(read_histories(data.splitlines()))
+        found = list(read_histories(decode_text(data).encode().splitlines()))
         if len(found) != 1:
             raise MalformedDataError(f"expected one history, found {len(found)}")
         if isinstance(found[0], MalformedDataError):

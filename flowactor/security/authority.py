@@ -14,7 +14,8 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from flowactor._support.lazy_classes import frozen
-from flowactor.errors import ConfigurationError, InvalidInput
+from flowactor._support.text import decode_text
+from flowactor.errors import ConfigurationError, InvalidInput, MalformedDataError
 from flowactor.limits import NANOSECONDS
 from flowactor.security.accounts import Account, Role
 from flowactor.security.certificates import (
@@ -26,7 +27,7 @@ from flowactor.security.certificates import (
     read_revoked,
     uris_of,
 )
-from flowactor.security.files import text_of, write_file
+from flowactor.security.files import write_file
 
 T = TypeVar("T")
 
@@ -97,7 +98,11 @@ def _content(path: Path) -> bytes:
 
 def _load(path: Path, load: Callable[[bytes], T]) -> T:
     try:
-        return load(text_of(path.read_bytes()).encode())
+        text = decode_text(path.read_bytes())
+        # Files that were joined have several byte-order marks.
+        return load(text.replace("\ufeff", "").replace("\r\n", "\n").encode())
+    except MalformedDataError as error:
+        raise ConfigurationError(f"{path} is {error}") from error
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
     except (ValueError, TypeError) as error:
@@ -279,7 +284,7 @@ class Authority:
 
     def _issued(self) -> list[list[str]]:
         """Return [serial, original, name] for each issued certificate. Short lines are padded."""
-        lines = _content(self.directory / ISSUED_FILE).decode(errors="replace").splitlines()
+        lines = _content(self.directory / ISSUED_FILE).decode().splitlines()
         return [[*line.split(" ", 2), "", ""][:3] for line in lines]
 
     def _first_of(self, serial: str) -> str:

@@ -23,10 +23,11 @@ from typing import Any, Final
 from urllib.parse import quote, unquote
 
 from flowactor._support.lazy_classes import frozen
+from flowactor._support.text import decode_text
 from flowactor.errors import ConfigurationError, FlowactorError, Refused
 from flowactor.limits import CERTIFICATE_WARNING_SECONDS, NANOSECONDS
 from flowactor.security.accounts import Account, Role
-from flowactor.security.files import FileState, file_state, text_of
+from flowactor.security.files import FileState, file_state
 
 AUTHORITY_FILE: Final = "ca.crt"
 CERTIFICATE_FILE: Final = "tls.crt"
@@ -253,11 +254,12 @@ def read_revoked(directory: Path) -> tuple[frozenset[str], str]:
     serials = set()
     problem = ""
     try:
-        lines = text_of(path.read_bytes()).splitlines() if path.exists() else []
+        data = path.read_bytes() if path.exists() else b""
     except OSError as error:
         raise ConfigurationError(_explain(error)) from error
-    for number, line in enumerate(lines, 1):
-        words = line.split()
+    # Only the serial numbers are read. An invalid byte in a note must not undo any revocation.
+    for number, line in enumerate(decode_text(data, "replace").splitlines(), 1):
+        words = line.removeprefix("\ufeff").split()  # joined files have several byte-order marks
         if not words:
             continue
         first = words[0]

@@ -1,6 +1,5 @@
 """Writes the files of keys, certificates and tokens atomically, and watches them for changes."""
 
-import json
 import os
 from pathlib import Path
 
@@ -16,15 +15,6 @@ def file_state(path: Path) -> FileState:
     except OSError:
         return ()
     return (stat.st_ctime_ns, stat.st_mtime_ns, stat.st_size, stat.st_ino)
-
-
-def text_of(data: bytes) -> str:
-    """Decode a text file, including the UTF-16 and byte order marks of Notepad and PowerShell.
-
-    Invalid bytes are replaced, so that the other lines remain usable.
-    """
-    text = data.decode(json.detect_encoding(data), "replace")
-    return text.replace("\ufeff", "").replace("\r\n", "\n")  # joined files have several marks
 
 
 def write_file(path: Path, data: bytes, *, is_secret: bool = False) -> None:

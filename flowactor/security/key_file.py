@@ -19,8 +19,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from flowactor.errors import ConfigurationError
-from flowactor.security.files import file_state, text_of
+from flowactor._support.text import decode_text
+from flowactor.errors import ConfigurationError, MalformedDataError
+from flowactor.security.files import file_state
 from flowactor.security.keys import KEY_BYTES, KeyRing, Keys
 
 _FORMAT: Final = 1
@@ -44,9 +45,11 @@ def parse_ring(data: bytes, where: str) -> KeyRing:
         ConfigurationError: they are not valid. The message never quotes a key.
     """
     try:
-        return _ring_of(json.loads(text_of(data), object_pairs_hook=_without_duplicates))
+        return _ring_of(json.loads(decode_text(data), object_pairs_hook=_without_duplicates))
+    except MalformedDataError as error:
+        reason = f"it is {error}"
     except json.JSONDecodeError as error:
-        reason = f"line {error.lineno} is not valid JSON" if data.strip() else "it is empty"
+        reason = f"line {error.lineno} is not valid JSON" if error.doc.strip() else "it is empty"
     except (ValueError, RecursionError):
         reason = "it is not valid JSON"
     except ConfigurationError as error:
@@ -63,8 +66,13 @@ def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 def _ring_of(value: Any) -> KeyRing:
     if not isinstance(value, dict) or "format" not in value:
         raise ConfigurationError("create one with `flowactor keys add`")
+    if isinstance(value["format"], int) and value["format"] > _FORMAT:
+        raise ConfigurationError(
+            f"it has format {value['format']}, but this version reads only format {_FORMAT}. Either"
+            " the number was edited, or a newer version of flowactor has written the file"
+        )
     if value["format"] != _FORMAT:
-        raise ConfigurationError("a newer version of flowactor has written it")
+        raise ConfigurationError(f"the field format must be the number {_FORMAT}")
     if (
         value.keys() != _FIELDS
         or not isinstance(value["keys"], dict)

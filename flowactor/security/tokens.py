@@ -5,7 +5,7 @@ A file of tokens has a line of JSON for each::
     {"name": "alice", "role": "operator", "types": ["ProcessOrder"], "sha256": "9f86d0..."}
 
 It holds no secrets, only their hashes. A token has 256 random bits, so nobody can guess it from its
-hash, however fast the hash is. To take a token back, delete its line.
+hash, however fast the hash is. To revoke a token, delete its line or put ``#`` before it.
 """
 
 import hmac
@@ -14,15 +14,15 @@ import os
 import re
 from codecs import BOM_UTF16_BE
 from collections.abc import Callable
-from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
 from flowactor._support.lazy_classes import frozen
+from flowactor._support.text import UNDECODABLE, decode_text
 from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.security.accounts import Account, Role
-from flowactor.security.files import FileState, file_state, text_of
+from flowactor.security.files import FileState, file_state
 
 PREFIX: Final = "flowactor_"
 """Programs that look for leaked secrets find tokens by it."""
@@ -52,19 +52,28 @@ def _digest(token: str) -> str:
 
 @frozen
 class Tokens:
-    """The tokens of a file, as (hash, account)."""
+    """The tokens of a file.
+
+    Attributes:
+        known: the hash and the account of each valid line.
+        problems: what is wrong with each invalid line. Such a line grants nothing.
+    """
 
     known: tuple[tuple[str, Account], ...] = ()
+    problems: tuple[str, ...] = ()
 
     @classmethod
-    def parse(cls, text: str, where: str = "tokens") -> "Tokens":
-        """Read the lines of a file. ``where`` names it in errors.
-
-        Raises:
-            ConfigurationError: a line is wrong; the message says which and why.
-        """
-        lines = enumerate(text.splitlines(), 1)
-        return cls(tuple(_parse_line(line, f"{where}:{n}") for n, line in lines if line.strip()))
+    def parse(cls, data: bytes, where: str = "tokens") -> "Tokens":
+        """Read the contents of a file. ``where`` names the file in ``problems``."""
+        known, problems = [], []
+        for number, whole in enumerate(decode_text(data, "replace").splitlines(), 1):
+            line = whole.removeprefix("\ufeff").strip()  # joined files have several marks
+            if line and not line.startswith("#"):
+                try:
+                    known.append(_parse_line(line, f"{where}:{number}"))
+                except ConfigurationError as error:
+                    problems.append(str(error))
+        return cls(tuple(known), tuple(problems))
 
     @staticmethod
     def line_of(token: str, account: Account) -> str:
@@ -88,6 +97,8 @@ class Tokens:
 
 
 def _parse_line(line: str, where: str) -> tuple[str, Account]:
+    if UNDECODABLE in line:
+        raise ConfigurationError(f"{where} is not UTF-8. Save the file as UTF-8")
     try:
         value = json.loads(line)
     except (ValueError, RecursionError) as error:
@@ -124,14 +135,15 @@ def _are_texts(value: object) -> bool:
 class TokenFile:
     """The tokens in a file, which is read again when it has changed. For any thread.
 
-    Only a correct line gives rights. So a mistake in one line neither locks out the others, nor
-    keeps a token alive whose line was deleted.
+    Only a valid line grants rights. So a mistake in one line neither locks out the others, nor
+    keeps a token alive whose line was deleted. The same rule applies at the start and after a
+    change, so an edit that a running node tolerates never prevents its restart.
 
     Args:
-        report: called by ``find`` with what is wrong with the file, once for each change of it.
+        report: called with what is wrong with the file, at the start and after each change.
 
     Raises:
-        ConfigurationError: the file cannot be read or has a wrong line.
+        ConfigurationError: the file cannot be read at the start, which suggests a wrong path.
     """
 
     def __init__(self, path: Path, report: Callable[[str], None] = lambda _: None) -> None:
@@ -140,34 +152,25 @@ class TokenFile:
         # The state of the file (None if it could not be read) and its tokens. They are replaced as
         # one tuple, so that other threads always see a matching pair.
         self._read: tuple[FileState | None, Tokens] = (None, Tokens())
-        self._problem = ""
-        self.refresh()
+        self._refresh()
 
-    def refresh(self) -> None:
-        """Read the file if it has changed since.
-
-        Raises:
-            ConfigurationError: as above. The correct lines count all the same.
-        """
+    def _refresh(self) -> None:
+        """Read the file if it has changed. Raises ``ConfigurationError`` if it cannot be read."""
         state = file_state(self.path)
         last_state, _ = self._read
         if state == last_state:
             return
         try:
-            text = text_of(self.path.read_bytes())
+            tokens = Tokens.parse(self.path.read_bytes(), str(self.path))
         except OSError as error:
-            self._read = (None, Tokens())
             raise ConfigurationError(
                 f"the tokens in {self.path} cannot be read: {error.strerror}"
             ) from error
-        known = []
-        for line in text.splitlines():
-            with suppress(ConfigurationError):
-                known.append(_parse_line(line, ""))
-        self._read = (state, Tokens(tuple(known)))
-        self._problem = ""
-        # The correct lines are in effect now. Parse again only to raise for the first wrong line.
-        Tokens.parse(text, str(self.path))
+        self._read = (state, tokens)
+        if tokens.problems:
+            first, *others = tokens.problems
+            ignored = f"This line and {len(others)} more are" if others else "This line is"
+            self._report(f"{first}. {ignored} ignored")
 
     def find(self, token: str) -> Account | None:
         """The account of a token, or None. A changed file counts at once."""
@@ -176,11 +179,12 @@ class TokenFile:
     def current(self) -> Tokens:
         """The valid tokens. This is a different object after each change of the file."""
         try:
-            self.refresh()
+            self._refresh()
         except ConfigurationError as error:
-            if str(error) != self._problem:
-                self._problem = str(error)
-                self._report(self._problem)
+            _, before = self._read
+            self._read = (None, Tokens(problems=(str(error),)))
+            if str(error) not in before.problems:
+                self._report(str(error))
         _, tokens = self._read
         return tokens
 
@@ -193,8 +197,9 @@ def add_token(path: Path, line: str) -> None:
     """
     try:
         data = path.read_bytes() if path.exists() else b""
-        before = text_of(data)
-        Tokens.parse(before, str(path))
+        if problems := Tokens.parse(data, str(path)).problems:
+            raise ConfigurationError(problems[0])
+        before = decode_text(data, "replace")
         if before and not before.endswith("\n"):
             line = "\n" + line
         # In the encoding of the file, without a second byte-order mark.

@@ -16,11 +16,11 @@ from attrs import evolve, frozen
 
 from flowactor._support.conversions import to_path
 from flowactor._support.lazy_names import import_everything
+from flowactor._support.text import open_text
 from flowactor.client.exports import HISTORY_SUFFIX, ExportedHistory, read_histories
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.codec.escaping import escaped, escaped_message
 from flowactor.codec.sealing import Sealer
-from flowactor.codec.text import utf8_lines
 from flowactor.errors import DeterminismViolation, MalformedDataError, UnsealError
 from flowactor.identity import describe_types
 from flowactor.machine.commands import Command, FailRun
@@ -240,8 +240,9 @@ def histories_in(path: Path) -> Iterator[tuple[str, ExportedHistory | MalformedD
         yield str(path), MalformedDataError(f"no file in this folder ends in {HISTORY_SUFFIX}")
     for file in files:
         is_empty = True
-        with file.open("rb") as lines:
-            for history in read_histories(utf8_lines(lines)):
+        # An invalid byte fails the checksum of its own history, and the others are still read.
+        with file.open("rb") as binary, open_text(binary, "replace") as text:
+            for history in read_histories(line.encode() for line in text):
                 is_empty = False
                 yield str(file), history
         if is_empty:

@@ -11,11 +11,12 @@ import trio
 from trio.testing import MockClock
 
 import flowactor as fa
+from flowactor._support.text import decode_text
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import arguments, check_json, check_text
-from flowactor.client.exports import read_histories
-from flowactor.codec.text import decode_text, utf8_lines
+from flowactor.client.exports import ExportedHistory
 from flowactor.errors import MalformedDataError
+from flowactor.testing.replay import histories_in
 from tests.cluster.harness import cluster
 
 TEXT = '{\r\n  "item": "caffè", "price": "5 €"\r\n}\r\n'
@@ -121,10 +122,18 @@ def exported(tmp_path_factory):
 def test_histories_of_all_unicode_encodings(tmp_path, exported, encoding):
     """PowerShell writes the output of ``export`` in its own encoding."""
     (tmp_path / "saved").write_bytes(exported.replace("\n", "\r\n").encode(encoding))
-    with (tmp_path / "saved").open("rb") as saved:
-        found = list(read_histories(utf8_lines(saved)))
-    assert found == list(read_histories(exported.encode().splitlines()))
-    assert not any(isinstance(each, MalformedDataError) for each in found)
+    original = ExportedHistory.from_bytes(exported.encode())
+    assert [found for _, found in histories_in(tmp_path / "saved")] == [original]
+    assert ExportedHistory.from_bytes((tmp_path / "saved").read_bytes()) == original
+
+
+def test_an_invalid_byte_damages_only_its_own_history(tmp_path, exported):
+    """The other histories of the file are still read."""
+    intact = exported.encode()
+    (tmp_path / "saved").write_bytes(intact.replace(b"echo", b"\xe9cho") + intact)
+    damaged, following = (found for _, found in histories_in(tmp_path / "saved"))
+    assert isinstance(damaged, MalformedDataError)
+    assert following == ExportedHistory.from_bytes(intact)
 
 
 def test_a_cut_off_character_is_no_utf16():

@@ -8,6 +8,7 @@ import pytest
 import flowactor as fa
 from flowactor.protocol.requests import Body
 from flowactor.security import Account, Role, TokenFile, Tokens, new_token
+from flowactor.security.tokens import add_token
 
 TOKEN = new_token("ab" * 32)
 OTHER = new_token("cd" * 32)
@@ -83,5 +84,45 @@ def test_a_file_of_tokens_holds_no_secret(tmp_path):
 def test_a_wrong_line_is_explained(change, what):
     """The error names the file, the line and the mistake."""
     line = json.loads(Tokens.line_of(TOKEN, Account("alice", Role.READER, ("Order",))))
-    with pytest.raises(fa.ConfigurationError, match=f"people:2.*{what}"):
-        Tokens.parse("\n" + json.dumps({**line, **change}), "people")
+    tokens = Tokens.parse(b"\n" + json.dumps({**line, **change}).encode(), "people")
+    [problem] = tokens.problems
+    assert problem.startswith("people:2")
+    assert what in problem
+    assert not tokens.known
+
+
+@pytest.mark.parametrize(
+    ("edit", "reported"),
+    [
+        (lambda line: f"# {line}".encode(), ""),
+        (lambda line: f"  #{line}# Zoë has left\n".encode("cp1252"), ""),
+        (lambda line: line[:40].encode(), "tokens:2 is not JSON"),
+        (lambda line: line.replace("bob", "Zoë").encode("cp1252"), "tokens:2 is not UTF-8"),
+        (lambda line: line.encode("utf-16"), "tokens:2 is not UTF-8"),
+    ],
+)
+def test_a_restart_reads_an_edited_file_as_the_running_node_did(tmp_path, edit, reported):
+    """The edited line grants nothing, the other line still counts, and only mistakes are logged."""
+    alice, path = Account("alice", Role.READER), tmp_path / "tokens"
+    first, second = Tokens.line_of(TOKEN, alice), Tokens.line_of(OTHER, Account("bob", Role.ADMIN))
+    path.write_text(first + second)
+    problems = []
+    running = TokenFile(path, problems.append)
+    path.write_bytes(first.encode() + edit(second))
+    for tokens in (running, TokenFile(path, problems.append)):
+        assert (tokens.find(TOKEN), tokens.find(OTHER)) == (alice, None)
+    assert [reported in problem for problem in problems] == ([True, True] if reported else [])
+
+
+def test_a_wrong_path_of_the_token_file_prevents_the_start(tmp_path):
+    """A node that accepts no token at all would hide the mistake."""
+    with pytest.raises(fa.ConfigurationError, match="cannot be read"):
+        TokenFile(tmp_path / "missing")
+
+
+def test_a_token_can_be_added_after_a_comment(tmp_path):
+    """The new line is not appended to a comment that lacks its line end."""
+    alice, path = Account("Zoë", Role.READER), tmp_path / "tokens"
+    path.write_text("# the support team")
+    add_token(path, Tokens.line_of(TOKEN, alice))
+    assert TokenFile(path).find(TOKEN) == alice

@@ -13,7 +13,7 @@ import flowactor as fa
 from flowactor.cli import main
 from flowactor.security import Account, Role, TokenFile
 from flowactor.security.authority import Authority
-from flowactor.security.certificates import Credentials
+from flowactor.security.certificates import Credentials, read_revoked
 
 SECOND = 1_000_000_000
 DAY = 86_400 * SECOND
@@ -187,6 +187,12 @@ def test_tokens_and_revocations_may_be_edited_on_windows(cert, encoding):
     for name, token in tokens.items():
         assert TokenFile(Path("tokens")).find(token).name == name
         assert Credentials(Path("n1")).is_revoked(Credentials(Path(name)).own)
+
+
+def test_a_note_in_a_code_page_undoes_no_revocation(tmp_path):
+    """Only the serial numbers matter, also in files that were joined."""
+    (tmp_path / "revoked").write_bytes("1a  Zoë\n".encode("cp1252") + "2b\n".encode("utf-8-sig"))
+    assert read_revoked(tmp_path) == ({"1a", "2b"}, "")
 
 
 @pytest.mark.long

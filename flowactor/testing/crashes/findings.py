@@ -17,6 +17,9 @@ from typing import Final
 import pytest
 from attrs import field, frozen
 
+from flowactor._support.text import decode_text
+from flowactor.errors import MalformedDataError
+
 FILE: Final = "crash-findings.txt"
 LOST: Final = "lost"
 REPEATED: Final = "repeated"
@@ -74,9 +77,9 @@ class KnownFindings:
         self.path: Final = root / FILE
         self._tests: Final[dict[str, str]] = {}
         try:
-            lines = self.path.read_text("utf-8-sig").splitlines() if self.path.exists() else []
-        except (OSError, UnicodeError) as error:
-            raise pytest.UsageError(f"{self.path} cannot be read as UTF-8: {error}") from None
+            lines = decode_text(self.path.read_bytes()).splitlines() if self.path.exists() else []
+        except (OSError, MalformedDataError) as error:
+            raise pytest.UsageError(f"{self.path} cannot be read: {error}") from None
         for number, line in enumerate(lines, 1):
             key, _, test = line.strip().partition("\t")
             if test and key.partition(":")[0] in KINDS:

@@ -20,6 +20,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.routing import Mount
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from flowactor._support.text import decode_text
 from flowactor.client import Client
 from flowactor.codec.payloads.api import parse_json
 from flowactor.codec.payloads.context import blob_advice
@@ -29,6 +30,7 @@ from flowactor.errors import (
     Forbidden,
     InternalError,
     InvalidInput,
+    MalformedDataError,
     NotFound,
     WorldError,
 )
@@ -310,6 +312,6 @@ def _discarding(request: Request, send: Send) -> Send:
 
 def _text_of(data: bytes | bytearray, where: str) -> str:
     try:
-        return data.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        raise InvalidInput(f"{where} is not UTF-8: {error}") from None
+        return decode_text(bytes(data))
+    except MalformedDataError as error:
+        raise InvalidInput(f"{where} is {error}") from None
