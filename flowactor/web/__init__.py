@@ -8,13 +8,13 @@ second.
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager, ExitStack, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any, Final, overload
 
 from flowactor.client import Client
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.concurrency.bridge import LoopPortal, has_mock_clock, in_own_thread
-from flowactor.errors import ConfigurationError
+from flowactor.errors import ConfigurationError, Forbidden
 from flowactor.node_config import NodeConfig
 from flowactor.observability import Observer
 from flowactor.protocol.validation import Serve
@@ -26,45 +26,62 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
     from flowactor.metrics.routes import MeasuredNode
+    from flowactor.web.mounting import Allow
 
 __all__ = ["api", "asgi", "bind_dashboard", "bind_metrics"]
 
+_NOT_ALLOWED: Final = (
+    "this service does not allow the request: log in with an account that has access"
+)
 
-def asgi(client: Client) -> "ASGIApp":
+
+def asgi(client: Client, *, allow: "Allow | None" = None) -> "ASGIApp":
     """The dashboard as an ASGI application, to mount in a service of your own::
 
-        service.mount("/flowactor", fa.web.asgi(client))
+        service.mount("/flowactor", fa.web.asgi(client, allow=is_staff))
 
-    It runs under Trio and asyncio. Everybody who gets through to it has the rights of the client:
-    put it behind the login of the service.
+    It runs under Trio and asyncio.
+
+    Args:
+        client: an open, async client. Every visitor who is allowed in has its rights.
+        allow: a required function, plain or async, that says who may use the dashboard. It gets
+            each request as a Starlette ``Request`` without the body, and returns True to let it
+            in. Other requests get a 403.
 
     Raises:
-        ConfigurationError: it is not an open, async client.
+        ConfigurationError: ``allow`` is missing, or an argument has the wrong type.
     """
     _check_client("asgi", client)
+    allow = _checked_allow("asgi(client", allow)
+    from starlette.responses import PlainTextResponse
+
+    from flowactor.web.mounting import OnlyIfAllowed
     from flowactor.web.site import build_site
     from flowactor.web.visitors import TrustedVisitors
 
-    return build_site(TrustedVisitors(client))
+    refusal = partial(PlainTextResponse, f"{_NOT_ALLOWED}\n", 403, {"cache-control": "no-store"})
+    return OnlyIfAllowed(build_site(TrustedVisitors(client)), allow, refusal)
 
 
-def api(client: Client, app: App, *, origins: Iterable[str] = ()) -> "ASGIApp":
+def api(
+    client: Client, app: App, *, allow: "Allow | None" = None, origins: Iterable[str] = ()
+) -> "ASGIApp":
     """The HTTP API of an app as an ASGI application, to mount in a service of your own::
 
-        service.mount("/api", fa.web.api(client, app))
+        service.mount("/api", fa.web.api(client, app, allow=is_staff))
 
-    It runs under Trio and asyncio, and serves its OpenAPI document at ``/openapi.json``. Every
-    caller has the rights of the client, so put it behind the login of the service.
+    It runs under Trio and asyncio, and serves its OpenAPI document at ``/openapi.json``.
 
     Args:
-        client: an open, async client.
+        client: an open, async client. Every caller who is allowed in has its rights.
         app: its workflows and actors get routes. Their code does not run in this process, except
             for the validators of their arguments.
+        allow: a required function that says who may call the API, as for ``asgi``.
         origins: other sites whose pages may call the API, such as ``"https://shop.example"``.
             The service needs CORS middleware for them as well.
 
     Raises:
-        ConfigurationError: an argument has the wrong type.
+        ConfigurationError: ``allow`` is missing, or an argument has the wrong type.
     """
     _check_client("api", client)
     given: object = app
@@ -72,11 +89,27 @@ def api(client: Client, app: App, *, origins: Iterable[str] = ()) -> "ASGIApp":
         raise ConfigurationError(
             f"the second argument of fa.web.api is your fa.App, not {given!r:.80}"
         )
+    allow = _checked_allow("api(client, app", allow)
     from flowactor.web.http_api.application import Api
+    from flowactor.web.http_api.problems import problem_response
+    from flowactor.web.mounting import OnlyIfAllowed
     from flowactor.web.visitors import TrustedVisitors
 
     allowed = {origins} if isinstance(origins, str) else set(origins)
-    return Api(TrustedVisitors(client), app, origins=allowed)
+    refusal = partial(problem_response, Forbidden(_NOT_ALLOWED))
+    return OnlyIfAllowed(Api(TrustedVisitors(client), app, origins=allowed), allow, refusal)
+
+
+def _checked_allow(call: str, allow: "Allow | None") -> "Allow":
+    """``call`` is the start of the call that the error message suggests."""
+    if not callable(allow):
+        raise ConfigurationError(
+            "say who may use this mount, because the login of your service may not cover it: write"
+            f" fa.web.{call}, allow=is_staff), where is_staff(request) is your function that"
+            " returns True for the requests to let in. If middleware already protects the path,"
+            f" write fa.web.{call}, allow=lambda request: True)"
+        )
+    return allow
 
 
 def _check_client(function: str, client: object) -> None:

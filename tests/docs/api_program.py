@@ -337,8 +337,8 @@ async def use_client(client: fa.Client) -> None:
     stock: fa.ClusterVariable[int] = client.variable("stock", int)
     await stock.set(7)
     assert await stock.update(lambda old: (old or 0) - 1) == 6
-    assert callable(fa.web.asgi(client))
-    assert callable(fa.web.api(client, fa.App([])))
+    assert callable(fa.web.asgi(client, allow=lambda _: True))
+    assert callable(fa.web.api(client, fa.App([]), allow=lambda _: True))
     await use_graph(client)
     await use_updates(client)
     await use_streams(client)

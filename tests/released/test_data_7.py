@@ -92,7 +92,10 @@ def worker(c, address, now_ns):
 
 async def check_repeated_requests(client):
     """The same JSON is recognized, and other JSON with the same idempotency key is refused."""
-    site, headers = httpx.ASGITransport(fa.web.api(client, v7.APP)), {"Idempotency-Key": "once"}
+    site, headers = (
+        httpx.ASGITransport(fa.web.api(client, v7.APP, allow=lambda _: True)),
+        {"Idempotency-Key": "once"},
+    )
     async with httpx.AsyncClient(transport=site, base_url="http://x.test", headers=headers) as http:
         for path, body in v7.REQUESTS.items():
             assert (await http.post(path, json=body)).status_code == 200

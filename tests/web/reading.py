@@ -9,7 +9,7 @@ import flowactor as fa
 
 
 async def get(site, address="/overview", status=200):
-    site = fa.web.asgi(site) if isinstance(site, fa.Client) else site
+    site = fa.web.asgi(site, allow=lambda _: True) if isinstance(site, fa.Client) else site
     transport = httpx.ASGITransport(site, root_path="/flows")
     async with httpx.AsyncClient(transport=transport, base_url="http://shop.test") as http:
         answer = await http.get("/flows" + address.removeprefix("/flows"))

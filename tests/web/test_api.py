@@ -360,7 +360,10 @@ def test_a_service_mounts_the_api(tmp_path):
         config = fa.NodeConfig(listen="127.0.0.1:0", data=tmp_path, bootstrap=True)
         async with fa.Node(app, config) as node, fa.connect(node.address) as client:
             service = FastAPI()
-            service.mount("/v1", fa.web.api(client, app, origins=["https://shop.example"]))
+            service.mount(
+                "/v1",
+                fa.web.api(client, app, origins=["https://shop.example"], allow=lambda _: True),
+            )
 
             @service.middleware("http")
             async def log_in(request, call_next):

@@ -370,7 +370,7 @@ def test_roles_types_and_the_form_token_apply(node, visitor):
 
 
 def mounted(client):
-    transport = httpx.ASGITransport(fa.web.asgi(client), root_path="/flows")
+    transport = httpx.ASGITransport(fa.web.asgi(client, allow=lambda _: True), root_path="/flows")
     return httpx.AsyncClient(transport=transport, base_url="http://shop.test")
 
 

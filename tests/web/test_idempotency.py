@@ -74,7 +74,7 @@ START = "/workflows/Bill/start"
 async def api(folder, level=LEVEL):
     """Yields a function that posts a payment with a key, and a client."""
     async with cluster(folder, app, 1, level=level) as group:
-        transport = httpx.ASGITransport(fa.web.api(group.client(1), app))
+        transport = httpx.ASGITransport(fa.web.api(group.client(1), app, allow=lambda _: True))
         async with httpx.AsyncClient(transport=transport, base_url="http://shop.test") as http:
 
             async def post(path, key=None, **fields):

@@ -91,7 +91,7 @@ async def test_each_number_links_to_as_many_runs(tmp_path, autojump_clock, page_
         group.members[1].clock.ahead_seconds = page_clock.ahead_seconds = 2 * 3600
         await trio.sleep(1)
         await work(client)
-        site = fa.web.asgi(client)
+        site = fa.web.asgi(client, allow=lambda _: True)
         page = await get(site, "/overview?period=1h")
         assert await check_numbers(site, page) >= 16
         assert "Open now 1 Open runs growing (last 5 min) +1" in words(page)

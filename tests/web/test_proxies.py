@@ -139,7 +139,7 @@ async def test_a_mounted_dashboard_has_the_prefix_once(tmp_path, known):
 
     async with fa.Node(app, config(tmp_path, web=None)) as node:
         service = FastAPI()
-        service.mount("/flows", fa.web.asgi(node.client))
+        service.mount("/flows", fa.web.asgi(node.client, allow=lambda _: True))
         async with httpx.AsyncClient(
             transport=httpx.ASGITransport(service, root_path=known)
         ) as web:

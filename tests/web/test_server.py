@@ -55,7 +55,7 @@ def test_a_service_mounts_the_dashboard(tmp_path):
         async with fa.Node(fa.App([Greet]), config(tmp_path, None)) as node:
             await node.client.execute(Greet.run, "you", id="greeting")
             service = FastAPI()
-            service.mount("/flows", fa.web.asgi(node.client))
+            service.mount("/flows", fa.web.asgi(node.client, allow=lambda _: True))
             transport = httpx.ASGITransport(service)
             async with httpx.AsyncClient(transport=transport, base_url="http://shop.test") as http:
                 links = re.findall(r'(?:href|src)="(/[^"]*)"', (await http.get("/flows/")).text)

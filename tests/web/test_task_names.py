@@ -220,7 +220,7 @@ async def test_the_list_shows_the_arguments_and_distinct_ids_of_tasks(tmp_path, 
     ids = [f"fffe91418841{number:020x}" for number in (0xA1, 0xA2)]
     async with cluster(tmp_path, fa.App([declined]), 1) as c:
         client = c.client(1)
-        site = fa.web.asgi(client)
+        site = fa.web.asgi(client, allow=lambda _: True)
         for workflow_id, length in zip(ids, (1000, 100_000), strict=True):
             job = {"args": ["<b>" * length], "kwargs": {"order": 7}}
             await (await client.start(declined, job, id=workflow_id, attributes=name)).wait()

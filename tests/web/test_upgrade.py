@@ -25,7 +25,7 @@ async def test_one_upgraded_replica_of_each_group_is_enough(tmp_path, autojump_c
             await group.start(number)
             await trio.sleep(5)
         assert target not in group.node(4).groups
-        transport = httpx.ASGITransport(fa.web.asgi(group.client(4)))
+        transport = httpx.ASGITransport(fa.web.asgi(group.client(4), allow=lambda _: True))
         async with httpx.AsyncClient(transport=transport, base_url="http://shop.test") as http:
             for page in ("/cluster", "/run?id=greeting", "/apply?action=cancel", "/"):
                 answer = await http.get(page)

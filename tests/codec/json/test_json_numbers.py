@@ -117,7 +117,7 @@ async def test_a_start_and_a_webhook_keep_the_digits(autojump_clock, tmp_path):
     """The HTTP API converts the one, and the run's own code the other."""
     app, body = fa.App([haggle]), f'{{"price": {DIGITS}}}'
     async with cluster(tmp_path, app, 1) as group:
-        transport = httpx.ASGITransport(fa.web.api(group.client(1), app))
+        transport = httpx.ASGITransport(fa.web.api(group.client(1), app, allow=lambda _: True))
         options = {"base_url": "http://shop.test", "headers": {"Content-Type": "application/json"}}
         async with httpx.AsyncClient(transport=transport, **options) as http:
             await http.post("/workflows/haggle/start?id=h", content=f'{{"offer": {body}}}')

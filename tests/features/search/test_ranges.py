@@ -85,7 +85,7 @@ async def ids(selection):
 
 
 def browser_of(client):
-    transport = httpx.ASGITransport(fa.web.asgi(client))
+    transport = httpx.ASGITransport(fa.web.asgi(client, allow=lambda _: True))
     return httpx.AsyncClient(
         transport=transport, base_url="http://shop.test", follow_redirects=True
     )
@@ -124,7 +124,7 @@ async def test_searches_and_actions_span_groups(autojump_clock, tmp_path):
         rest = await heavy.page(after=first.runs[-1])
         assert sorted(run.workflow_id for run in first.runs + rest.runs) == parcels[2:]
         async with httpx.AsyncClient(
-            transport=httpx.ASGITransport(fa.web.api(client, APP))
+            transport=httpx.ASGITransport(fa.web.api(client, APP, allow=lambda _: True))
         ) as http:
             found = (await http.get("http://shop.test/runs", params={"q": "kg>8 kg<16"})).json()
             assert sorted(run["id"] for run in found["runs"]) == ["other", "parcel-3"]
