@@ -756,3 +756,14 @@ failed call whose place it takes, because it is other work.
 """
 
 # -- level 13 --------------------------------------------------------------------------------------
+
+CONFIRMED_BULKS: Final = 13
+"""From this level on, a bulk operation can be limited to the number of runs that a user has
+confirmed. Nodes of this level can also search by the end of an id, and for runs without a retry.
+"""
+
+STOPPED_BACKFILLS: Final = 13
+"""From this level on, an operator can stop the backfill of a schedule."""
+
+STOPPED_RELAYS: Final = 13
+"""Nodes of this level report the relay of an outbox whose schedule starts no runs."""
