@@ -767,3 +767,13 @@ STOPPED_BACKFILLS: Final = 13
 
 STOPPED_RELAYS: Final = 13
 """Nodes of this level report the relay of an outbox whose schedule starts no runs."""
+
+RUN_CONTEXTS: Final = 13
+"""In runs and messages that begin at this level, tasks inherit the run's context variables, and the
+run records its decimal context (``workflow.engine.run_context``).
+"""
+
+AWAITED_TASKS: Final = 13
+"""Python workers of this level are told a step's ``cancel_timeout``, and report when an attempt
+that has timed out is still ending its asyncio tasks.
+"""
