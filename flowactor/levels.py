@@ -777,3 +777,6 @@ AWAITED_TASKS: Final = 13
 """Python workers of this level are told a step's ``cancel_timeout``, and report when an attempt
 that has timed out is still ending its asyncio tasks.
 """
+
+DICTS_IN_ANY_ORDER: Final = 13
+"""In runs that start at this level, a dict for a class may have its keys in any order."""

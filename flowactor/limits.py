@@ -593,6 +593,8 @@ queue. Each costs two rows, and deeper trees are rare.
 """
 SKIPPED_DATES_MAX: Final = 1000
 """The dates that a schedule skips. Each of its messages reads them all."""
+CRON_EXPRESSIONS_MAX: Final = 100
+"""The cron expressions of a new schedule. Each of its messages parses them all."""
 QUEUE_KEY_BYTES_MAX: Final = 400
 """Even if every byte is escaped, the key of a queued run fits into the key of a ``Map``."""
 QUEUE_KEYS_MAX: Final = 2000
@@ -801,6 +803,10 @@ LOG_LINE_BYTES_MAX: Final = 4096
 """The length of one of them, enough for most tracebacks."""
 LOG_LINES_MAX: Final = 200
 """Log lines in one answer, which then fits a message."""
+LOGGED_TEXT_BYTES_MAX: Final = 16 * 1024
+"""A message, a field of an event or a line of a traceback in the log of a process. Much longer
+lines would fill the output buffer and displace other lines.
+"""
 WHOLE_FAILURES: Final = 4
 BRIEF_FAILURE_BYTES_MAX: Final = 200
 """The history has the whole failures of a step's first attempts, and of attempts 8, 16, 32 and so
