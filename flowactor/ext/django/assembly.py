@@ -9,11 +9,11 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from django.conf import settings
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import connections
 
 import flowactor as fa
 from flowactor.ext import databases, outbox
-from flowactor.ext.django import conf
+from flowactor.ext.django import conf, destination
 from flowactor.ext.django.hook import OwnConnections
 from flowactor.ext.django.tables import Tables
 from flowactor.extending import adapt_calls
@@ -46,9 +46,11 @@ def make_app(
     # transactions. A scheduled workflow, the relay, delivers their rows to the cluster.
     for alias in config.databases:
         databases.warn_if_untested(connections[alias].vendor, repr(alias))
-        name = "django_outbox" if alias == DEFAULT_DB_ALIAS else f"django_outbox_{alias}"
+        name, route = destination.relay_name(alias), functools.partial(destination.route_to, alias)
         tables = Tables(alias)
-        relay, schedule = outbox.relay_of(name, tables.use, config.keep, "asyncio", tables.listen)
+        relay, schedule = outbox.relay_of(
+            name, tables.use, config.keep, "asyncio", tables.listen, route=route
+        )
         # An async task that blocks the shared event loop must not stop the relay.
         vars(relay.function)["__flowactor_side_loop__"] = hooks_of_relay
         workflows.append(relay)

@@ -1,8 +1,8 @@
 """Leads queries to flowactor's own tables, whichever tenant is selected. See ``ext.home``.
 
 With django-tenants, each tenant has a PostgreSQL schema, and a request selects one through the
-``search_path``. Nodes look for flowactor's tables in the home schema, so every query must use it
-too.
+``search_path``. On MySQL, a request selects a tenant's database with ``USE``. Nodes look for
+flowactor's tables in the home schema or database, so every query must use it too.
 """
 
 import re
@@ -17,8 +17,12 @@ from flowactor.ext import home
 
 _HOMES: Final[dict[tuple[str, ...], str]] = {}
 """The schemas that have been found, by the alias and the address of the database."""
-_TABLES: Final = "SELECT tablename FROM pg_catalog.pg_tables WHERE schemaname = %s"
-_TABLE_NAME: Final = re.compile(r'\b(FROM|INTO|UPDATE) (?="flowactor_\w+")')
+_TABLES: Final = {
+    "postgresql": "SELECT tablename FROM pg_catalog.pg_tables WHERE schemaname = %s",
+    "mysql": "SELECT table_name FROM information_schema.tables WHERE table_schema = %s",
+}
+_TABLE_NAME: Final = re.compile(r'\b(FROM|INTO|UPDATE) (?=["`]flowactor_\w+["`])')
+_SELECTED_DATABASE: Final = "SELECT DATABASE()"
 
 
 @contextmanager
@@ -47,32 +51,50 @@ def home_prefix(connection: Any) -> str:
     if schema is None:
         return ""
     # A single "%" would be taken for a parameter's placeholder.
-    escaped = schema.replace('"', '""').replace("%", "%%")
-    return f'"{escaped}".'
+    quote = "`" if connection.vendor == "mysql" else '"'
+    escaped = schema.replace(quote, 2 * quote).replace("%", "%%")
+    return f"{quote}{escaped}{quote}."
 
 
 def table_names(alias: str) -> list[str]:
     """Return the tables in the schema that holds flowactor's tables. Raises like ``at_home``."""
     connection = connections[alias]
-    if connection.vendor != "postgresql":
+    if connection.vendor not in _TABLES:
         return connection.introspection.table_names()
     schema = _home_of(connection)
-    return [] if schema is None else _query(connection, _TABLES, [schema])
+    return [] if schema is None else _query(connection, _TABLES[connection.vendor], [schema])
 
 
 def _home_of(connection: Any) -> str | None:
-    """The schema of flowactor's tables. None if there are none, or this is not PostgreSQL."""
-    if connection.vendor != "postgresql":
+    """The schema of flowactor's tables. None if there are none, or the server has no schemas."""
+    if connection.vendor not in _TABLES:
         return None
     table = "flowactor_start"
     settings = connection.settings_dict
     key = (connection.alias, *(str(settings[name]) for name in ("HOST", "PORT", "NAME")))
+    if key not in _HOMES and connection.vendor == "mysql":
+        _HOMES[key] = _first_database(connection)
     if key not in _HOMES:
         schemas = _query(connection, home.ALL_SCHEMAS.format(table=table))
         if not schemas:
             return None
         _HOMES[key] = "public" if schemas == ["public"] else _visible_schema(connection, table)
     return _HOMES[key]
+
+
+def _first_database(connection: Any) -> str:
+    """Return the database that a new connection to MySQL selects when there is no tenant. An option
+    file or ``init_command`` may choose another one than ``NAME``.
+    """
+
+    def ask() -> list[str]:
+        with outside_the_pool(connection) as fresh:
+            return _query(fresh, _SELECTED_DATABASE)
+
+    name: str = connection.settings_dict["NAME"]
+    if _query(connection, _SELECTED_DATABASE) == [name]:
+        return name
+    return home.without_tenant(ask)[0]
 
 
 def _visible_schema(connection: Any, table: str) -> str:

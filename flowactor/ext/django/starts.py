@@ -5,7 +5,8 @@ must not overtake a waiting row with the same workflow id, or in the same ordere
 
 ``start`` prefers the direct way, so that its caller learns of a refusal, such as an id that is
 taken. ``enqueue`` prefers the outbox. A node answers slowly while its tasks hold the GIL, so a view
-that sent its tasks directly would wait for the work that it has just enqueued.
+that sent its tasks directly would wait for the work that it has just enqueued. Neither falls back
+to an outbox that the project's cluster does not read (see ``destination``).
 
 **Why not the outbox only after a slow answer.** Tasks would then behave differently under load than
 in development, and only some of them would be repeated after a restore.
@@ -14,6 +15,7 @@ in development, and only some of them would be repeated after a restore.
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
@@ -24,7 +26,7 @@ from django.utils.asyncio import async_unsafe
 
 import flowactor as fa
 from flowactor.ext import outbox, system
-from flowactor.ext.django import clients, conf, routing, under_test
+from flowactor.ext.django import clients, conf, destination, routing, under_test
 from flowactor.ext.outbox import keys, reading
 
 _PATIENCE_SECONDS: Final = 2
@@ -68,6 +70,8 @@ def start(
     Raises:
         InvalidInput: an argument is invalid. Nothing has been written.
         CallerError: outside a transaction, the cluster has refused the start.
+        WorldError: outside a transaction, the cluster does not answer, and is known not to read
+            this outbox.
         ImproperlyConfigured: the database has no outbox.
     """
     start_row(outbox.Start.of(call, id, delay, if_running, if_closed), using, is_new_id=id is None)
@@ -119,14 +123,19 @@ async def asend(message: fa.Message, *, using: str | None = None) -> None:
 def enqueue_row(row: outbox.Start) -> None:
     """Insert the row of a task. If the outbox cannot take it now, start the task like any run."""
     databases = conf.load().databases
-    if databases and not (
-        routing.deciding_alias(None) or under_test.is_testing() or _prefers_direct_start(row)
-    ):
+    is_read = True
+    if databases and not (routing.deciding_alias(None) or under_test.is_testing()):
         # The database may be locked, read-only, unreachable or not migrated. If the row has been
         # committed after all, the relay finds the run that it describes.
         with suppress(Error, ImproperlyConfigured), _impatiently(connections[databases[0]]):
-            _insert(databases[0], "starts", asdict(row))
-            return
+            connect = partial(clients.client_for_starts, _PATIENCE_SECONDS)
+            is_read = destination.reaches_cluster(databases[0], connect, _PATIENCE_SECONDS)
+            if is_read and not _prefers_direct_start(row):
+                _insert(databases[0], "starts", asdict(row))
+                return
+    if not is_read:
+        _start_without_outbox(row, databases[0])
+        return
     try:
         start_row(row)
     except (fa.NotFound, fa.UnknownWorkflowType):
@@ -135,6 +144,22 @@ def enqueue_row(row: outbox.Start) -> None:
         # The nodes still run a release without this queue, or without any tasks. The row waits for
         # the deploy.
         _insert(databases[0], "starts", asdict(row))
+
+
+def _start_without_outbox(row: outbox.Start, alias: str) -> None:
+    """Start a run directly, and raise if that fails, because no relay would deliver its row."""
+    config = conf.load()
+    try:
+        client = clients.client_for_starts(outbox.seconds_of("timeout", config.timeout))
+        if obstacle := _start(client, row):
+            raise obstacle
+    except fa.WorldError as error:
+        error.add_note(
+            f"The start cannot wait in the outbox of the database {alias!r}, because the cluster at"
+            f" {config.connect} is not known to read that outbox. Check the option 'connect', and"
+            " give each cluster its own database."
+        )
+        raise
 
 
 def _prefers_direct_start(row: outbox.Start) -> bool:
@@ -185,8 +210,13 @@ def start_row(row: outbox.Start, using: str | None = None, *, is_new_id: bool = 
         if not alias and (line := keys.line_in(row.key)):
             line_alias = _alias_where(reading.has_rows_in, line, aliases)
     unsent = row if alias else _send_directly(config, row, is_behind=bool(line_alias))
-    if unsent is not None:
-        alias = alias or line_alias or using or config.databases[0]
+    if unsent is None:
+        return
+    alias = alias or line_alias or using or config.databases[0]
+    is_free = not (routing.is_in_transaction(alias) or under_test.is_testing())
+    if is_free and destination.is_known_as_unread(alias):
+        _start_without_outbox(unsent, alias)
+    else:
         _insert(alias, "starts", asdict(unsent))
 
 

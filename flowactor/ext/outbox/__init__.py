@@ -5,7 +5,8 @@ The application inserts a row in its own transaction (``rows``). The relay, a sc
 arranges it (``ordering``), and delivers it to the cluster (``delivery``). It moves the rows to a
 journal, from which a restored cluster delivers them again (``journal``), and it deletes old rows
 (``pruning``). It reports a takeover by a new cluster (``replacements``), and sessions that block
-work (``blocking``). An integration provides only ``Tables``.
+work (``blocking``). Writers can tell whether their cluster reads an outbox (``readers``). An
+integration provides only ``Tables``.
 
 The cluster stores a *counter* that rises with each batch. A start's *policies* are its options
 ``if_running`` and ``if_closed``. Two columns have the state of a row's delivery:
@@ -16,7 +17,7 @@ The cluster stores a *counter* that rises with each batch. A start's *policies* 
 """
 
 from flowactor.ext.outbox.keys import new_key
-from flowactor.ext.outbox.relay import KEEP, relay_of
+from flowactor.ext.outbox.relay import KEEP, relay_call, relay_of
 from flowactor.ext.outbox.rows import IfClosed, IfRunning, Message, Start, seconds_of
 from flowactor.ext.outbox.tables import PAYLOADS, SIZE, Condition, Subquery, Table, Tables
 
@@ -33,6 +34,7 @@ __all__ = [
     "Table",
     "Tables",
     "new_key",
+    "relay_call",
     "relay_of",
     "seconds_of",
 ]

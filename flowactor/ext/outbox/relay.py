@@ -28,7 +28,7 @@ batch must be taken after sending, so that a backup with this counter has all of
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -44,6 +44,7 @@ from flowactor.ext.outbox import (
     delivery,
     journal,
     pruning,
+    readers,
     reading,
     replacements,
     stopping,
@@ -110,6 +111,8 @@ def relay_of(
     keep: float | timedelta = KEEP,
     loop: Literal["asyncio"] | None = None,
     listen: waking.Listen = lambda: waking.hearing(None),
+    *,
+    route: Callable[[], str] | None = None,
 ) -> tuple[fa.Step[..., None], fa.Schedule]:
     """Return the relay's step, and the schedule that keeps it running. Both are called ``name``.
 
@@ -119,6 +122,7 @@ def relay_of(
         keep: the age at which the row of a step, or a delivered row, may be pruned.
         loop: the event loop that ``use_tables`` needs, if it does not work in both.
         listen: lets a commit wake the relay.
+        route: returns the route in the node's settings, if writers need it (see ``readers``).
     """
     keep_seconds = seconds_of("keep", keep, may_be_infinite=True)
 
@@ -138,7 +142,7 @@ def relay_of(
         impatient = without_waiting(client)
         try:
             async with listen() if is_scheduled else waking.hearing(None) as wait:
-                report = await Round(name, client, use_tables, keep_seconds, impatient).run(
+                report = await Round(name, client, use_tables, keep_seconds, impatient, route).run(
                     is_forced=take_over, is_scheduled=is_scheduled, wait=wait
                 )
         except Exception as error:
@@ -159,10 +163,14 @@ def relay_of(
     options: dict[str, Any] = {} if loop is None else {"loop": loop}
     once_only = fa.RetryPolicy(maximum_attempts=1)  # the next round is the retry
     step = fa.step(name=name, start_to_close=60, retry=once_only, **options)(relay)
-    retention = fa.Retention(completed=60, failed=3600)
-    call = fa.call(step.run, retention=retention, attributes={"polling": True})
-    schedule = fa.Schedule(name, call, every=ROUND_SECONDS, overlap="buffer_one")
+    schedule = fa.Schedule(name, relay_call(step.run), every=ROUND_SECONDS, overlap="buffer_one")
     return step, schedule
+
+
+def relay_call(relay: Any) -> fa.Call:
+    """The call of a relay, which is given as its workflow or by its name."""
+    retention = fa.Retention(completed=60, failed=3600)
+    return fa.call(relay, retention=retention, attributes={"polling": True})
 
 
 @frozen
@@ -206,6 +214,7 @@ class Round:
         keep: the age in seconds at which old rows may be pruned.
         impatient: a client that fails at once if a Raft group is stopped, so that such a group does
             not hold up the rows of the others.
+        route: as for ``relay_of``.
     """
 
     def __init__(
@@ -215,12 +224,14 @@ class Round:
         use_tables: UseTables,
         keep: float,
         impatient: fa.Client | None = None,
+        route: Callable[[], str] | None = None,
     ) -> None:
         self._name: Final = name
         self._client: Final = client
         self._impatient: Final = impatient or client
         self._use: Final = blocking.outlasting_lost_relays(retrying(use_tables))
         self._keep: Final = keep
+        self._route: Final = route
         self._variable: Final = self._impatient.variable(f"flowactor.outbox/{name}", dict[str, Any])
         self._lease: Lease | None = None  # None with the tables of version 0.3.0
         # The busy ids and lines that the next batch leaves out, or None for an ordinary batch.
@@ -245,6 +256,8 @@ class Round:
         if not has_starts:
             return None
         origin, cluster, restores = await lineage(self._client)
+        if has_lease:
+            await self._note_route(Lease(origin, cluster, system.now()))
         lease_expires_at = anyio.current_time() + LEASE_SECONDS
         try:
             while has_lease:
@@ -322,6 +335,13 @@ class Round:
         return await self._advance()
 
     # -- the lease --------------------------------------------------------------------------------
+
+    async def _note_route(self, own: Lease) -> None:
+        """Note that the node's settings lead to this cluster, whether or not it gets the lease."""
+        if (route := self._route) is not None:
+            # An overlapping relay may insert the same note. Other errors recur in the next step.
+            with suppress(Exception):
+                await self._use(lambda x: readers.note(x, route(), own.holder, own.renewed))
 
     async def _acquire(self, own: Lease, *, is_forced: bool, is_scheduled: bool) -> Lease | None:
         """Take or renew the lease. Return None on success, and otherwise the lease in the way.

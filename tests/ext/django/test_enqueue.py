@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
+from attrs import asdict
 from django import db
 from django.core.management import call_command
 from django.db import connections, migrations, transaction
@@ -16,8 +17,10 @@ from django.test import override_settings
 
 import flowactor as fa
 from flowactor.ext import outbox, system
-from flowactor.ext.django import get_client, make_app, models, send, start
+from flowactor.ext.django import destination, get_client, make_app, models, send, start
 from flowactor.ext.django.tables import Tables
+from flowactor.ext.outbox import readers
+from flowactor.ext.outbox.lease import Lease
 from flowactor.ext.outbox.tables import load
 from tests.ext.django.conftest import HOST, exists, until
 from tests.ext.django.shop import tasks
@@ -36,13 +39,21 @@ def node(databases, tmp_path_factory):
 
 @pytest.fixture
 def use(node):
-    """``use(alias)`` points the project at the node, and at the outbox of that database."""
+    """``use(alias)`` points the project at the node, and at the outbox of that database. The
+    tables then look as if the node's relay had been there.
+    """
 
     def use(alias, **options):
         options = {"connect": node.address, "databases": [alias], **options}
         stack.enter_context(override_settings(FLOWACTOR=options))
         models.Start.objects.using(alias).delete()
         stack.callback(models.Start.objects.using(alias).delete)
+        if not Tables(alias).count("lease"):
+            Tables(alias).insert("lease", [{"key": 1, **asdict(Lease("origin", "cluster", 0))}])
+            stack.callback(models.Lease.objects.using(alias).delete)
+        [lease] = load(Tables(alias), "lease", Lease)
+        models.Journal.objects.using(alias).filter(origin="route").delete()
+        readers.note(Tables(alias), destination.route_to(alias), lease.holder, system.now())
 
     with ExitStack() as stack:
         yield use
