@@ -1,10 +1,12 @@
 """Imports the file or module given to ``flowactor dev``, and finds or builds its ``App``."""
 
 import importlib.util
+import os
 import sys
 from pathlib import Path
+from pkgutil import resolve_name
 from types import ModuleType
-from typing import Self
+from typing import Final, Self
 
 from attrs import frozen
 
@@ -12,6 +14,9 @@ from flowactor.errors import ConfigurationError
 from flowactor.script import RunCalled, stopping_at_run
 from flowactor.workflow import App
 from flowactor.workflow.discovery import collect_app
+
+PROJECT_SETUP: Final = "FLOWACTOR_DEV_SETUP"
+"""An environment variable: ``MODULE:FUNCTION`` that is called before the target is imported."""
 
 
 @frozen
@@ -74,6 +79,8 @@ def load(target: Target) -> Loaded:
     """
     for folder in (Path.cwd(), target.folder):
         sys.path.insert(0, str(folder))
+    if setup := os.environ.get(PROJECT_SETUP):
+        resolve_name(setup)()
     sys.argv[:] = [str(target.file or target.module)]
     module, call = import_until_run(target)
     app = _declared_app(module, target.attribute, call.app if call else None)

@@ -30,7 +30,7 @@ from django.db.backends.signals import connection_created
 
 import flowactor as fa
 from flowactor._support.lasting_settings import LASTING_SETTINGS
-from flowactor.ext.django import loading, under_test
+from flowactor.ext.django import loading, manage_script, under_test
 from flowactor.extending import django_surroundings, leave_django_connections
 
 
@@ -68,7 +68,8 @@ class OwnConnections:
 
 
 def set_up() -> None:
-    """Set up Django from ``DJANGO_SETTINGS_MODULE``, unless the program has done so."""
+    """Set up Django as the parent's ``manage.py`` does, unless the program has done so."""
+    manage_script.repeat()
     if not apps.apps_ready:
         django.setup()
 

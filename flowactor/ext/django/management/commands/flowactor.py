@@ -10,7 +10,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from flowactor.cli import main
-from flowactor.ext.django import conf
+from flowactor.cli.dev.loader import PROJECT_SETUP
+from flowactor.ext.django import conf, manage_script
 
 _APP: Final = f"{conf.PACKAGE}.project:app"
 _HASH_SEED: Final = "PYTHONHASHSEED"
@@ -29,6 +30,8 @@ class Command(BaseCommand):
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Leave the whole command line to flowactor, including ``--help`` and the exit code."""
+        if not manage_script.begin_command():
+            return
         try:
             # The first two words are "manage.py" and "flowactor".
             _run(list(_without_django_options(argv[2:])))
@@ -58,6 +61,8 @@ class Command(BaseCommand):
 def _run(words: Sequence[str]) -> None:
     command = main.get_command(click.Context(main), words[0]) if words else None
     defaults = {} if command is None else {words[0]: _defaults(command, conf.load())}
+    if words and words[0] == "dev":
+        os.environ[PROJECT_SETUP] = f"{conf.PACKAGE}.hook:set_up"
     main(words, prog_name="manage.py flowactor", default_map=defaults)
 
 
