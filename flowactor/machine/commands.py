@@ -11,9 +11,12 @@ for diagnostics and never compared: moving a line is not a determinism violation
 """
 
 import enum
+from collections.abc import Iterable
+from typing import Final
 
 from attrs import field
 
+from flowactor._support.decimal_settings import STANDARD_SETTINGS
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload, StateRows
@@ -338,7 +341,9 @@ class ReadingKind(enum.Enum):
     DROPPED_SIGNAL = 0
     """The subject is the number of the signal in this history."""
     DEFAULT = 1
-    """The subject is the name of a handler, or empty for the input of the run."""
+    """The subject is the name of a handler, or empty for the input of the run. It can also be
+    ``DECIMAL_CONTEXT``.
+    """
     UNKNOWN_ERROR = 2
     """The subject is the name of an exception class."""
 
@@ -355,6 +360,20 @@ class MarkReading:
     parameter: str = ""
     value: Payload = b""
     site: str = field(default="", eq=False)
+
+
+DECIMAL_CONTEXT: Final = "decimal context"
+"""The subject of the ``MarkReading`` whose ``parameter`` has the run's decimal settings. It has no
+kind of its own, so that clients of the previous release can read the history and retry the run.
+"""
+
+
+def recorded_decimals(first_activation: Iterable[object]) -> str:
+    """Return a run's decimal settings, given the commands of its first activation."""
+    for command in first_activation:
+        if type(command) is MarkReading and command.subject == DECIMAL_CONTEXT:
+            return command.parameter
+    return STANDARD_SETTINGS
 
 
 Marks = MarkPatch | MarkUndo | MarkReading

@@ -25,6 +25,7 @@ from flowactor.levels import (
     REPLACED_STEPS,
     RESUMED_STEPS,
     REUSED_CALLS,
+    RUN_CONTEXTS,
     RUN_LEVELS,
     SCHEDULED_TIMES,
     STABLE_KEYS,
@@ -128,7 +129,8 @@ class Origin:
 
     Until the ``Forked`` event, the fork's code sees these ids instead of its own, so that it
     replays the kept history exactly. ``earlier`` is normally part of ``Forked``. A fork that keeps
-    no activations has it here, because its code starts before that event.
+    no activations has it here, because its code starts before that event. Such a fork also has
+    ``decimals``, the settings of the decimal context that the origin's code has used.
     """
 
     workflow_id: str
@@ -137,6 +139,7 @@ class Origin:
     # The seed of the origin's random numbers. For a fork of a fork, it is the first run's id.
     seed: RunId
     earlier: tuple[EarlierCall, ...] = since(REUSED_CALLS, default=())
+    decimals: str = since(RUN_CONTEXTS, default="")
 
 
 @record(2310)

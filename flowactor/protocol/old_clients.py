@@ -196,6 +196,8 @@ def _at_level(record: T, level: int) -> T:
         given = unchecked(record) if level >= REUSED_CALLS else without_earlier(record)
     elif level < ACCOUNTED_RETRIES:
         given = without_roles(record)
+    if isinstance(given, RunStarted) and given.origin:
+        given = evolve(given, origin=without_later_fields(given.origin, level))
     if isinstance(given, Advance):
         kept = (x for x in given.commands if not isinstance(x, MarkReading) or level >= x.level)
         given = evolve(given, commands=tuple(_at_level(each, level) for each in kept))

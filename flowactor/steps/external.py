@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from attrs import define, evolve
 
+from flowactor._support.decimal_settings import current_settings, empty_context
 from flowactor._support.lazy_classes import frozen
 from flowactor._support.thread_errors import keep_running, log_thread_error
 from flowactor.concurrency.bridge.crossing import Crossing
@@ -66,9 +67,8 @@ class ExternalExecutor:
         if self._thread is None:
             name = f"flowactor executor {self._label}"
             # The empty context keeps the first job's context variables out of the thread.
-            thread = threading.Thread(
-                target=Context().run, args=(keep_running, self._serve), name=name
-            )
+            run = empty_context(current_settings()).run
+            thread = threading.Thread(target=run, args=(keep_running, self._serve), name=name)
             thread.daemon = True
             thread.start()
             self._thread = thread

@@ -5,6 +5,7 @@ integration knows what to import. Its hook in ``App(around=)`` has the method ``
 which takes the path of a task or an empty string.
 """
 
+import decimal
 import threading
 from collections.abc import Iterable
 from contextlib import suppress
@@ -65,6 +66,8 @@ def needs_import(info: StepInfo) -> bool:
 
 def import_task(info: StepInfo, hooks: Iterable[Hook]) -> None:
     """Import the project and the task's module, if that is possible."""
-    with suppress(LookupError):  # the step tries again, and then waits for a deploy
+    # After a ``LookupError``, the step tries again, and then waits for a deploy. The task gets the
+    # decimal context that the import leaves (``import_decimals``), but other work here does not.
+    with suppress(LookupError), decimal.localcontext():
         load_project(hooks, info.task)
         _IMPORTED.add(task_module(info))

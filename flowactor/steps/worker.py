@@ -9,7 +9,6 @@ next, after a reset.
 """
 
 import asyncio
-import decimal
 import multiprocessing
 import os
 import pickle
@@ -28,6 +27,7 @@ from typing import Any, Final, NamedTuple, NoReturn, Self
 
 from attrs import define, evolve
 
+from flowactor._support.decimal_settings import STANDARD_SETTINGS, current_settings, use_settings
 from flowactor._support.fork_safety import FORKS
 from flowactor._support.garbage import GrowthCollector, share_one_arena
 from flowactor._support.lazy_classes import frozen
@@ -116,6 +116,7 @@ class WorkerJob:
         context: the ``fa.context`` of the code that called the step.
         hooks: the result of ``pickled_hooks``.
         shares_task_module: the sender has imported the module of the Django task too.
+        decimals: the settings of the sender's decimal context.
     """
 
     module: str
@@ -128,6 +129,7 @@ class WorkerJob:
     context: dict[str, str]
     hooks: bytes
     shares_task_module: bool
+    decimals: str
 
     @classmethod
     def of(cls, call: StepCall, info: StepInfo) -> Self:
@@ -143,6 +145,7 @@ class WorkerJob:
             dict(call.context),
             pickled_hooks(call),
             task_module(info) in sys.modules,
+            current_settings(),
         )
 
     def load(self) -> tuple[Callable[..., Any], tuple[Hook, ...]]:
@@ -416,8 +419,9 @@ def call_body(
     loop: LoopKind | None = None,
 ) -> Outcome:
     """Run a body in this thread. An async body gets a new event loop of the kind ``loop``."""
-    # Unlike other context variables, the context of decimal is changed in place.
-    decimal.setcontext(decimal.getcontext().copy())
+    # The sender has imported the whole program. If that has left no settings in its thread,
+    # the imports of this process may still have.
+    use_settings(current_settings() if job.decimals == STANDARD_SETTINGS else job.decimals)
     step_name = info.step[1]
     where = f"step {step_name}"
     try:

@@ -78,7 +78,7 @@ from flowactor.codec.records import encode
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import AlreadyExists, InvalidInput, NotFound
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, TimerKey, describe_key
-from flowactor.levels import FAITHFUL_FORKS
+from flowactor.levels import FAITHFUL_FORKS, RUN_CONTEXTS
 from flowactor.limits import FORK_BYTES_MAX
 from flowactor.machine import commands, events
 from flowactor.machine.commands import CreatePromise, FailRun, ScheduleStep, Send
@@ -638,10 +638,10 @@ def _plan(
     # ``Forked``, unless no activation is kept: then it is ``RunStarted``, the first in the inbox.
     if kept:
         first, *rest = kept[0].events
-        kept[0] = evolve(kept[0], events=(_as_origin(first, origin, None), *rest))
+        kept[0] = evolve(kept[0], events=(_as_origin(first, origin, history, None), *rest))
         inbox.insert(0, evolve(forked, earlier=earlier))
     else:
-        inbox[:1] = _as_origin(inbox[0], origin, evolve(forked, earlier=earlier)), forked
+        inbox[:1] = _as_origin(inbox[0], origin, history, evolve(forked, earlier=earlier)), forked
     plan = ForkPlan(
         ForkedFrom(forked.origin_id, forked.origin_run_id),
         tuple(kept),
@@ -829,7 +829,12 @@ def _warn(text: str, *values: str) -> None:
     logging.getLogger("flowactor").warning(text, *values)
 
 
-def _as_origin(first: RunEvent, origin: ExportedHistory, own: events.Forked | None) -> RunEvent:
+def _as_origin(
+    first: RunEvent,
+    origin: ExportedHistory,
+    history: Sequence[Activated],
+    own: events.Forked | None,
+) -> RunEvent:
     """The fork's first event. A fork that keeps no activations starts with its ``own`` ids."""
     assert isinstance(first, events.RunStarted), "every history begins with this record"
     info = origin.info
@@ -838,6 +843,8 @@ def _as_origin(first: RunEvent, origin: ExportedHistory, own: events.Forked | No
     )
     if own is not None:
         seen = evolve(seen, workflow_id=own.workflow_id, run_id=own.run_id, earlier=own.earlier)
+        if history and first.level >= RUN_CONTEXTS:
+            seen = evolve(seen, decimals=commands.recorded_decimals(history[0].commands))
     return evolve(first, origin=seen)
 
 

@@ -28,6 +28,7 @@ from typing import Any, Final, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
+from flowactor._support.decimal_settings import current_settings, empty_context
 from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.cluster.user_code.hosted_actor import hosted
 from flowactor.cluster.user_code.hosted_run import sendable_error
@@ -101,6 +102,7 @@ class CodeThreads(trio.abc.Instrument):
 
     def __init__(self, clock: Clock, limits: CodeLimits, observer: Observer) -> None:
         self._clock: Final = clock
+        self._program_decimals: Final = current_settings()
         self._collected: Final[list[_Work]] = []  # not handed over yet; only the engine uses it
         self._ready: Final[deque[_Work]] = deque()  # the engine appends, and the active thread pops
         # Replays whose outcome no caller has received yet, oldest first.
@@ -256,7 +258,8 @@ class CodeThreads(trio.abc.Instrument):
                 work = ready.popleft()
             except IndexError:
                 break
-            work.work(worker)
+            # Users' validators run here too, and must leave nothing behind for other work.
+            empty_context(self._program_decimals).run(work.work, worker)
             now_ns = clock.monotonic_ns()
             if now_ns - flushed_ns > _FLUSH_NS:
                 flushed_ns = now_ns

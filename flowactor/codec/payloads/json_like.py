@@ -28,6 +28,7 @@ from typing import Any, Final
 from attrs import evolve
 from cbor2 import CBORTag
 
+from flowactor._support.import_decimals import noting_decimals
 from flowactor.codec.payloads.context import ACTIVE, STEP_INFO
 from flowactor.codec.payloads.forms import ARRAYS, OBJECT_TAG, Stored
 from flowactor.codec.payloads.ordinary_code import call_as_ordinary_code
@@ -122,5 +123,9 @@ def _missing_code(name: str, value: object) -> MissingCode:
 
 
 def _try_import(name: str) -> None:
+    def resolve() -> None:
+        with noting_decimals():  # the module may also have tasks
+            pkgutil.resolve_name(name)
+
     with suppress(Exception):  # a module may raise anything
-        call_as_ordinary_code(lambda: pkgutil.resolve_name(name))
+        call_as_ordinary_code(resolve)

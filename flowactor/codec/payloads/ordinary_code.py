@@ -7,11 +7,11 @@ because decoding can need it.
 
 import sys
 from collections.abc import Callable
-from contextvars import Context
 from traceback import walk_stack
 from types import FrameType
 from typing import TypeVar
 
+from flowactor._support.decimal_settings import current_settings, empty_context
 from flowactor.codec.payloads.context import ACTIVE
 
 T = TypeVar("T")
@@ -23,11 +23,12 @@ def call_as_ordinary_code(function: Callable[[], T]) -> T:
     profiler = sys.getprofile()
     # ``workflow.guards.nondeterminism`` watches workflow code with a profile function.
     is_watched = scheduler is not None and callable(profiler)
+    decimals = current_settings() if scheduler is None else scheduler.context.program_decimals
     ACTIVE.scheduler = None
     if is_watched:
         sys.setprofile(None)
     try:
-        return Context().run(function)
+        return empty_context(decimals).run(function)
     finally:
         ACTIVE.scheduler = scheduler
         if is_watched:

@@ -6,6 +6,8 @@ from contextvars import Context, ContextVar, copy_context
 from threading import current_thread, main_thread
 from typing import Final
 
+from flowactor._support.decimal_settings import current_settings, empty_context
+
 _CREATOR: Final[ContextVar[None]] = ContextVar("flowactor creator")
 
 
@@ -20,8 +22,12 @@ class InheritedContext:
     """
 
     def __init__(self) -> None:
-        is_program = current_thread() is main_thread() and not _is_in_request()
-        self._created: Final = copy_context() if is_program else Context()
+        if _is_in_request():
+            self._created = Context()
+        elif current_thread() is main_thread():
+            self._created = copy_context()
+        else:  # some servers import the program in another thread
+            self._created = empty_context(current_settings())
         # A token can be reset only in its own context, so ``for_block`` can recognize the creator.
         self._token = _CREATOR.set(None)
 

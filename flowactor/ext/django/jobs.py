@@ -28,6 +28,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 import flowactor as fa
+from flowactor._support.import_decimals import use_decimals_of
 from flowactor.ext import outbox
 from flowactor.ext.django import conf
 from flowactor.ext.django.async_tasks import in_shared_loop
@@ -254,6 +255,7 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         task = callable_task(job, checks_arguments=checks_arguments)
     except LookupError as error:
         _wait_for_code(error)
+    use_decimals_of(job.task.rpartition(".")[0])
     options = options_of(job, task, conf.load())
     now = timezone.now()
     # Django counts the attempts by the length of ``worker_ids``.

@@ -20,7 +20,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from importlib import import_module
 from typing import Final
 
@@ -32,6 +32,7 @@ from django.core import checks
 from django.utils.module_loading import import_string, module_has_submodule
 
 import flowactor as fa
+from flowactor._support.import_decimals import noting_decimals
 from flowactor.ext import system
 from flowactor.ext.django import conf
 from flowactor.ext.django.task_options import is_pattern
@@ -65,6 +66,7 @@ class _Progress:
 
 
 _PROGRESS: Final = _Progress()
+_MODULE_LOCKS: "Final[dict[str, threading.RLock]]" = {}
 
 
 def load_project() -> None:
@@ -73,7 +75,7 @@ def load_project() -> None:
     # The URLconf must not be imported early: the admin's URLs depend on the later apps.
     if not (progress.has_work() and apps.ready):
         return
-    with progress.lock, _like_a_shell():
+    with progress.lock, _like_a_shell(), noting_decimals():
         if not progress.has_work():
             return
         began = system.now()
@@ -116,8 +118,13 @@ def import_task_module(path: str) -> None:
     if is_new := name not in sys.modules:
         _LOGGER.info("importing the module of the task %s", path)
     try:
-        with _like_a_shell() if is_new else nullcontext():
-            import_module(name)  # waits if another thread is still importing it
+        # The lock makes other threads wait until the decimal context has been noted.
+        with _MODULE_LOCKS.setdefault(name, threading.RLock()):
+            if is_new:
+                with _like_a_shell(), noting_decimals():
+                    import_module(name)
+            else:
+                import_module(name)  # waits if another thread is still importing it
     except Exception as error:  # the module of a bad deploy may raise anything
         advice = ""
         if "main thread" in str(error):  # ``signal.signal`` raises a plain ``ValueError``

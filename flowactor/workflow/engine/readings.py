@@ -11,6 +11,7 @@ a ``MarkReading`` wherever the recorded event alone does not say what its code h
 - It has dropped a signal. A replay drops that signal too, and must be able to handle all others.
 - A parameter has taken its default. A replay passes the same value.
 - An error has arrived as ``StepFailed``, because its class was unknown. It does so in a replay too.
+- Since level 13: the program's decimal context was not the standard one. A replay uses the same.
 
 Whatever a replay cannot read parks the run (``Scheduler.unreadable``), even if the code catches the
 error. Older runs have no marks, so nobody knows what they saw. They are read as before, and the
@@ -29,6 +30,7 @@ from hashlib import blake2b
 from importlib.util import find_spec
 from typing import Any, Final
 
+from flowactor._support.decimal_settings import STANDARD_SETTINGS
 from flowactor.codec.changes.classes import (
     KEEP_OLD_CODE,
     Names,
@@ -40,8 +42,8 @@ from flowactor.codec.changes.envelope import HEAD
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import CALL
 from flowactor.errors import InvalidInput, StepFailed
-from flowactor.levels import RECORDED_READINGS
-from flowactor.machine.commands import MarkReading, ReadingKind
+from flowactor.levels import RECORDED_READINGS, RUN_CONTEXTS
+from flowactor.machine.commands import DECIMAL_CONTEXT, MarkReading, ReadingKind, recorded_decimals
 from flowactor.machine.failures import Failure
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.errors.failures import decode_failure
@@ -84,6 +86,24 @@ def park(scheduler: Scheduler, problem: str, *, lacks_code: bool = False) -> Non
     if not scheduler.unreadable:
         scheduler.unreadable = problem
         scheduler.lacks_code = lacks_code
+
+
+def begin_context(scheduler: Scheduler, inherited_decimals: str = "") -> None:
+    """Give a run that starts its decimal context: the recorded one, or else that of the run that it
+    retries, or else the program's.
+    """
+    if scheduler.level < RUN_CONTEXTS:
+        return
+    if scheduler.recorded is not None:
+        decimals = recorded_decimals(scheduler.recorded)
+    else:
+        decimals = inherited_decimals or scheduler.context.program_decimals
+        if decimals != STANDARD_SETTINGS:
+            mark(scheduler, MarkReading(ReadingKind.DEFAULT, DECIMAL_CONTEXT, decimals))
+    try:
+        scheduler.context.begin(decimals)
+    except ValueError as error:
+        park(scheduler, str(error))
 
 
 # -- outcomes -------------------------------------------------------------------------------------

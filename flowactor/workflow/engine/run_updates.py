@@ -138,11 +138,11 @@ class RunUpdates:
                 park(self._scheduler, f"the run has accepted the update {event.name!r}: {error}")
             self._refuse(event, encode_failure(error))
             return
-        if recorded is None and (
-            refusal := refusal_of(self._scheduler, instance, handler, event.arguments)
-        ):
-            self._refuse(event, refusal)
-            return
+        if recorded is None and handler.validators:
+            in_copy = self._scheduler.context.copy().run
+            if refusal := in_copy(refusal_of, self._scheduler, instance, handler, event.arguments):
+                self._refuse(event, refusal)
+                return
         # The handler gets the ``fa.context`` that its caller sent with the arguments.
         with receiving(self._scheduler, event.arguments):
             self._handle(instance, event, handler, args, kwargs)

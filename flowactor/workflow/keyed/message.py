@@ -15,6 +15,7 @@ from typing import Any, get_args
 
 from attrs import evolve
 
+from flowactor._support.decimal_settings import current_settings, empty_context
 from flowactor.codec import records
 from flowactor.codec.changes.kept_fields import FieldWouldBeLost
 from flowactor.codec.old_wording import worded
@@ -51,6 +52,7 @@ from flowactor.workflow.engine.errors.failures import encode_failure
 from flowactor.workflow.engine.interpreter import ActiveRun, Interpreter
 from flowactor.workflow.engine.outgoing import SentMessage
 from flowactor.workflow.engine.readings import (
+    begin_context,
     recorded_arguments,
 )
 from flowactor.workflow.engine.run_updates import refusal_of
@@ -114,6 +116,7 @@ class MessageInterpreter(Interpreter):
         if event.level >= STABLE_KEYS:
             self._scheduler.identity, self._scheduler.seed = self._identity, self._identity.hex()
             self._scheduler.cause = self._cause()
+        begin_context(self._scheduler)
         self._root.start(self._run(), "")
 
     def _cause(self) -> HandlerCause:
@@ -149,7 +152,8 @@ class MessageInterpreter(Interpreter):
         args, kwargs = self._arguments(handler)
         self._adopt_context()
         if isinstance(event, UpdateReceived) and handler.validators and self._validates:
-            self._refusal = self._validate(handler, event.arguments)
+            in_copy = self._scheduler.context.copy().run
+            self._refusal = in_copy(self._validate, handler, event.arguments)
         if self._refusal is None:
             self._is_accepted = True
             await self._call(handler, args, kwargs)
@@ -192,7 +196,7 @@ class MessageInterpreter(Interpreter):
         """Call the handler on a new object, and collect its result and the changed rows."""
         actor = _object_of(self._actor, self.info, self._rows)
         # It collects the reminder rows that the handler changes, and whether the handler asks to
-        # delete the actor. The variable needs no reset, because the task has its own context.
+        # delete the actor. The variable needs no reset, because each message has its own context.
         handling = Handling(self._actor, self._number, self._rows.has_any)
         HANDLING.set(handling)
         result = handler.call(self._actor.around, actor.instance, args, kwargs)
@@ -268,6 +272,19 @@ def query_actor(
     level: int = LEVEL,
 ) -> bytes:
     """Answer a query from an actor's rows. Raises like ``Interpreter.query``."""
+    context = empty_context(current_settings())
+    return context.run(_answer, definition, info, rows, now_ns, name, arguments, level)
+
+
+def _answer(
+    definition: ActorDefinition,
+    info: RunInfo,
+    rows: StateRows,
+    now_ns: int,
+    name: str,
+    arguments: bytes,
+    level: int,
+) -> bytes:
     handler = definition.query_named(name)
     caller = f"query {name}"
     args, kwargs = handler.signature.decode(arguments)

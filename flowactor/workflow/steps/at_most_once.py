@@ -5,7 +5,9 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-_LISTENERS: Final[ContextVar[tuple[list[str], ...]]] = ContextVar("at_most_once_calls", default=())
+_LISTENERS: Final[ContextVar[tuple[list[str], ...]]] = ContextVar(
+    "flowactor_at_most_once", default=()
+)
 
 
 @contextmanager

@@ -383,7 +383,7 @@ def _in_span(
 
 # -- compensations --------------------------------------------------------------------------------
 
-IS_UNDOING: Final = ContextVar("is_undoing", default=False)
+IS_UNDOING: Final = ContextVar("flowactor_is_undoing", default=False)
 _UNFINISHED: Final = 2**62
 """The end position of a ``covering`` block that is still open. It lies beyond every command."""
 

@@ -241,7 +241,7 @@ class _Waiter(asyncio.Future[None]):
             self.set_result(None)
 
 
-_BLOCK: Final = ContextVar[FinishingCalls | None]("finishing_calls", default=None)
+_BLOCK: Final = ContextVar[FinishingCalls | None]("flowactor_finishing_calls", default=None)
 
 
 @asynccontextmanager

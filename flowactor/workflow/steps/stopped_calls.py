@@ -26,7 +26,9 @@ from flowactor.levels import SAGAS_AWAIT_STEPS
 from flowactor.machine.events import StepCompleted, StepEnded
 from flowactor.workflow.engine.run_level import has_level
 
-OPEN_SAGAS: "Final[ContextVar[tuple[StoppedCalls, ...]]]" = ContextVar("open_sagas", default=())
+OPEN_SAGAS: "Final[ContextVar[tuple[StoppedCalls, ...]]]" = ContextVar(
+    "flowactor_sagas", default=()
+)
 """The sagas whose blocks contain the calling code. Branches inherit them."""
 
 _INTERRUPTIONS: Final = ("flowactor.errors.StepTimedOut", "flowactor.errors.StepOutcomeUnknown")
