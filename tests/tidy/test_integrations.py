@@ -23,6 +23,7 @@ ENTRY_POINTS = {"flowactor.cli.main"}
 STANDALONE = (
     "flowactor.ext.",
     "flowactor._support.fork_safety.",
+    "flowactor._support.import_decimals.",
     "flowactor._support.lasting_settings.",
     "flowactor._support.lazy_annotations.",
     "flowactor._support.silent_sockets.",
