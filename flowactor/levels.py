@@ -785,3 +785,11 @@ CONFIRMED_PEERS: Final = 13
 """From this level on, a node with tokens calls back each peer that has no certificate, and lets
 no node join without a token.
 """
+
+SEALED_SCHEDULES: Final = 13
+"""From this level on, a node with keys encrypts the schedules that its app declares."""
+
+SEALED_ROWS: Final = 13
+"""From this level on, a node with keys encrypts the rows of ``once`` and the journal of an outbox.
+Python workers of this level get the keys for the rows of each attempt (``codec.row_keys``).
+"""
