@@ -15,7 +15,7 @@ STANDARD_SETTINGS: Final = (
 """The settings with which Python starts. Stored runs rely on them, so they must never change."""
 
 _fields_of: Final = attrgetter("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
-_SIGNALS: Final = {signal.__name__: signal for signal in decimal.Context().traps}
+_SIGNALS: Final = {signal.__name__: signal for signal in decimal.BasicContext.traps}
 
 
 @lru_cache(maxsize=64)
