@@ -17,6 +17,7 @@ from inspect import iscoroutinefunction
 from pathlib import Path
 from typing import IO, Any, Final, Literal, TypeVar, overload
 
+from flowactor._support.text import open_text
 from flowactor.blobs.authors import author_tag
 from flowactor.blobs.encryption import CHUNK_BYTES, ContentKind
 from flowactor.blobs.files import (
@@ -206,7 +207,7 @@ class Blobs:
         blob: Blob[bytes] | Blob[str],
         mode: Literal["r"],
         *,
-        encoding: str = "utf-8",
+        encoding: str | None = None,
         errors: str = "strict",
         newline: str | None = "",
     ) -> io.TextIOWrapper: ...
@@ -215,7 +216,7 @@ class Blobs:
         blob: Blob[bytes] | Blob[str],
         mode: str = "rb",
         *,
-        encoding: str = "utf-8",
+        encoding: str | None = None,
         errors: str = "strict",
         newline: str | None = "",
     ) -> io.BufferedReader | io.TextIOWrapper:
@@ -225,18 +226,21 @@ class Blobs:
         Args:
             blob: the reference.
             mode: ``"rb"`` for bytes, or ``"r"`` for text.
-            encoding: the encoding of the text.
+            encoding: the encoding of the text. By default, a blob of bytes is read as UTF-8 or
+                UTF-16, without its byte-order mark, and a string comes back as it was stored.
             errors: what to do with invalid text, as for Python's ``open``.
             newline: as for ``open``. By default, line endings are not changed, as ``csv`` needs.
         """
         _check_mode("open_sync", mode, "rb", "r")
         with ExitStack() as on_error:
             download = on_error.enter_context(closing(self._download("open_sync", blob)))
-            _check_stream(download.begin(), blob)
+            _check_stream(kind := download.begin(), blob)
             binary: Any = io.BufferedReader(RawBlobReader(download), CHUNK_BYTES)
             file: io.BufferedReader | io.TextIOWrapper = binary
-            if mode == "r":
-                file = io.TextIOWrapper(binary, encoding, errors, newline)
+            if mode == "r" and encoding is None and kind is ContentKind.BYTES:
+                file = open_text(binary, errors, newline)
+            elif mode == "r":
+                file = io.TextIOWrapper(binary, encoding or "utf-8", errors, newline)
             on_error.pop_all()
             return file
 

@@ -50,6 +50,8 @@ DRAIN_BY_DEFAULT = "`flowactor node --drain`: default was 0.0 and is 7.0"
 """An intended difference. Repeating jobs at every orderly stop was a wrong result."""
 RUN_QUERY = "breaks programs: flowactor.RunHandle.query "
 """The released method did nothing but raise ``WorkflowMisuse``. Older runs still get that error."""
+BLOB_ENCODING = "breaks programs: flowactor.Blobs.open_sync has another default for 'encoding'"
+"""An intended difference. A byte-order mark became part of the first value of an uploaded file."""
 PROBLEM_KINDS = "breaks programs: flowactor.Problem.kind "
 """It gains a value for each new kind of problem."""
 PLAIN = [
@@ -95,7 +97,8 @@ def test_python_names_and_signatures(release, plugin_surface):
     old = released(release, "python")
     new = describe.describe(old["modules"])
     new["modules"]["pytest"] = plugin_surface
-    found = [each for each in compare.breaks(old, new) if not each.startswith(RUN_QUERY)]
+    intended = (RUN_QUERY, BLOB_ENCODING)
+    found = [each for each in compare.breaks(old, new) if not each.startswith(intended)]
     for each in [each for each in found if each.startswith(PROBLEM_KINDS)]:
         before, after = (set(re.findall(r"'\w+'", part)) for part in each.split(" and gives "))
         if before <= after:
