@@ -25,6 +25,7 @@ from flowactor.cli.background_output import replace_streams
 from flowactor.client.views.json_shapes import time
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.codec.escaping import CONTINUATION, escaped, escaped_block, escaped_json
+from flowactor.codec.truncation import cut_for_log, cut_lines_for_log
 from flowactor.steps import WORKER_SETUP
 from flowactor.steps.process_logs import all_loggers
 from flowactor.workflow import is_replaying, run_context
@@ -58,8 +59,9 @@ class NodeFormatter(logging.Formatter):
             text = super().format(record).rstrip()
             head = f"{when} {level:7} [{self.core}]" if self.core else f"{when} {level:7}"
             if is_event:
-                # The engine has already escaped the control characters in an event's text.
+                # The engine has already cut and escaped an event's text.
                 return f"{head} {text}"
+            text = cut_lines_for_log(text)
             first, *more = escaped_block(f"{escaped(record.name)}: {text}").split("\n")
             pairs = escaped("".join(f" {name}={value}" for name, value in context.items()))
             return f"\n{CONTINUATION}".join([f"{head} {first}{pairs}", *more])
@@ -75,6 +77,10 @@ class NodeFormatter(logging.Formatter):
                 document["traceback"] = self.formatException(record.exc_info)
             elif record.exc_text:  # from a worker process
                 document["traceback"] = record.exc_text
+        for name, value in document.items():
+            if isinstance(value, str):
+                cut = cut_lines_for_log if name == "traceback" else cut_for_log
+                document[name] = cut(value)
         return escaped_json(json.dumps(document, ensure_ascii=False, default=str))
 
 

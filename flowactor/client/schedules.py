@@ -19,7 +19,7 @@ from flowactor.identity import SCHEDULE_TYPE
 from flowactor.protocol.run_views import SelectedRuns
 from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.workflow import Schedule, ScheduleView
-from flowactor.workflow.starting.schedules import schedule_name
+from flowactor.workflow.starting.schedules import check_new_schedule, schedule_name
 
 
 class Schedules:
@@ -38,11 +38,12 @@ class Schedules:
 
         Raises:
             UnknownWorkflowType, NotFound: no node has the workflow, or its queue.
-            InvalidInput: the arguments do not fit the workflow.
+            InvalidInput: the arguments do not fit the workflow, or there are too many expressions.
         """
         given: object = schedule
         if not isinstance(given, Schedule):
             raise InvalidInput(f"put takes a fa.Schedule, not {given!r:.80}")
+        check_new_schedule(schedule)
         call = schedule.call
         check_function(self._sender.app, call)
         # This search returns no runs, only the known versions of these types. Version 0 in the

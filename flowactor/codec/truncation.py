@@ -9,6 +9,7 @@ from flowactor.codec.blob_ids import without_blob_keys
 from flowactor.codec.cbor import FrozenMap
 from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.forms import Stored
+from flowactor.limits import LOGGED_TEXT_BYTES_MAX
 
 
 def shortened(text: str, bytes_max: int) -> str:
@@ -23,6 +24,19 @@ def shortened(text: str, bytes_max: int) -> str:
         return data.decode()
     note = f"... ({len(text)} characters)"
     return data[: max(0, bytes_max - len(note))].decode("utf-8", "ignore") + note
+
+
+def cut_for_log(text: str) -> str:
+    """Return ``text`` unchanged, unless it is too long for one line of a log."""
+    is_short = len(text) <= LOGGED_TEXT_BYTES_MAX
+    if is_short and len(text.encode(errors="replace")) <= LOGGED_TEXT_BYTES_MAX:
+        return text
+    return shortened(text, LOGGED_TEXT_BYTES_MAX)
+
+
+def cut_lines_for_log(text: str) -> str:
+    """Cut each line separately, so that a traceback keeps its last line, which has the error."""
+    return "\n".join(map(cut_for_log, text.split("\n")))
 
 
 def shown(value: object) -> str:

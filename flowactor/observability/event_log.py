@@ -14,6 +14,7 @@ from functools import cache, partial
 from typing import Any, Final
 
 from flowactor.codec.escaping import escaped_message
+from flowactor.codec.truncation import cut_lines_for_log
 from flowactor.limits import OUTPUT_FLUSH_SECONDS
 from flowactor.machine.notices import RunParked
 from flowactor.observability.audit_file import AuditFile
@@ -115,7 +116,8 @@ def event_text(event: ObservedEvent) -> str:
     """The event in one line, and its traceback below it. Only the event begins in the first
     column, so that an error message cannot forge one.
     """
-    return escaped_message(f"{describe(event)}\n{getattr(event, 'traceback', '')}")
+    traceback = cut_lines_for_log(getattr(event, "traceback", ""))
+    return escaped_message(f"{describe(event)}\n{traceback}")
 
 
 class EventSink:

@@ -11,6 +11,7 @@ import attrs
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.escaping import escaped
+from flowactor.codec.truncation import cut_for_log
 from flowactor.identity import GroupId, NodeId, RunId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.notices import OwnerChanged, RunParked
@@ -485,7 +486,7 @@ Observer = Callable[[ObservedEvent], None]
 def describe(event: ObservedEvent) -> str:
     """One line for a log: ``leader changed: group=1 term=2 leader=3``. A string of several lines,
     such as why a run was parked, is folded, and a traceback is left out. Points in time are in UTC.
-    Control characters are escaped.
+    Control characters are escaped, and very long fields are cut.
     """
     name = type(event).__name__
     words = "".join(f" {letter.lower()}" if letter.isupper() else letter for letter in name).strip()
@@ -504,5 +505,5 @@ def _field(name: str, value: object) -> str:
     if isinstance(value, float):
         return f"{name}={value:g}"
     if name.endswith("_id"):  # folding would make it look like another id
-        return f"{name}={escaped(str(value))}"
-    return f"{name}={value}"
+        return f"{name}={escaped(cut_for_log(str(value)))}"
+    return f"{name}={cut_for_log(f'{value}')}"

@@ -14,8 +14,9 @@ import pytest
 from flowactor.cli import node_logging
 from flowactor.cli.background_output import BackgroundFile
 from flowactor.cli.node_logging import NodeFormatter, keep_logging
-from flowactor.limits import OUTPUT_BYTES_MAX
+from flowactor.limits import LOGGED_TEXT_BYTES_MAX, OUTPUT_BYTES_MAX
 from flowactor.machine.notices import RunParked
+from flowactor.observability.connection_events import RequestFailed
 from flowactor.observability.event_log import event_text, level_of
 from flowactor.observability.events import AttemptFailed, LinkDown, describe
 
@@ -210,3 +211,19 @@ def test_a_node_does_not_wait_for_a_reader(app_folder, make_commands):
         begun = time.monotonic()
         assert process.wait(30) == 0
         assert time.monotonic() - begun < 15
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+def test_very_long_lines_are_cut(as_json):
+    """This holds for events and for users' records. The fields and lines after the cut remain."""
+    long = "é" * 1_000_000
+    event = RequestFailed(long, "the cause")
+    for fields in (
+        {"msg": event_text(event), "event": event},
+        {"msg": long, "name": "shop", "exc_text": f"Traceback\n{long}\nthe cause"},
+    ):
+        text = NodeFormatter(as_json=as_json).format(logging.makeLogRecord(fields))
+        assert len(text.encode()) < 2.1 * LOGGED_TEXT_BYTES_MAX
+        assert "é... (1000000 characters)" in text
+        assert "the cause" in text
+        assert not as_json or json.loads(text)

@@ -78,6 +78,7 @@ from flowactor.workflow import (
     WorkflowDefinition,
 )
 from flowactor.workflow.keyed.definition import DELETE
+from flowactor.workflow.starting.schedules import check_new_schedule
 
 _Message = UpdateRun | UpdateRunJson | SignalRun | SignalJson | Query | QueryJson
 
@@ -174,6 +175,7 @@ def _with_checked_starts(
         if isinstance(each, bytes):
             values[index] = _checked_start(context, each, is_operator=is_operator)
         elif isinstance(each, Schedule):
+            check_new_schedule(each)
             start = _checked_start(context, each.start, is_operator=is_operator)
             values[index] = each if start is each.start else evolve(each, start=start)
     if all(map(operator.is_, values, given)):

@@ -15,7 +15,7 @@ from flowactor.machine.queues.declared import Declaration
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.starting.checks import checked_count
 from flowactor.workflow.starting.queues import Queue
-from flowactor.workflow.starting.schedules import Schedule
+from flowactor.workflow.starting.schedules import Schedule, check_new_schedule
 
 T = TypeVar("T", Queue, Schedule)
 
@@ -41,12 +41,13 @@ def listed(given: object, kind: type[T]) -> tuple[T, ...]:
 def declarations_of(
     queues: Iterable[Queue], schedules: Iterable[Schedule], release: int
 ) -> Iterator[Declaration]:
-    """Encode each queue and schedule. Raise ``InvalidInput`` for an invalid release number."""
+    """Encode each queue and schedule. Raise ``InvalidInput`` if one cannot be declared."""
     checked_count("release", release, 0)
     for queue in queues:
         arguments = Signature(_queue, "queue").encode((queue, release), {})
         yield Declaration(f"{QUEUE_TYPE}/{queue.name}", release, arguments, queue.shards)
     for schedule in schedules:
+        check_new_schedule(schedule)
         arguments = Signature(_schedule, "schedule").encode((schedule, release), {})
         revision = blake2b(arguments, digest_size=8).hexdigest() if schedule.follows_deploys else ""
         yield Declaration(f"{SCHEDULE_TYPE}/{schedule.name}", release, arguments, revision=revision)

@@ -12,7 +12,7 @@ from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
 from flowactor.levels import ONE_CRON
-from flowactor.limits import SKIPPED_DATES_MAX
+from flowactor.limits import CRON_EXPRESSIONS_MAX, SKIPPED_DATES_MAX
 from flowactor.machine.retention.attributes import decode_attributes
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.scopes import Span
@@ -144,7 +144,7 @@ class Schedule(_Unstored):
     Attributes:
         start: the workflow to start, given as ``fa.call(Report.run, "eu")``. The ``call`` property
             returns it in that form. A Django task without arguments needs no ``fa.call``.
-        cron: one or more cron expressions, in the local time of ``timezone``. Syntax from other
+        cron: up to 100 cron expressions, in the local time of ``timezone``. Syntax from other
             tools is stored in standard form, so ``SAT-SUN`` becomes ``SAT,SUN``.
         every: an interval to use instead of ``cron``. Runs are due at its multiples since 1970, in
             UTC.
@@ -274,6 +274,20 @@ class Schedule(_Unstored):
         rule = Cron.times_after if has_level(ONE_CRON) else Cron.old_schedule_times
         times = merge(*(rule(Cron(each, self.timezone), moment) for each in self.cron))
         return (time for time, _ in groupby(times) if time > moment)
+
+
+def check_new_schedule(schedule: Schedule) -> None:
+    """Raise ``InvalidInput`` if a schedule is too large to be declared or put.
+
+    The constructor cannot check this, because it also rebuilds the schedules that earlier releases
+    have stored.
+    """
+    if len(schedule.cron) > CRON_EXPRESSIONS_MAX:
+        raise InvalidInput(
+            f"schedule {schedule.name} has {len(schedule.cron)} cron expressions, but the limit is"
+            f" {CRON_EXPRESSIONS_MAX}: combine them with lists and ranges, as in '0 8-17 * * *', or"
+            " split them among several schedules"
+        )
 
 
 @frozen

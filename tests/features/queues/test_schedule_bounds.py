@@ -1,6 +1,7 @@
 """Schedules with a first and a last time, a number of runs, and dates to skip."""
 
 import datetime as dt
+from functools import partial
 from itertools import islice
 from zoneinfo import ZoneInfo
 
@@ -10,7 +11,9 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.client.views.starting import backfill_span, backfilled
+from flowactor.limits import CRON_EXPRESSIONS_MAX
 from flowactor.observability.events import DeclarationIgnored
+from flowactor.workflow.starting import schedules as schedule_rules
 from flowactor.workflow.starting.declared import declares_the_same
 from tests.cluster.harness import cluster
 from tests.cluster.upgrading import upgrade
@@ -162,3 +165,27 @@ def test_a_declaration_of_the_previous_release_is_recognized():
         schedule = fa.Schedule("a", fa.call("w", version=1), every=3, runs=runs)
         (ours,) = fa.App([], schedules=[schedule], release=1).declarations
         assert declares_the_same(evolve(ours, arguments=stored), ours) == (runs is None)
+
+
+async def test_only_a_new_schedule_has_a_limit_on_its_expressions(
+    tmp_path, autojump_clock, monkeypatch
+):
+    """Apps, clients and nodes refuse it, but one that an earlier release has stored still fires."""
+    crons = [f"{n % 60} {n // 60}-23 * * *" for n in range(CRON_EXPRESSIONS_MAX + 1)]
+    large = fa.Schedule("large", CALL, cron=crons)
+    refused = partial(pytest.raises, fa.FlowactorError, match="101 cron expressions.*limit is 100")
+    with refused():
+        fa.App([Report], schedules=[large])
+    async with cluster(tmp_path, fa.App([Report]), 1) as c:
+        schedules = c.client(1).schedules
+        with refused():
+            await schedules.put(large)
+        monkeypatch.setattr("flowactor.client.schedules.check_new_schedule", lambda _: None)
+        with refused():  # the client of an earlier release
+            await schedules.put(large)
+        with monkeypatch.context() as earlier:
+            earlier.setattr(schedule_rules, "CRON_EXPRESSIONS_MAX", 101)
+            await schedules.put(large)
+        await trio.sleep(70)
+        view = await schedules.describe("large")
+        assert (view.schedule.cron, view.started > 0) == (large.cron, True)
