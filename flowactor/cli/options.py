@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import click
 
+from flowactor._support.durations import DURATION_EXAMPLES, parse_seconds
 from flowactor._support.text import decode_text
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.output import Output
@@ -126,10 +127,19 @@ def _explain_json(source: str, text: str, error: ValueError) -> str:
 
 
 class Seconds(click.FloatRange):
-    """A duration. ``inf`` means no limit, unless it must be ``finite``."""
+    """A duration such as ``10m``, or a number of seconds. ``inf`` means no limit, unless it must be
+    ``finite``. ``least`` and ``most`` are in seconds.
+    """
 
-    def __init__(self, *, finite: bool = False, positive: bool = False) -> None:
-        super().__init__(min=0, min_open=positive)
+    def __init__(
+        self,
+        least: float = 0,
+        most: float | None = None,
+        *,
+        finite: bool = False,
+        positive: bool = False,
+    ) -> None:
+        super().__init__(min=least, max=most, min_open=positive)
         self._finite = finite
 
     def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str:  # noqa: ARG002
@@ -140,10 +150,13 @@ class Seconds(click.FloatRange):
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> float:
         """See ``ParamType``."""
-        seconds: float = super().convert(value, param, ctx)
+        seconds = parse_seconds(str(value))
+        if seconds is None:
+            advice = f"write a number of seconds, or a duration such as {DURATION_EXAMPLES}"
+            self.fail(f"{value!r:.80} is not a valid duration: {advice}.", param, ctx)
         if isnan(seconds) or (self._finite and isinf(seconds)):
             self.fail(f"{value} is not a valid number of seconds.", param, ctx)
-        return seconds
+        return float(super().convert(seconds, param, ctx))
 
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")

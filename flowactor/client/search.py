@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
+from flowactor._support.durations import parse_duration
 from flowactor.client.calls.typed import workflow_name
 from flowactor.client.ranges import Range
 from flowactor.errors import InvalidInput
@@ -56,7 +57,6 @@ _STATUSES: Final = {
     "open": [status.value for status in RunStatus if status.is_open],
     "closed": [status.value for status in RunStatus if not status.is_open],
 }
-_UNITS: Final = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
 _WRITTEN: Final = re.compile(r"""(?:[^ \t\r\n"'\\]|\\.|"(?:[^"\\]|\\.)*"|'[^']*')+""", re.DOTALL)
 """A term with its quotes, which ``shlex`` removes."""
 _NUMBER: Final = re.compile(r"[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?")
@@ -137,7 +137,7 @@ def _bound(
             return int(text) if text.lstrip("+-").isdecimal() else float(text)
         if not is_quoted and (relative := re.fullmatch(r"now(?:([-+])(.*))?", text)):
             sign, offset = relative.groups()
-            span = parse_span(offset if sign else "0s")
+            span = parse_duration(offset if sign else "0s")
             if span is not None:
                 return now - span if sign == "-" else now + span
     if is_quoted or (text[:1].isalpha() and not _MISTAKEN.fullmatch(text)):
@@ -167,15 +167,6 @@ def term_of(name: str, text: str) -> str:
     return f"{_ATTRIBUTE if is_taken else ''}{name}={shlex.quote(text)}"
 
 
-def parse_span(text: str) -> timedelta | None:
-    """Parse a duration such as ``90s``, ``15m``, ``2h``, ``7d`` or ``1w``; None if invalid."""
-    found = re.fullmatch(r"([0-9]{1,8}(?:\.[0-9]+)?)([smhdw])", text)
-    if found is None:
-        return None
-    amount, unit = found.groups()
-    return timedelta(**{_UNITS[unit]: float(amount)})
-
-
 def _value(name: str, text: str, now: datetime) -> object:
     if name in _MOMENTS:
         return _moment(name, text, now)
@@ -202,7 +193,7 @@ def _value(name: str, text: str, now: datetime) -> object:
 
 def _moment(name: str, text: str, now: datetime) -> datetime:
     try:
-        age = parse_span(text)
+        age = parse_duration(text)
         return parse_time(text) if age is None else now - age
     except (InvalidInput, ValueError, OverflowError):
         raise InvalidInput(

@@ -132,7 +132,7 @@ BAD_INPUT = [
     ("Order/updates/add?id=missing", b'{"item": 3}', "$.item"),
     ("register/start", b'{"customer": {"name": ""}}', "$.customer.name"),
     ("register/start", b'{"customer": {"name": "a", "photo": "?"}}', "$.customer.photo"),
-    ("register/start", b'{"customer": {"name": "a", "$type": "x.Y"}}', "$.customer"),
+    ("register/start", b'{"customer": {"$type": "date", "$value": "2030-01-01"}}', "$.customer"),
 ]
 
 

@@ -5,7 +5,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final
@@ -14,6 +14,7 @@ import attrs
 import click
 from rich.filesize import decimal
 
+from flowactor._support.durations import parse_seconds
 from flowactor.backups.blob_collection import checked_grace
 from flowactor.backups.blob_search import check_blobs_exist
 from flowactor.backups.catalog import find_backup, list_backups, newest_backups
@@ -33,7 +34,6 @@ from flowactor.cli.options import (
 from flowactor.cli.output import Output, is_terminal
 from flowactor.client import Client
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.client.search import parse_span
 from flowactor.client.views.starting import time_text
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.errors import ConfigurationError, InvalidInput, StorageCorrupt, UnsealError
@@ -60,11 +60,10 @@ def _stores(context: click.Context, option: click.Parameter, urls: list[str]) ->
 def _grace(_: click.Context, __: click.Parameter, text: str | None) -> float | None:
     if text is None:
         return None
-    try:
-        span = parse_span(text)
-        return checked_grace(float(text) if span is None else span)
-    except (ValueError, InvalidInput):
-        raise click.BadParameter("write an age such as 12h or 7d, or a number of seconds") from None
+    if (seconds := parse_seconds(text)) is not None:
+        with suppress(InvalidInput):
+            return checked_grace(seconds)
+    raise click.BadParameter("write an age such as 12h or 7d, or a number of seconds")
 
 
 store_argument = click.argument("store", metavar="URL", callback=_store)

@@ -10,6 +10,7 @@ from typing import Any, Final, get_args
 import attrs
 import click
 
+from flowactor._support.durations import parse_duration
 from flowactor.cli import run_tables
 from flowactor.cli.commands.bulk import act_on_all, one_or_all
 from flowactor.cli.commands.queues import place_options
@@ -22,7 +23,6 @@ from flowactor.client.calls.results import check_readable
 from flowactor.client.calls.start_policy import IfClosed, IfRunning
 from flowactor.client.family import read_tree
 from flowactor.client.queue_lines import lines_of
-from flowactor.client.search import parse_span
 from flowactor.client.views import runs as run_views
 from flowactor.client.views.json_shapes import payload
 from flowactor.errors import InvalidInput, NotFound
@@ -177,9 +177,9 @@ def _attributes(given: tuple[str, ...]) -> dict[str, str]:
 def _retention(text: str) -> Retention:
     """Parse ``AGE`` or ``COMPLETED_AGE,FAILED_AGE``. The age "forever" becomes None."""
     words = text.split(",", 1)
-    if any(parse_span(word) is None and word != "forever" for word in words):
+    if any(parse_duration(word) is None and word != "forever" for word in words):
         raise InvalidInput(f"--retention {text:.80}: write an age such as 15m or 7d, or forever")
-    return Retention(completed=parse_span(words[0]), failed=parse_span(words[-1]))
+    return Retention(completed=parse_duration(words[0]), failed=parse_duration(words[-1]))
 
 
 def show_end(output: Output, handle: WorkflowHandle[object], ended: Ended) -> Exit:

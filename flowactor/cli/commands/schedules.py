@@ -6,6 +6,7 @@ from typing import Any, get_args
 
 import click
 
+from flowactor._support.durations import DURATION_EXAMPLES, parse_duration
 from flowactor.cli.commands.queues import (
     name_argument,
     note_option,
@@ -16,7 +17,7 @@ from flowactor.cli.commands.queues import (
 from flowactor.cli.options import arguments, client_command
 from flowactor.cli.output import Output
 from flowactor.client import Client
-from flowactor.client.search import parse_day_or_time, parse_span
+from flowactor.client.search import parse_day_or_time
 from flowactor.client.views import starting
 from flowactor.errors import InvalidInput
 from flowactor.workflow import Schedule, ScheduleView
@@ -26,9 +27,9 @@ from flowactor.workflow.starting.schedules import Overlap
 def _span(_: click.Context, __: click.Parameter, text: str | None) -> timedelta | None:
     if text is None:
         return None
-    span = parse_span(f"{text}s" if text[-1:].isdigit() else text)
+    span = parse_duration(f"{text}s" if text[-1:].isdigit() else text)
     if span is None:
-        raise click.BadParameter(f"{text!r} is not a valid duration: write 30s, 5m, 2h or 1d")
+        raise click.BadParameter(f"{text!r} is not a valid duration: write {DURATION_EXAMPLES}")
     return span
 
 

@@ -100,7 +100,7 @@ Example:
 )
 @click.option(
     "--lease",
-    type=click.FloatRange(WORKER_LEASE_SECONDS_MIN, WORKER_LEASE_SECONDS_MAX),
+    type=Seconds(WORKER_LEASE_SECONDS_MIN, WORKER_LEASE_SECONDS_MAX),
     default=WORKER_LEASE_SECONDS,
     show_default=True,
     metavar="SECONDS",

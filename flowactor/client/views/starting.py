@@ -6,7 +6,8 @@ from typing import Any
 
 from attrs import asdict
 
-from flowactor.client.search import moment_ns, parse_span
+from flowactor._support.durations import parse_duration
+from flowactor.client.search import moment_ns
 from flowactor.client.views.json_shapes import payload
 from flowactor.errors import InvalidInput
 from flowactor.workflow import QueueKeyView, QueueView, Rate, Schedule, ScheduleView
@@ -107,7 +108,8 @@ def _limit(name: str, text: str) -> int | Rate | None:
     is_rate = name.startswith("rate")
     if count.isdecimal() and not is_rate and not per:
         return int(count)
-    if count.isdecimal() and is_rate and (span := parse_span(per) or parse_span(f"1{per}")):
+    span = parse_duration(per) or parse_duration(f"1{per}")
+    if count.isdecimal() and is_rate and span:
         return Rate(int(count), per=span)
     example = "100/60s" if is_rate else "20"
     raise InvalidInput(f"{name} is {text!r:.80}: write it as {example}, or none for no limit")

@@ -31,6 +31,8 @@ class Differences:
             may have lost a field long ago.
         filled: the classes and fields for which nothing was stored, in order.
         may_have_filled: Pydantic has validated a dict, and may have called default factories.
+        has_ordered_fields: an object was read from a dict that records the order of its keys. Runs
+            from before level 13 cannot read that form, so a node stores the object instead.
         unnamed: by function, the parameters that have received arguments by position only.
     """
 
@@ -38,6 +40,7 @@ class Differences:
     kept: KeptFields = field(factory=KeptFields)
     filled: dict[tuple[type, str], None] = field(factory=dict)
     may_have_filled: bool = False
+    has_ordered_fields: bool = False
     unnamed: dict[str, Sequence[str]] = field(factory=dict)
 
 
@@ -56,6 +59,7 @@ def noting_differences() -> Iterator[Differences]:
             before.kept.update(found.kept)
             before.filled |= found.filled
             before.may_have_filled |= found.may_have_filled
+            before.has_ordered_fields |= found.has_ordered_fields
             before.unnamed |= found.unnamed
 
 

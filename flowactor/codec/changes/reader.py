@@ -125,7 +125,7 @@ from flowactor.codec.payloads.types import (
     same_name,
     type_name,
 )
-from flowactor.levels import DESCRIBED_VALUES, UNCONVERTED_VALUES
+from flowactor.levels import DESCRIBED_VALUES, DICTS_IN_ANY_ORDER, UNCONVERTED_VALUES
 from flowactor.limits import LEVEL
 
 _ARRAY_CLASSES: Final[dict[str, type]] = {
@@ -786,7 +786,12 @@ class _Part:
             return self.plain
         first: Any = {} if self.body is NO_FIRST_FORM else self.body
         if isinstance(self.rest, Mapping) and "order" in self.rest:  # it was a dict
-            return self.plain
+            is_plain_dict = self.name == "dict" and len(self.rest) == 1
+            if not is_plain_dict or level_in_effect(LEVEL) < DICTS_IN_ANY_ORDER:
+                return self.plain
+            if CALL.differences is not None:
+                CALL.differences.has_ordered_fields = True
+            self.name, self.rest = "", None  # the order of fields has no meaning
         parts: Any = self.rest or ({},)
         # ``more`` says whether to run the constructor, and may end with further attributes.
         others, *more = parts

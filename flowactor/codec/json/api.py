@@ -1,8 +1,8 @@
 """Converts values to and from the JSON of the HTTP API. ``json.schema`` describes the same JSON.
 
 Output starts from a payload's wire form. ``_simplified`` removes the details that only Python could
-use, and ``json.untyped`` converts the rest. Input takes the reverse path: ``{"$type": name, ...}``
-becomes a ``CBORTag``, and ``_ApiReader`` builds the value that the type hint asks for.
+use, and ``json.untyped`` converts the rest. Input takes the reverse path: ``json.type_keys`` makes
+the wire form, and ``_ApiReader`` builds the value that the type hint asks for.
 
 The format is the command line's JSON, restricted to what any language can parse: times have no zone
 name, URLs are strings, and numbers that are not finite are ``null``. A Pydantic model has the JSON
@@ -30,7 +30,8 @@ from flowactor.codec.changes.envelope import split_description
 from flowactor.codec.json import models as model_json
 from flowactor.codec.json.merged_keys import merged_keys
 from flowactor.codec.json.numbers import JsonNumber, numbers_for_decimals, with_plain_floats
-from flowactor.codec.json.untyped import from_json_form, to_json_form, without_types
+from flowactor.codec.json.type_keys import from_json_form
+from flowactor.codec.json.untyped import to_json_form, without_types
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads import bounded_models
 from flowactor.codec.payloads.compact_form import expanded, may_have_short_models
@@ -254,7 +255,7 @@ def _decode_all_keys(given: Any, hint: Any) -> Any:
 
 def _decode(value: Any, hint: Any) -> Any:
     try:
-        return _reader(tuple(CONVERTERS.values())).decoder_of(hint)(from_json_form(value))
+        return _reader(tuple(CONVERTERS.values())).decoder_of(hint)(from_json_form(value, hint))
     except RecursionError:
         raise TypeMismatch(f"it is nested more than {DEPTH_MAX} levels deep") from None
     except Exception as error:  # runs users' validators
@@ -318,7 +319,7 @@ class _ApiReader(Reader):
                 return read(value, hint)
             except TypeMismatch:
                 for member in cls:  # its value may have no JSON form that Python can read
-                    if from_json_form(_shown(to_wire(cls)(member))) == value:
+                    if from_json_form(_shown(to_wire(cls)(member)), cls) == value:
                         return member
                 raise
 
@@ -379,7 +380,7 @@ class _ApiReader(Reader):
         except Exception as error:  # noqa: BLE001  # runs users' validators
             mismatch = first_mismatch(error)
         try:
-            plain = from_json_form(with_plain_floats(payloads.parse_json(key, "a key")))
+            plain = from_json_form(with_plain_floats(payloads.parse_json(key, "a key")), hint)
         except InvalidInput:
             raise mismatch from None
         # For a builtin type, the unparsed key raises the first error again.

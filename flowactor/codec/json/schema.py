@@ -28,6 +28,7 @@ from typing import Any, Final
 
 import attrs
 
+from flowactor._support.durations import DURATION_PATTERN
 from flowactor._support.lazy_annotations import required_keys
 from flowactor.codec.json import models as model_json
 from flowactor.codec.json.api import to_api_json
@@ -88,7 +89,7 @@ _SINGLE: Final[Mapping[Any, Schema]] = {
     dt.datetime: _string("date-time"),
     dt.date: _string("date"),
     dt.time: _string("time"),
-    dt.timedelta: {"type": "string", "pattern": r"^-?[0-9]+(\.[0-9]{1,6})?s$", "examples": ["90s"]},
+    dt.timedelta: {"type": "string", "pattern": f"^{DURATION_PATTERN}$", "examples": ["90s"]},
     decimal.Decimal: _string("decimal", examples=["12.50"]),
     uuid.UUID: _string("uuid"),
     pathlib.Path: _STRING,

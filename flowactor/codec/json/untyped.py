@@ -1,7 +1,7 @@
-"""Converts JSON to and from the wire form, without knowing the types of the values.
+"""Converts the wire form to JSON, without knowing the types of the values.
 
 An object that carries its class name is tag 27 in the wire form: ``27(["shop.Item", {"id": 1}])``
-corresponds to the JSON ``{"$type": "shop.Item", "id": 1}``.
+corresponds to the JSON ``{"$type": "shop.Item", "id": 1}``. ``json.type_keys`` reads such JSON.
 """
 
 import binascii
@@ -13,35 +13,19 @@ from cbor2 import CBORTag
 from flowactor.codec.payloads import numpy_values
 from flowactor.codec.payloads.forms import (
     NO_FIRST_FORM,
-    OBJECT_TAG,
     UNDECLARED,
     is_annotated,
     reordered,
 )
 from flowactor.codec.payloads.types import BUILTIN, TEXTS, is_flat, object_in
 
-_TYPE_KEY: Final = "$type"
+TYPE_KEY: Final = "$type"
 """Tag 27 in JSON: ``{"$type": name, ...fields}`` or ``{"$type": name, "$value": x}``."""
 VALUE_KEY: Final = "$value"
 
 
-def from_json_form(value: Any) -> Any:
-    """Convert JSON to the wire form. ``{"$type": name, ...}`` is an object with a type name."""
-    if isinstance(value, list):
-        return list(value) if is_flat(value) else [from_json_form(item) for item in value]
-    if isinstance(value, dict):
-        if _TYPE_KEY not in value and is_flat(value.values()):
-            return dict(value)
-        inner = {key: from_json_form(item) for key, item in value.items() if key != _TYPE_KEY}
-        if _TYPE_KEY not in value:
-            return inner
-        plain = inner[VALUE_KEY] if set(inner) == {VALUE_KEY} else inner
-        return CBORTag(OBJECT_TAG, (value[_TYPE_KEY], plain))
-    return value
-
-
 def without_types(plain: Any) -> Any:
-    """Undo ``from_json_form`` for a reader that has its own rules for JSON."""
+    """Remove the names of types, for a reader that has its own rules for JSON."""
     if isinstance(plain, CBORTag):
         return without_types(plain.value[1])
     if isinstance(plain, list):
@@ -52,7 +36,7 @@ def without_types(plain: Any) -> Any:
 
 
 def to_json_form(plain: Any) -> Any:
-    """Convert the wire form to JSON for display. See ``from_json_form``; bytes become base64."""
+    """Convert the wire form to JSON for display. Bytes become base64."""
     if isinstance(plain, bytes):
         return binascii.b2a_base64(plain, newline=False).decode("ascii")
     if isinstance(plain, list | tuple):
@@ -71,9 +55,7 @@ def to_json_form(plain: Any) -> Any:
 
 
 def _typed_json(name: str, body: Any) -> dict[str, Any]:
-    return (
-        {_TYPE_KEY: name, **body} if isinstance(body, dict) else {_TYPE_KEY: name, VALUE_KEY: body}
-    )
+    return {TYPE_KEY: name, **body} if isinstance(body, dict) else {TYPE_KEY: name, VALUE_KEY: body}
 
 
 def _annotated_to_json(name: str, first: Any, rest: Any) -> Any:

@@ -38,6 +38,7 @@ The caller's context goes into an outer envelope.
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import chain, repeat
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 import cbor2
@@ -69,7 +70,8 @@ from flowactor.codec.changes.reader import (
     stored_arguments,
 )
 from flowactor.codec.json.numbers import parse_number
-from flowactor.codec.json.untyped import from_json_form, to_json_form
+from flowactor.codec.json.type_keys import from_json_form
+from flowactor.codec.json.untyped import to_json_form
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import numpy_values
 from flowactor.codec.payloads.compact_form import comparable, expanded, may_have_short_models
@@ -771,8 +773,12 @@ def payload_from_json(
     """
     if isinstance(source, str):
         source = parse_json(source, where)
+    source = source if isinstance(source, list) else [source]
     try:
-        plain = from_json_form(source if isinstance(source, list) else [source])
+        # Surplus arguments have no hint. ``_arguments`` refuses them.
+        plain = list(map(from_json_form, source, chain(hints.values(), repeat(Any))))
+    except TypeMismatch as error:  # the hints name a model that cannot be used
+        raise InvalidInput(f"{where}: {error.text}") from error
     except RecursionError:
         raise InvalidInput(f"{where}: {_TOO_DEEP}") from None
     count = len(hints) if required is None else required

@@ -28,6 +28,7 @@ whereas a ``Converter`` comes from the user's ``fa.register_converter``.
 
 import binascii
 import collections
+import datetime as dt
 import enum
 import functools
 import inspect
@@ -44,6 +45,7 @@ import cattrs
 from cattrs.gen import make_dict_structure_fn, override
 from cbor2 import CBORTag
 
+from flowactor._support.durations import DURATION_EXAMPLES, parse_duration
 from flowactor._support.lazy_annotations import required_keys
 from flowactor.codec.json.models import is_unknown_to_pydantic
 from flowactor.codec.json.numbers import (
@@ -65,7 +67,7 @@ from flowactor.codec.payloads.converter_registry import (
     has_converter,
     is_converted,
 )
-from flowactor.codec.payloads.declared_classes import declare
+from flowactor.codec.payloads.declared_classes import classes_in, declare
 from flowactor.codec.payloads.fields import (
     cattrs_overrides,
     field_hints,
@@ -148,7 +150,7 @@ from flowactor.codec.payloads.types import (
 )
 from flowactor.codec.payloads.value_classes import announce
 from flowactor.codec.truncation import shown
-from flowactor.levels import NAMED_VALUES, UNCONVERTED_VALUES
+from flowactor.levels import DICTS_IN_ANY_ORDER, NAMED_VALUES, UNCONVERTED_VALUES
 from flowactor.limits import LEVEL
 
 Decode = Callable[[Any, Any], Any]
@@ -202,6 +204,29 @@ def _plain_dict(value: CBORTag) -> dict[Any, Any] | None:
     if name != "dict" or not rest or list(rest) != ["order"]:
         return None
     return reordered(first, rest["order"])
+
+
+def _as_fields(value: Any) -> Any:
+    """Unwrap a caller's dict that stands for an object, if it is annotated with its keys' order."""
+    if not is_annotated(value) or level_in_effect(LEVEL) < DICTS_IN_ANY_ORDER:
+        return value
+    if (fields := _plain_dict(value)) is None:
+        return value
+    if CALL.differences is not None:
+        CALL.differences.has_ordered_fields = True
+    return fields
+
+
+def _duration_from_json(value: Any) -> dt.timedelta:
+    """JSON may use any unit, whereas a payload always has seconds."""
+    duration = parse_duration(value, may_be_negative=True) if type(value) is str else None
+    if duration is None:
+        raise expected(f"timedelta (a string such as {DURATION_EXAMPLES})", value)
+    return duration
+
+
+def _has_duration(hint: Any) -> bool:
+    return dt.timedelta in classes_in(hint)
 
 
 def _check_lookup(cls: Any, raw: Any) -> None:
@@ -304,6 +329,8 @@ class Reader:
             value = untagged(value, name)
             if type(value) is cls:
                 return value  # written by another language with CBOR's own tag
+            if cls is dt.timedelta and self.json:
+                return _duration_from_json(value)
             if cls is Decimal and self.json and is_for_decimal(value):
                 value = repr(value)
             if type(value) is str:
@@ -488,7 +515,7 @@ class Reader:
         field_count = len(layout_of(cls).fields)
 
         def decode(value: Any, _: Any) -> Any:
-            if isinstance(value, CBORTag):
+            if isinstance(value := _as_fields(value), CBORTag):
                 if is_annotated(value):
                     return self.exact(value, hint)
                 name, value = object_in(value)
@@ -526,16 +553,33 @@ class Reader:
         announce(cls)
 
         def decode(value: Any, _: Any) -> Any:
-            if is_annotated(value):
+            if is_annotated(value := _as_fields(value)):
                 return self.exact(value, cls)
-            if self.json and (CONVERTERS or "numpy" in sys.modules):
-                with numbers_for_decimals(allowed=True):
-                    value = with_decoded_fields(cls, value, is_unknown_to_pydantic, self.decoder_of)
-                return model_from_input(cls, value)
-            value = without_types(value) if self.json else self.any(untagged(value, type_name(cls)))
-            return model_from_input(cls, value)
+            if self.json:
+                return self._model_from_json(cls, value)
+            return model_from_input(cls, self.any(untagged(value, type_name(cls))))
 
         return decode
+
+    def _model_from_json(self, cls: Any, value: Any) -> Any:
+        """Let Pydantic read what it can. It knows neither converters nor durations like ``10m``."""
+
+        def with_fields(is_chosen: Callable[[Any], bool]) -> Any:
+            with numbers_for_decimals(allowed=True):
+                return with_decoded_fields(cls, value, is_chosen, self.decoder_of)
+
+        has_unknown = CONVERTERS or "numpy" in sys.modules
+        given = with_fields(is_unknown_to_pydantic) if has_unknown else without_types(value)
+        try:
+            return model_from_input(cls, given)
+        except TypeMismatch as error:
+            if not _has_duration(cls):
+                raise
+            try:
+                given = with_fields(lambda x: is_unknown_to_pydantic(x) or _has_duration(x))
+            except TypeMismatch:
+                raise error from None  # the field may have a form that only Pydantic knows
+        return model_from_input(cls, given)
 
     def typed_dict(self, hint: Any) -> Decode:
         name = type_name(origin_of(hint))
@@ -769,6 +813,9 @@ class Reader:
         named = [member for member in members if describes(name, member)]
         if not named:  # compare without the type arguments
             named = [member for member in members if type_name(origin_of(member)) == name]
+        if name == "dict" and level_in_effect(LEVEL) >= DICTS_IN_ANY_ORDER:
+            # A dict never selects a class among several members, in whatever order its keys are.
+            members = [x for x in members if not (is_fielded(x) or is_model(x))]
         # For a subclass, try all members. ``Any`` comes last, because it accepts everything.
         return self.first_fit(value, named or sorted(members, key=is_any), hint)
 

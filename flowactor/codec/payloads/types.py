@@ -140,7 +140,8 @@ def _located(error: Exception) -> TypeMismatch:
 _DURATION: Final = re.compile(r"(-?)(\d+)(?:\.(\d{1,6}))?s")
 
 
-def _duration_text(value: dt.timedelta) -> str:
+def duration_text(value: dt.timedelta) -> str:
+    """The stored form of a duration, such as ``90.5s``."""
     total = value // dt.timedelta(microseconds=1)
     seconds, fraction = divmod(abs(total), 1_000_000)
     tail = f".{fraction:06}".rstrip("0") if fraction else ""
@@ -169,7 +170,7 @@ TEXTS: Final[dict[type, tuple[str, Callable[[Any], str], Callable[[str], Any]]]]
         for cls in map(unfrozen, (dt.datetime, dt.date))
     },
     dt.time: ("time", dt.time.isoformat, dt.time.fromisoformat),
-    dt.timedelta: ("timedelta", _duration_text, _duration),
+    dt.timedelta: ("timedelta", duration_text, _duration),
     decimal.Decimal: ("Decimal", str, decimal.Decimal),
     uuid.UUID: ("UUID", str, uuid.UUID),
 }

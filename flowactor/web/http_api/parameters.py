@@ -7,6 +7,7 @@ from typing import Any, Final, Literal, get_args
 from attrs import frozen
 from starlette.requests import Request
 
+from flowactor._support.durations import parse_duration
 from flowactor.client.calls.start_policy import IfClosed, IfRunning
 from flowactor.errors import InvalidInput
 from flowactor.limits import API_WAIT_SECONDS_MAX, PAGE_ITEMS_MAX
@@ -29,6 +30,7 @@ class Parameter:
     Attributes:
         schema: the schema of its value, which ``read`` enforces.
         json_schema: if its value is JSON text, the schema of that JSON. Its reader checks it.
+        is_duration: its value is a number of seconds, which may also be written like ``10m``.
         unenforced: more keywords of its schema, which the operation checks with a better message.
     """
 
@@ -39,6 +41,7 @@ class Parameter:
     is_required: bool = False
     json_schema: Mapping[str, Any] | None = None
     unenforced: Mapping[str, Any] = {}
+    is_duration: bool = False
 
     def read(self, request: Request) -> Any:
         """Return its value in a request, or else its default or None.
@@ -69,6 +72,10 @@ class Parameter:
         schema = self.schema
         pattern, wanted, parse = _FORMS[schema["type"]]
         value: Any = parse(text) if re.fullmatch(pattern, text) else None
+        if self.is_duration:
+            wanted = "a duration such as 10m, or a number of seconds"
+            if (duration := parse_duration(text)) is not None:
+                value = duration.total_seconds()
         if "enum" in schema and value not in schema["enum"]:
             value = None
             wanted = f"one of {', '.join(schema['enum'])}"
@@ -101,6 +108,10 @@ def _range(kind: str, maximum: float, minimum: float = 0, **more: Any) -> dict[s
     return {"type": kind, "minimum": minimum, "maximum": maximum, **more}
 
 
+def _seconds(name: str, description: str, most: float, least: float = 0, **more: Any) -> Parameter:
+    return Parameter(name, description, _range("number", most, least, **more), is_duration=True)
+
+
 def _choice(choices: Any) -> dict[str, Any]:
     return {"type": "string", "enum": list(get_args(choices))}
 
@@ -120,8 +131,8 @@ NEW_ID: Final = Parameter(
     " header Idempotency-Key, or else random.",
 )
 START_OPTIONS: Final = (
-    Parameter("timeout", "Seconds until the run times out.", _range("number", _SECONDS_MAX, 0.001)),
-    Parameter("delay", "Seconds until the run's code starts.", _range("number", _SECONDS_MAX)),
+    _seconds("timeout", "Seconds until the run times out.", _SECONDS_MAX, 0.001),
+    _seconds("delay", "Seconds until the run's code starts.", _SECONDS_MAX),
     Parameter("queue", "The queue in which the run waits.", unenforced={"pattern": _QUEUE_NAME}),
     Parameter("key", "The run's key in the queue. It needs a queue."),
     Parameter(
@@ -148,15 +159,14 @@ CONTEXT: Final = Parameter(
         "additionalProperties": {"type": ["string", "null"]},
     },
 )
-RESULT_WAIT: Final = Parameter(
-    "wait",
-    "Seconds to wait for the run to end.",
-    _range("number", API_WAIT_SECONDS_MAX, default=0),
+RESULT_WAIT: Final = _seconds(
+    "wait", "Seconds to wait for the run to end.", API_WAIT_SECONDS_MAX, default=0
 )
-UPDATE_WAIT: Final = Parameter(
+UPDATE_WAIT: Final = _seconds(
     "wait",
     "Seconds to wait for the result. The update continues after that.",
-    _range("number", API_WAIT_SECONDS_MAX, default=30),
+    API_WAIT_SECONDS_MAX,
+    default=30,
 )
 STREAM: Final = Parameter("name", "It is the name of the stream.", is_required=True)
 AFTER: Final = Parameter(

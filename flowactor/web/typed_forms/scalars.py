@@ -4,22 +4,21 @@ import datetime as dt
 import math
 import re
 from collections.abc import Callable, Iterator, Mapping
-from decimal import Decimal
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from attrs import frozen
 
+from flowactor._support.durations import parse_duration
 from flowactor.codec.json.schema import Schema
 from flowactor.codec.payloads.api import parse_json
+from flowactor.codec.payloads.types import duration_text
 from flowactor.errors import InvalidInput
 
 QUIET: Final = "x-quiet"
 """Marks a schema whose limits are too wide to be worth showing."""
 _NUMBER: Final = re.compile(r"[-+]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]+)?")
 _OFFSET: Final = re.compile(r"([-+])([01][0-9]|2[0-3]):?([0-5][0-9])")
-_DURATION: Final = re.compile(r"(-?[0-9]{1,12}(?:\.[0-9]{1,6})?) *(s|m|min|h|d)")
-_SECONDS: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400}
 _LINE_LENGTH_MAX: Final = 200
 """A string that is declared to be longer gets a box with several lines."""
 _LIMITS: Final = {
@@ -75,10 +74,9 @@ def _float(text: str, zone: str) -> float:
 
 
 def _duration(text: str, _: str) -> str:
-    if not (found := _DURATION.fullmatch(text.strip())):
+    if (duration := parse_duration(text.strip(), may_be_negative=True)) is None:
         raise ValueError("Enter a duration, such as 90s, 15m, 2h or 3d.")
-    amount, unit = found.groups()
-    return f"{Decimal(amount) * _SECONDS[unit]:f}s"
+    return duration_text(duration)
 
 
 def _json(text: str, _: str) -> Any:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
+from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.json.typed_input import typed_input
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.bytes_kinds import Payload
@@ -88,7 +89,10 @@ def precheck(
 
         return records.encode(typed_input(hints, {}, check.json, encode))
     if check.value:
-        payloads.decode_payload(check.value, waiting.type, where, is_from_caller=True)
+        with noting_differences() as differences:
+            value = payloads.decode_payload(check.value, waiting.type, where, is_from_caller=True)
+        if differences.has_ordered_fields:
+            return payloads.encode_exact(value, waiting.type, where)
         return check.value
     plain = payloads.parse_json(check.json, where)
     arguments = payloads.payload_from_json([plain], hints, where, required=1)

@@ -50,7 +50,7 @@ def test_commands(node):
     for action in ("resume", "pause", "delete"):
         assert command.json("schedules", action, "s")["changed"]
     assert command.json("schedules", "list") == {"schedules": []}
-    assert "30s, 5m" in command("schedules", "put", "s", "Report", "--every", "often").output
+    assert "90s, 10m" in command("schedules", "put", "s", "Report", "--every", "often").output
 
 
 @pytest.mark.long
