@@ -23,6 +23,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from flowactor._support.private_files import create_private, open_private
 from flowactor.codec.sealing import KEY_LACKING, Sealer
 from flowactor.errors import ConfigurationError
 from flowactor.identity import NodeId
@@ -70,7 +71,7 @@ class EncryptionMarker:
             return
         with suppress(OSError):  # a node runs even on a full disk, and the next call retries
             new = self._peers_path.with_suffix(".new")
-            with new.open("w") as file:
+            with open(new, "w", opener=open_private) as file:
                 json.dump(sorted(keys.items()), file)
                 file.flush()
                 os.fsync(file)
@@ -95,7 +96,7 @@ class EncryptionMarker:
         needs_key = key_facts(self._sealer.ring) or self._sealer.lacks_key
         if self._path is not None and needs_key and not self._path.exists():
             with suppress(OSError):  # a node runs even on a full disk, and the next call retries
-                self._path.touch()
+                create_private(self._path)
 
     def remove(self) -> None:
         """Delete the marker permanently, because the cluster's level has never allowed

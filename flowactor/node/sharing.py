@@ -42,6 +42,7 @@ from typing import Final
 import trio
 
 from flowactor._support.fork_safety import after_fork
+from flowactor._support.private_files import make_private_directory
 from flowactor.client import Client
 from flowactor.client.connection.connect import dial_one_cluster
 from flowactor.client.connection.remote import RemoteChannel
@@ -147,7 +148,7 @@ class SharedNode:
                 ' start it under if __name__ == "__main__"'
             )
         with self._file_errors():
-            self._data.mkdir(parents=True, exist_ok=True)
+            make_private_directory(self._data)
             # The socket grants all rights, so only the owner of the data may reach it.
             self._folder.mkdir(exist_ok=True, mode=0o700)
             self._folder.chmod(0o700)

@@ -8,6 +8,7 @@ from typing import Final
 
 import apsw
 
+from flowactor._support.private_files import create_private, make_private_directory, open_private
 from flowactor.errors import StorageError, StorageRefused
 from flowactor.ports import File, Worker
 from flowactor.storage.faults import FULL, cannot_open, translated
@@ -51,7 +52,7 @@ class DirectoryDisk:
             # ``close`` needs the directories that are new, innermost first, and the files that were
             # already there.
             self._created: Final = [x for x in (self._path, *self._path.parents) if not x.exists()]
-            self._path.mkdir(parents=True, exist_ok=True)
+            make_private_directory(self._path)
             self._found: Final = set(self.names())
         except OSError as error:
             if error.errno in FULL:
@@ -79,6 +80,9 @@ class DirectoryDisk:
         flags = apsw.SQLITE_OPEN_READONLY
         if not readonly:
             flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE
+            # SQLite would let everybody read the file. Its other files get the mode of this one.
+            with suppress(OSError):  # SQLite will report the problem
+                create_private(self._path / name)
         path = str(self._path / name)
         vfs = self._vfs
         # SQLite's POSIX locks are lost when any code in this process closes the same file. So use
@@ -133,7 +137,7 @@ class DirectoryDisk:
         """Map the start of a file into memory. The file is created or extended if necessary."""
         path = self._path / name
         try:
-            with path.open("a+b") as file:
+            with open(path, "a+b", opener=open_private) as file:
                 # Writing to memory without space on the device would kill the process.
                 file.write(bytes(max(0, size_bytes - path.stat().st_size)))
                 file.flush()

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from flowactor._support.fork_safety import after_fork, notice_fork
+from flowactor._support.private_files import open_private
 
 _F_OFD_SETLK: Final = 37
 """The same on all of Linux. ``fcntl`` lacks the name if Python was built with old C headers."""
@@ -49,7 +50,7 @@ class FileLock:
 
     def __init__(self, path: Path, *, shared: bool = False, first: int = 0, size: int = 0) -> None:
         notice_fork()
-        self._descriptor: Final = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        self._descriptor: Final = open_private(path, os.O_RDWR | os.O_CLOEXEC)
         try:
             self.is_by_range: Final = _lock(self._descriptor, shared, first, size)
         except BaseException as error:

@@ -19,6 +19,7 @@ from typing import Final
 
 import apsw
 
+from flowactor._support.private_files import open_private
 from flowactor.errors import StorageCorrupt, StorageFull, StoragePoisoned
 from flowactor.storage.faults import FULL, KEEP, cannot_open, translated
 
@@ -52,7 +53,7 @@ class SystemFile:
         self._path: Final = path
         self._directory_synced = False
         try:
-            self._descriptor: Final = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            self._descriptor: Final = open_private(path, os.O_RDWR | os.O_CLOEXEC)
         except OSError as error:
             raise cannot_open(error, str(path)) from error
 

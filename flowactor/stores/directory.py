@@ -9,6 +9,7 @@ from io import BufferedWriter
 from pathlib import Path
 from typing import Final
 
+from flowactor._support.private_files import make_private_directory, open_private
 from flowactor.errors import ConfigurationError, StorageFull, Unavailable
 from flowactor.storage.faults import FULL
 from flowactor.storage.plain_files import sync_data
@@ -39,7 +40,7 @@ class DirectoryStore:
         """Create or replace an object, atomically and durably."""
         path = self._root / checked_key(key)
         with self._translated("write", key):
-            file = _create_beside(path)
+            file = _create_beside(path, self._root)
         try:
             # Iterate outside ``_translated``, so that the caller's own errors pass through.
             for chunk in [data] if isinstance(data, bytes) else data:
@@ -124,22 +125,22 @@ class DirectoryStore:
             raise Unavailable(f"{what}: check the disk") from error
 
 
-def _create_beside(path: Path) -> BufferedWriter:
+def _create_beside(path: Path, root: Path) -> BufferedWriter:
     """Create a temporary file that no other writer uses."""
     for number in range(1, _CREATE_TRIES):
-        _make_directory(path.parent)
+        _make_directory(path.parent, root)
         # A concurrent ``delete`` may have removed the folder again.
         with suppress(FileExistsError, FileNotFoundError):
-            return path.with_name(f"{path.name}.partial-{number}").open("xb")
+            return open(f"{path}.partial-{number}", "xb", opener=open_private)
     # The last try passes its error on to the caller.
-    return path.with_name(f"{path.name}.partial-{_CREATE_TRIES}").open("xb")
+    return open(f"{path}.partial-{_CREATE_TRIES}", "xb", opener=open_private)
 
 
-def _make_directory(path: Path) -> None:
+def _make_directory(path: Path, root: Path) -> None:
     """Create a directory and its parents durably."""
     if not path.is_dir():
-        _make_directory(path.parent)
-        path.mkdir(exist_ok=True)
+        _make_directory(path.parent, root)
+        make_private_directory(path, inherits=root in path.parents)
         _sync_directory(path.parent)
 
 

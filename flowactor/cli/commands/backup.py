@@ -15,6 +15,7 @@ import click
 from rich.filesize import decimal
 
 from flowactor._support.durations import parse_seconds
+from flowactor._support.private_files import create_private
 from flowactor.backups.blob_collection import checked_grace
 from flowactor.backups.blob_search import check_blobs_exist
 from flowactor.backups.catalog import find_backup, list_backups, newest_backups
@@ -312,7 +313,7 @@ def restore(store: Store, name: str | None, data: Path, address: str, as_json: b
             )
         if found.keys:
             # This marker makes a node refuse to start without --keys.
-            (data / ENCRYPTED_FILE).touch()
+            create_private(data / ENCRYPTED_FILE)
         if as_json:
             node_fields = {"address": address, "data": str(data)}
             output.document(

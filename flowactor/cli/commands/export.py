@@ -9,6 +9,7 @@ from typing import Any, BinaryIO, Final
 
 import click
 
+from flowactor._support.private_files import make_private_directory, open_private
 from flowactor.cli.options import client_command, run_option
 from flowactor.cli.output import Output
 from flowactor.client import Client, WorkflowHandle
@@ -188,9 +189,10 @@ def written(path: Path) -> Iterator[BinaryIO]:
     """
     part = path.with_name(path.name + _PART_SUFFIX)
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
+        make_private_directory(path.parent)
+        part.unlink(missing_ok=True)  # a leftover would keep its mode
         with ExitStack() as stack:
-            with part.open("wb") as stream:
+            with open(part, "wb", opener=open_private) as stream:
                 stack.callback(part.unlink, missing_ok=True)
                 yield stream
             part.replace(path)
