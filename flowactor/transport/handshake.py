@@ -6,7 +6,8 @@ head. It then ends as if the other side had hung up, and ``websocket_frames`` ha
 the stream. Only its public API is used.
 """
 
-from collections.abc import AsyncIterator
+import re
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 import trio
@@ -21,6 +22,14 @@ HEAD_BYTES_MAX = 64 * 1024
 RESOURCE = "/flowactor"
 UPGRADE = b"HTTP/1.1 101"
 NO_ROOM = 503
+_FOREIGN_PAGE = (
+    "web pages may not connect to a node. A program must send no Origin header, or connect by the"
+    " node's IP address or advertised name"
+)
+_FORBIDDEN = (
+    "HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nConnection: close\r\n"
+    f"Content-Length: {len(_FOREIGN_PAGE)}\r\n\r\n{_FOREIGN_PAGE}"
+).encode()
 
 
 class NothingSaid(Unavailable):
@@ -49,10 +58,15 @@ async def offer_handshake(stream: trio.abc.Stream, host: str) -> bytes:
     return head.leftover
 
 
-async def accept_handshake(stream: trio.abc.Stream, remote: str) -> bytes:
+async def accept_handshake(
+    stream: trio.abc.Stream, remote: str, is_foreign: Callable[[str, str], bool]
+) -> bytes:
     """Perform the server's side. Returns bytes received after the handshake.
 
+    If the request has the header ``Origin``, ``is_foreign`` gets its value and the ``Host``.
+
     Raises:
+        Refused: the request comes from a web page.
         MalformedDataError: the other side did not send a WebSocket handshake.
         NothingSaid: it hung up before it sent anything.
         Unavailable: it hung up.
@@ -60,7 +74,15 @@ async def accept_handshake(stream: trio.abc.Stream, remote: str) -> bytes:
     head = _HeadStream(stream, is_client=False)
     async with _handshake_nursery(head, remote) as nursery:
         request = await trio_websocket.wrap_server_stream(nursery, head)
-        await request.accept()
+        origin = head.header("origin")
+        is_refused = origin is not None and is_foreign(origin, head.header("host") or "")
+        if is_refused:
+            nursery.cancel_scope.cancel()
+        else:
+            await request.accept()
+    if is_refused:
+        await stream.send_all(_FORBIDDEN)
+        raise Refused(f"its origin is {origin!r:.80}, and {_FOREIGN_PAGE}")
     return head.leftover
 
 
@@ -117,6 +139,12 @@ class _HeadStream(trio.abc.Stream):
     def leftover(self) -> bytes:
         """The bytes received after the head."""
         return bytes(self._seen[self._end :])
+
+    def header(self, name: str) -> str | None:
+        """The value of a header of the complete head. trio-websocket does not pass ``Host`` on."""
+        head = self._seen[: self._end].decode("latin-1")
+        found = re.search(rf"^{name}:(.*)", head, re.IGNORECASE | re.MULTILINE)
+        return found[1].strip() if found else None
 
     def explain(self, remote: str) -> WorldError:
         """The reason why the handshake was cancelled."""

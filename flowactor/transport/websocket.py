@@ -43,6 +43,7 @@ from flowactor.transport import websocket_frames as framing
 from flowactor.transport.addresses import format_address, parse_address
 from flowactor.transport.handshake import NothingSaid, accept_handshake, offer_handshake
 from flowactor.transport.network import StreamNetwork
+from flowactor.transport.origins import is_foreign
 from flowactor.transport.system import BareSocket, TcpNetwork, random_mask
 from flowactor.transport.tls import Tls, TlsStream
 from flowactor.transport.websocket_frames import Close, FrameReader, Ping, ProtocolViolation
@@ -359,6 +360,7 @@ class WebSocketTransport:
         random_masks: mask each frame of an outgoing connection with a random key, as RFC 6455
             requires. If False, the key is zero: nodes replicate faster that way, and the bytes of a
             simulation are reproducible.
+        advertised: the address at which others reach this side, if it listens on another one.
     """
 
     def __init__(
@@ -369,7 +371,9 @@ class WebSocketTransport:
         connections_max: int = LINK_CONNECTIONS_MAX,
         tls: Tls | None = None,
         random_masks: bool = True,
+        advertised: str | None = None,
     ) -> None:
+        self._own_addresses: Final = {advertised} if advertised else set[str]()
         self._random_masks: Final = random_masks
         self._tls: Final = tls
         self._network: Final = network or TcpNetwork()
@@ -457,6 +461,7 @@ class WebSocketTransport:
             listeners, bound_port = await self._network.listen(host, port)
         except OSError as error:
             raise ConfigurationError(_explain_listen(address, error)) from error
+        self._own_addresses.add(format_address(host, bound_port))
         serve_one = partial(self._serve_stream, handler)
         async with trio.open_nursery() as nursery:
             await nursery.start(trio.serve_listeners, serve_one, listeners)
@@ -487,8 +492,12 @@ class WebSocketTransport:
             if self._connections > self._connections_max:
                 await self._turn_away(stream, remote)
                 return
+            has_tls = isinstance(stream, TlsStream)
+            is_foreign_page = partial(
+                is_foreign, own_addresses=self._own_addresses, has_tls=has_tls
+            )
             with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
-                leftover = await accept_handshake(stream, remote)
+                leftover = await accept_handshake(stream, remote, is_foreign_page)
             connection = WebSocketConnection(
                 stream, leftover, remote, is_client=False, large_frames=self._large_frames
             )
