@@ -9,22 +9,33 @@ Both sides first send a ``Hello``, whose optional fields are read with ``facts_o
 connects as a client that has the field ``WORKER_FACT``. The caller's ``Account`` comes from its
 token, or else from its TLS certificate (``certified``). ``EVERYTHING`` is the account with all
 rights.
+
+On a node with tokens, everybody without a certificate must prove who they are:
+
+- A client or worker has a token. Without one, a client is served by ``serve_anonymous``.
+- A node that wants to join has an admin's token, or the ``machine_token`` of this machine.
+- A peer is called back at the member's address (``PeerConnections.confirm``). Nodes of level 12
+  cannot answer that call, so this begins when the cluster reaches ``CONFIRMED_PEERS``.
 """
 
 from collections.abc import Callable
 from functools import partial
+from hmac import compare_digest
 from typing import Final
 
 import trio
 
 from flowactor.cluster.api.access import Access
+from flowactor.cluster.api.anonymous import NO_CREDENTIALS, serve_anonymous
 from flowactor.cluster.api.client_connection import refuse_unanswered, serve_client
 from flowactor.cluster.api.token_connection import REVOKED, TokenConnections
-from flowactor.cluster.peers.connections import TWO_CLUSTERS, PeerConnections
+from flowactor.cluster.peers.connections import CONFIRM_FACT, TWO_CLUSTERS, PeerConnections
 from flowactor.cluster.peers.directory_versions import VersionTracker
 from flowactor.cluster.workers.connected import WorkerPool
-from flowactor.errors import Refused
+from flowactor.errors import Refused, WorldError
 from flowactor.identity import NodeId
+from flowactor.levels import CONFIRMED_PEERS
+from flowactor.limits import TOKEN_LOOK_SECONDS
 from flowactor.observability.events import AccountRefused, ForeignCluster, Observer
 from flowactor.placement.state import Topology
 from flowactor.ports import Connection
@@ -42,6 +53,9 @@ from flowactor.transport.hello import (
     level_of,
 )
 
+_OWN_MACHINE: Final = Account("cores", Role.NODE)
+"""A further process of this machine, while it joins."""
+
 
 class ConnectionAcceptor:
     """Handles the incoming connections of a node.
@@ -55,6 +69,7 @@ class ConnectionAcceptor:
         observer: receives an event if a node of another cluster connects, and the events of
             ``Access``.
         tokens: the tokens that clients may present.
+        machine_token: the token with which the further processes of ``--cores`` join.
         workers: serves the connections of workers.
         audits_all: also report the changes of clients without a certificate or token.
 
@@ -73,11 +88,13 @@ class ConnectionAcceptor:
         observer: Observer,
         workers: WorkerPool,
         tokens: TokenFile | None = None,
+        machine_token: str = "",
         audits_all: bool = False,
     ) -> None:
         # The account of clients without a certificate or token. None skips checks and audits.
         self._anonymous: Final = EVERYTHING if audits_all else None
         self._tokens: Final = None if tokens is None else TokenConnections(tokens)
+        self._machine_token: Final = machine_token
         self._workers: Final = workers
         self._hello: Final = hello
         self._links: Final = links
@@ -98,7 +115,8 @@ class ConnectionAcceptor:
         """
         hello = self._hello()
         certified: Account | None = getattr(connection, "account", None)
-        refusal = partial(self._refusal_for, connection.remote, certified)
+        is_stranger = self._tokens is not None and certified is None and not is_own_program
+        refusal = partial(self._refusal_for, connection.remote, certified, is_stranger=is_stranger)
         try:
             # ``greet`` raises if ``refusal`` returns a reason. The code below relies on that: it
             # does not check a peer's certificate or membership again.
@@ -106,17 +124,22 @@ class ConnectionAcceptor:
         except OtherCluster as error:
             self._report_foreign_node(connection.remote, hello, error.theirs)
             return
-        # A third role, ``KNOCK``, only asks whether it is still a member. The greeting has answered
-        # it.
+        facts = facts_of(theirs)
         if theirs.role != CLIENT:
-            self._links.greeted(theirs)
-        if theirs.role == PEER:
-            await self._links.use_incoming(NodeId(theirs.node), connection, self._serve)
-        elif theirs.role == CLIENT and "token" in facts_of(theirs):
-            await self._serve_token(connection, theirs)
-        elif theirs.role == CLIENT:
-            is_worker = WORKER_FACT in facts_of(theirs)
-            is_own_client = is_own_program and not is_worker
+            serve_node = self._serve_unproven_node if is_stranger else self._serve_node
+            await serve_node(connection, theirs)
+        elif CONFIRM_FACT in facts:
+            return  # the greeting was the answer
+        elif self._is_own_machine(theirs):
+            await self._serve_account(connection, theirs, _OWN_MACHINE)
+        elif "token" in facts:
+            await self._serve_token(connection, theirs, certified)
+        elif is_stranger:
+            access = Access(EVERYTHING, self._readable(theirs), self._observer, connection.remote)
+            serve = partial(serve_anonymous, access, self._admits_old_nodes)
+            await self._serve_client(connection, theirs, serve)
+        else:
+            is_own_client = is_own_program and WORKER_FACT not in facts
             account = None if is_own_client else (certified or self._anonymous)
             await self._serve_account(connection, theirs, account)
 
@@ -127,28 +150,88 @@ class ConnectionAcceptor:
         else:
             await self._tokens.watch()
 
+    async def _serve_node(self, connection: Connection, theirs: Hello) -> None:
+        """Serve a peer. With the role ``KNOCK``, a node only asks whether it is still a member, and
+        the greeting has answered that.
+        """
+        self._links.greeted(theirs)
+        if theirs.role == PEER:
+            await self._links.use_incoming(NodeId(theirs.node), connection, self._serve)
+
+    async def _serve_unproven_node(self, connection: Connection, theirs: Hello) -> None:
+        """Serve a peer that has no certificate. Confirm it first, or as soon as the level rises."""
+        if self._confirms_peers():
+            await self._confirm(connection.remote, theirs)
+            await self._serve_node(connection, theirs)
+            return
+
+        async def confirm_later() -> None:
+            while not self._confirms_peers():  # noqa: ASYNC110  # only during an upgrade or a start
+                await trio.sleep(TOKEN_LOOK_SECONDS)
+            await self._confirm(connection.remote, theirs)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(confirm_later)
+            await self._serve_node(connection, theirs)
+            nursery.cancel_scope.cancel()
+
+    async def _confirm(self, remote: str, theirs: Hello) -> None:
+        """Report and raise ``Refused`` unless the member confirms the hello."""
+        try:
+            await self._links.confirm(theirs)
+        except WorldError as error:
+            reason = (
+                f"node {theirs.node} has not confirmed this connection ({error}). With tokens and"
+                " without certificates, all nodes must be able to connect to each other"
+            )
+            self._observer(AccountRefused(EVERYTHING.name, "", remote, "connect", "", reason))
+            raise Refused(reason) from error
+
+    def _confirms_peers(self) -> bool:
+        return self._topology().feature_level >= CONFIRMED_PEERS
+
+    def _admits_old_nodes(self) -> bool:
+        """False also while this node does not know the cluster's level yet."""
+        return bool(self._topology().nodes) and not self._confirms_peers()
+
     async def _serve_account(
         self,
         connection: Connection,
         theirs: Hello,
         account: Account | None,
         unanswered: dict[int, bool] | None = None,
+        *,
+        may_join: bool = False,
     ) -> None:
         """Serve a client or a worker. Without an account, nothing is checked or audited."""
-        level = level_of(theirs)
         if WORKER_FACT in facts_of(theirs):
-            await self._workers.serve(connection, account or EVERYTHING, level)
+            await self._workers.serve(connection, account or EVERYTHING, level_of(theirs))
             return
-        serve = readable_at(level, self._serve)
+        serve = self._readable(theirs)
         if account is not None:
-            serve = Access(account, serve, self._observer, connection.remote).request
+            remote = connection.remote
+            serve = Access(account, serve, self._observer, remote, may_join=may_join).request
+        await self._serve_client(connection, theirs, serve, unanswered)
+
+    def _readable(self, theirs: Hello) -> Serve:
+        return readable_at(level_of(theirs), self._serve)
+
+    async def _serve_client(
+        self,
+        connection: Connection,
+        theirs: Hello,
+        serve: Serve,
+        unanswered: dict[int, bool] | None = None,
+    ) -> None:
         self.clients += 1
         try:
-            await serve_client(connection, serve, self._observer, level, unanswered)
+            await serve_client(connection, serve, self._observer, level_of(theirs), unanswered)
         finally:
             self.clients -= 1
 
-    async def _serve_token(self, connection: Connection, theirs: Hello) -> None:
+    async def _serve_token(
+        self, connection: Connection, theirs: Hello, certified: Account | None
+    ) -> None:
         """Serve a connection until its token is revoked or changed. After a change, the other side
         connects again and repeats its requests, so the new rights decide.
         """
@@ -157,22 +240,33 @@ class ConnectionAcceptor:
         if self._tokens is not None and account and not _why_no_worker(account, theirs):
             # ``serve_client`` keeps the numbers of the open requests here, with True for a change.
             unanswered: dict[int, bool] = {}
+            # With the certificate of a client, it could never connect to its peers.
+            may_join = account.may(Role.ADMIN) and (certified or EVERYTHING).role is Role.NODE
             with self._tokens.guarded(connection, facts_of(theirs)["token"], account) as guarded:
-                await self._serve_account(guarded, theirs, account, unanswered)
+                await self._serve_account(guarded, theirs, account, unanswered, may_join=may_join)
             if (reason := guarded.refusal) == REVOKED:
                 await refuse_unanswered(connection, unanswered, Refused(reason))
         name, role = (account.name, account.role.value) if account else (EVERYTHING.name, "")
         self._observer(AccountRefused(name, role, connection.remote, "use token", "", reason))
         await connection.aclose(reason)
 
-    def _refusal_for(self, remote: str, certified: Account | None, theirs: Hello) -> str | None:
+    def _refusal_for(
+        self, remote: str, certified: Account | None, theirs: Hello, *, is_stranger: bool
+    ) -> str | None:
         """Return why a connection must be refused, or None to accept it. A refusal of a client, a
-        worker or a certificate is also reported for the audit log.
+        worker or a certificate is also reported for the audit log. With ``is_stranger``, a
+        worker needs a token.
         """
+        facts = facts_of(theirs)
+        if theirs.role == CLIENT and CONFIRM_FACT in facts:
+            is_own = self._links.has_dialled_with(facts[CONFIRM_FACT])
+            return None if is_own else "this node has not opened that connection"
         if theirs.role == CLIENT:
             account = self._account_of(certified, theirs)
             if account is None:
                 reason = "this node does not know the token"
+            elif is_stranger and WORKER_FACT in facts and "token" not in facts:
+                reason = NO_CREDENTIALS
             elif reason := _why_no_worker(account, theirs):
                 certified = account  # so that the event below names the refused account
             else:
@@ -190,7 +284,13 @@ class ConnectionAcceptor:
 
     def _account_of(self, certified: Account | None, theirs: Hello) -> Account | None:
         """The rights of a client or worker; None if its token is unknown."""
+        if self._is_own_machine(theirs):
+            return _OWN_MACHINE
         return self._token_of(theirs) if "token" in facts_of(theirs) else certified or EVERYTHING
+
+    def _is_own_machine(self, theirs: Hello) -> bool:
+        token = facts_of(theirs).get("token", "")
+        return bool(token) and compare_digest(token, self._machine_token)
 
     def _token_of(self, theirs: Hello) -> Account | None:
         """The account of the token in a hello. It replaces the certificate's account."""

@@ -440,6 +440,7 @@ class Assembly:
             observer=self._observe,
             workers=self.workers,
             tokens=self._tokens,
+            machine_token="" if self._config.core is None else self._config.core.token,
             audits_all=self._config.audit is not None,
         )
         self.metrics.admission, self.metrics.workers = router.admission, self.workers

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from flowactor.client import Client
 from flowactor.client.connection.connect import connector
-from flowactor.client.connection.options import checked_options
+from flowactor.client.connection.options import checked_options, checked_token
 from flowactor.cluster.bootstrap import (
     NodeIdentity,
     check_peers,
@@ -23,7 +23,7 @@ from flowactor.cluster.bootstrap import (
     stored_identity,
 )
 from flowactor.concurrency import single_error
-from flowactor.errors import ConfigurationError, DeadlineExceeded, Refused, Unavailable
+from flowactor.errors import ConfigurationError, DeadlineExceeded, Forbidden, Refused, Unavailable
 from flowactor.identity import ClusterId
 from flowactor.levels import MACHINES
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, RESEND_SECONDS
@@ -206,13 +206,29 @@ async def _join(
 async def _seed(config: NodeConfig, world: World, ring: KeyRing | None) -> AsyncIterator[Client]:
     """Connect to a seed node, and check that this node has its keys if it encrypts."""
     seeds = ",".join(config.join)
-    options = checked_options(seeds, CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, None, "")
+    options = checked_options(seeds, CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS)
+    # ``NodeConfig.check`` has made sure that the node has TLS, stays on loopback, or accepts the
+    # risk of an unencrypted network.
+    options = evolve(options, token=checked_token(_join_token(config)))
     hellos: list[Hello] = []
     connected = connector(options, world.transport, world.entropy, on_greeted=hellos.append)
-    with single_error():
-        async with connected() as client:
-            check_new_node(ring, hellos[0])
-            yield client
+    try:
+        with single_error():
+            async with connected() as client:
+                check_new_node(ring, hellos[0])
+                yield client
+    except Forbidden as error:
+        raise Refused(
+            f"{seeds} does not let this node join. It needs a node certificate (--tls), or an"
+            " admin's token in join_token (--join-token, FLOWACTOR_JOIN_TOKEN)"
+        ) from error
+
+
+def _join_token(config: NodeConfig) -> str:
+    """A further process joins the first process of its machine, which has the same settings."""
+    if config.core is not None and config.core.index:
+        return config.core.token if config.tokens and not config.tls else ""
+    return config.join_token
 
 
 async def _ask_seed(client: Client, request: AdmitNode) -> NodeIdentity:

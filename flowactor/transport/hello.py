@@ -98,6 +98,11 @@ def facts_of(hello: Hello) -> dict[str, str]:
     return {pair[1]: pair[2] for pair in pairs if pair is not None}
 
 
+def challenge_of(hello: Hello) -> str:
+    """The random part of a hello's challenge, without the appended facts."""
+    return hello.challenge.partition(_SAID)[0]
+
+
 def level_of(hello: Hello) -> int:
     """The highest level that the sender of this hello supports. It is 1 if the hello names no valid
     level.

@@ -154,6 +154,7 @@ def _bind_dashboard(
     from flowactor.metrics.routes import routes
     from flowactor.web.http_api.application import Api, mounted
     from flowactor.web.logins import Logins
+    from flowactor.web.metrics_access import with_private_metrics
     from flowactor.web.proxies import checked_prefix
     from flowactor.web.server import bind, serving
     from flowactor.web.site import build_site
@@ -173,7 +174,8 @@ def _bind_dashboard(
             raise ConfigurationError("a node in virtual time cannot serve a dashboard: unset web")
         visitors = NodeVisitors(serve, portal, observe, logins)
         api_routes = [mounted(Api(visitors, app, webhooks=config.webhooks))] if config.api else []
-        build = partial(build_site, visitors, (*routes(node), *api_routes), prefix)
+        more = (*with_private_metrics(routes(node), visitors), *api_routes)
+        build = partial(build_site, visitors, more, prefix)
         return in_own_thread(partial(serving, build, listener, tls), "flowactor web")
 
     return serve_pages
@@ -186,10 +188,12 @@ def bind_metrics(
     if address is None:
         return lambda _: nullcontext()
     from flowactor.metrics.routes import probe_site
+    from flowactor.web.guard import Filter, refuse_all_pages
     from flowactor.web.server import bind, serving
 
     listener = bind(address, "the metrics")
     closing.callback(listener.close)
     return lambda node: in_own_thread(
-        partial(serving, lambda: probe_site(node), listener), "flowactor metrics"
+        partial(serving, lambda: Filter(probe_site(node), refuse_all_pages), listener),
+        "flowactor metrics",
     )

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from starlette.datastructures import MutableHeaders
 from starlette.requests import Request
-from starlette.responses import PlainTextResponse
+from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from flowactor.web.proxies import public_hosts
@@ -34,6 +34,7 @@ _HEADERS: Final = {
     "cross-origin-opener-policy": "same-origin",
     "cross-origin-resource-policy": "same-origin",
 }
+_FOREIGN_PAGE: Final = "Pages of other sites may not send requests to this address.\n"
 _FOREIGN_HOST: Final = (
     "This dashboard has no login, so it answers only to names of this machine, such as localhost or"
     " 127.0.0.1. To open it under another name, configure tokens.\n"
@@ -60,6 +61,31 @@ class Guard:
         if self._must_be_local(request) and not is_this_machine(request.headers.get("host", "")):
             answer = PlainTextResponse(_FOREIGN_HOST, 421)
         await answer(scope, receive, _with_headers(send))
+
+
+class Filter:
+    """Middleware that answers a request with what ``refusal`` returns for it, if anything."""
+
+    def __init__(self, app: ASGIApp, refusal: Callable[[Request], Response | None]) -> None:
+        self._app: Final = app
+        self._refusal: Final = refusal
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        refusal = self._refusal(Request(scope)) if scope["type"] == "http" else None
+        await (refusal or self._app)(scope, receive, send)
+
+
+def refuse_foreign_pages(request: Request) -> Response | None:
+    """Refuse a request that a script of another site makes. Its links may still lead here."""
+    headers = request.headers
+    if "origin" not in headers or headers.get("sec-fetch-mode") == "navigate":
+        return None
+    return None if has_own_origin(request) else PlainTextResponse(_FOREIGN_PAGE, 403)
+
+
+def refuse_all_pages(request: Request) -> Response | None:
+    """For a port that serves no pages, so that every origin is foreign."""
+    return PlainTextResponse(_FOREIGN_PAGE, 403) if "origin" in request.headers else None
 
 
 def _with_headers(send: Send) -> Callable[[Message], Awaitable[None]]:

@@ -228,7 +228,16 @@ Example:
     "--tokens",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="Tokens that clients may present, created with 'cert token'.",
+    help="Require a token from this file, or a certificate, of every client and worker. Create"
+    " tokens with 'cert token'.",
+)
+@click.option(
+    "--join-token",
+    default="",
+    envvar="FLOWACTOR_JOIN_TOKEN",
+    show_envvar=True,
+    metavar="TOKEN",
+    help="An admin's token, to join a cluster that has --tokens and no certificates.",
 )
 @click.option(
     "--audit",

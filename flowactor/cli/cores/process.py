@@ -34,6 +34,7 @@ from flowactor.cli.early_signals import defer_signals
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import only_error
 from flowactor.cli.wrapping_tools import wrapping_tool
+from flowactor.client.connection.system import SystemEntropy
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.limits import LOOK_SECONDS, TASK_DRAIN_SECONDS
@@ -48,6 +49,7 @@ from flowactor.node.directories import (
 from flowactor.node_config import Core, NodeConfig
 from flowactor.observability.events import JoinDelayed, NodeStarted, ObservedEvent
 from flowactor.placement.newcomers import idle_until_ns
+from flowactor.security.tokens import TOKEN_BYTES
 from flowactor.storage import IDENTITY_FILE
 from flowactor.transport.addresses import format_address, parse_address, shifted
 
@@ -88,6 +90,7 @@ def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> Non
         "drain": config.drain,
         "task_drain": TASK_DRAIN_SECONDS,
         "leave": config.leave,
+        "token": SystemEntropy().token_hex(TOKEN_BYTES),
     }
     # With -I and -S, the supervisor sees only the standard library. Its arguments are the command
     # line of each process.
@@ -149,6 +152,7 @@ class Supervised:
             has_next_ports=True,
             missing=self._missing,
             wait=self._wait,
+            token=plan.get("token", ""),  # the supervisor may be older than this process
         )
         self._may_start = False
         self._link: Final = socket.socket(fileno=plan["link"])

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from attrs import field
 
@@ -19,6 +19,9 @@ from flowactor.workflow.scopes import span_seconds
 
 if TYPE_CHECKING:
     from flowactor.transport.tls import Tls
+
+_INSECURE: Final = "insecure:"
+"""A token with this prefix may be sent to another machine without TLS."""
 
 
 @frozen
@@ -49,14 +52,12 @@ def checked_options(
         if not seconds >= 0:  # unlike ``seconds < 0``, this also rejects NaN
             raise ConfigurationError(f"{name}_timeout must be 0 seconds or more, not {seconds!r}")
     parsed_addresses = parse_addresses(addresses)
-    # A token read from a file ends with a newline. A blank token must not count as "no token".
-    token = token and (token.strip("\ufeff \t\r\n") or token)
-    if token and not re.fullmatch(r"[A-Za-z0-9_]+", token):
-        raise ConfigurationError("the token contains invalid characters: copy it again")
-    if token and tls is None and not all(map(is_loopback, parsed_addresses)):
+    accepts_risk = bool(token) and _INSECURE in token
+    token = checked_token(token)
+    if token and tls is None and not (accepts_risk or all(map(is_loopback, parsed_addresses))):
         raise ConfigurationError(
             "without TLS the token could be intercepted on the network: use a certificate"
-            " (tls=, --tls)"
+            f" (tls=, --tls). If you trust the network, write the token as {_INSECURE}TOKEN"
         )
     encryption = None
     if tls is not None:
@@ -64,6 +65,21 @@ def checked_options(
 
         encryption = open_tls(Path(tls))
     return ConnectOptions(parsed_addresses, connect_timeout, request_timeout, encryption, token)
+
+
+def checked_token(given: str) -> str:
+    """Return a token as a node expects it.
+
+    Raises:
+        ConfigurationError: it is invalid.
+    """
+    if not given:
+        return ""
+    # A token read from a file ends with a newline. A blank token must not count as "no token".
+    token = given.strip("\ufeff \t\r\n").removeprefix(_INSECURE)
+    if not re.fullmatch(r"[A-Za-z0-9_]+", token):
+        raise ConfigurationError("the token contains invalid characters: copy it again")
+    return token
 
 
 def parse_addresses(given: str | Sequence[str]) -> tuple[str, ...]:

@@ -4,7 +4,7 @@ Each node checks the requests of its own clients. It then passes them on, with n
 account: so roles never reach a log, and other nodes need not know them. A request only says whether
 its caller may see encrypted values.
 
-Only a certificate with the role ``node`` can relay requests. ``type_rights`` restricts an account
+Only other nodes can relay requests. ``type_rights`` restricts an account
 to its workflow types, and ``built_in_rights`` has the role of each built-in workflow.
 """
 
@@ -17,6 +17,7 @@ import attrs
 from flowactor.cluster.api.built_in_rights import check_built_ins
 from flowactor.cluster.api.type_rights import TypeRights
 from flowactor.cluster.service.context import rejection_of
+from flowactor.cluster.service.promise_tokens import without_promise_tokens
 from flowactor.codec.truncation import shortened
 from flowactor.errors import FlowactorError, Forbidden
 from flowactor.limits import TEXT_BYTES_MAX
@@ -24,6 +25,7 @@ from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import DiscardMessages, RedeliverMessages
 from flowactor.observability.events import AccountActed, AccountRefused, Observer
+from flowactor.placement.operations import AdmitNode
 from flowactor.protocol import backups
 from flowactor.protocol.bulk import StartBulk
 from flowactor.protocol.calls import SettlePromiseJson
@@ -60,11 +62,19 @@ class Access:
         serve: answers those that are allowed.
         observer: receives an event for each change and each refusal.
         remote: the address of the client, for these events.
+        may_join: the client may join the cluster as a node, although it lacks the role ``node``.
     """
 
     def __init__(
-        self, account: Account, serve: Serve, observer: Observer, remote: str = ""
+        self,
+        account: Account,
+        serve: Serve,
+        observer: Observer,
+        remote: str = "",
+        *,
+        may_join: bool = False,
     ) -> None:
+        self._may_join: Final = may_join
         self._account: Final = account
         self._serve: Final = serve
         self._observer: Final = observer
@@ -72,6 +82,17 @@ class Access:
 
     async def request(self, request: Request) -> Answer:
         """Return the answer, or a ``Rejected`` that names the missing right."""
+        answer = await self._answer(request)
+        if self._account.role is Role.READER:
+            return await without_promise_tokens(answer, request, self._serve)
+        return answer
+
+    def refuse(self, body: Body, error: Forbidden) -> Rejected:
+        """Report a refused request, and return its answer."""
+        self._emit(AccountRefused, body, str(error))
+        return rejection_of(error)
+
+    async def _answer(self, request: Request) -> Answer:
         body = request.body
         account = self._account
         serve = self._serve
@@ -86,11 +107,11 @@ class Access:
         if request.wait_ms:  # a start is audited at once, and its result needs its own check
             request = attrs.evolve(request, wait_ms=0)
         try:
-            account.check(body.needs, what)
+            if not (self._may_join and isinstance(body, AdmitNode)):
+                account.check(body.needs, what)
             answer = await serve(request)
         except Forbidden as error:
-            self._emit(AccountRefused, body, str(error))
-            return rejection_of(error)
+            return self.refuse(body, error)
         except BaseException:
             self._acted(body, "unknown")  # a change is applied even if its client hangs up
             raise

@@ -11,9 +11,15 @@ which every protocol above recovers (rule *transport_error_is_local*).
 **Why only one side dials.** If both nodes connected, they would have to agree on which connection
 to keep. The usual rules for that lose messages or flap.
 
-**Costs.** A node whose firewall allows only outgoing connections must have the lowest id. The
-listener cannot replace a dead connection until the other side notices, which TCP's user timeout
-bounds.
+**Who has dialled.** Anybody can claim a member's id in a hello. Without a certificate, the only
+proof of a member is that it listens at the member's address. So ``confirm`` calls that address
+back, and asks whether the random challenge in the hello is that node's. This needs no secret that
+operators would have to distribute before an upgrade. It trusts the network and the owner of the
+port, as a client does that sends a token without TLS.
+
+**Costs.** A node whose firewall allows only outgoing connections must have the lowest id, and
+cannot be called back. The listener cannot replace a dead connection until the other side notices,
+which TCP's user timeout bounds.
 
 ``TakenOut`` is a peer's answer that this node was removed, or has an old copy of its data
 directory.
@@ -21,6 +27,7 @@ directory.
 
 from collections.abc import Callable, Container, Mapping
 from functools import partial
+from hmac import compare_digest
 from math import inf
 from random import Random
 from typing import Final
@@ -34,7 +41,7 @@ from flowactor.codec.records import encode, join
 from flowactor.concurrency import TURN, Promise
 from flowactor.errors import InvalidInput, Refused, Unavailable, WorldError
 from flowactor.identity import NodeId
-from flowactor.levels import DIRECTORY_VERSIONS
+from flowactor.levels import CONFIRMED_PEERS, DIRECTORY_VERSIONS
 from flowactor.limits import (
     BEAT_SECONDS,
     CONNECT_TIMEOUT_SECONDS,
@@ -64,9 +71,11 @@ from flowactor.transport.hello import (
     Hello,
     OtherCluster,
     TakenOut,
+    challenge_of,
     facts_of,
     level_of,
     outdated_hello,
+    with_facts,
 )
 from flowactor.transport.link import SendQueue, dial_and_greet, keep_connected, pump
 
@@ -82,6 +91,8 @@ TWO_CLUSTERS: Final = (
     " its real directory, or with an empty one and --join"
 )
 """Neither node knows which of them has the data, so the advice must be right for both."""
+CONFIRM_FACT: Final = "confirm"
+"""Marks the hello of a call back. Its value is the challenge to confirm."""
 _UNREACHED: Final = "but cannot connect to this node: check --advertise on both, and firewalls"
 
 
@@ -98,6 +109,7 @@ class PeerConnection:
         heartbeats_left: for a removed peer, the number of heartbeats until the connection is
             closed.
         level: the highest feature level of the peer, from its last hello.
+        challenge: the challenge of the last hello with which this node has dialled the peer.
         receiving_at: when a part of a large frame was last reported, in Trio's time.
     """
 
@@ -114,6 +126,7 @@ class PeerConnection:
         self.is_member = True
         self.heartbeats_left = _FAREWELL_HEARTBEATS
         self.level = 1
+        self.challenge = ""
         self.receiving_at = -inf
 
 
@@ -370,6 +383,31 @@ class PeerConnections:
             return f"node {theirs.node} is not a member that connects to node {self._node}"
         return self._refusal(theirs)
 
+    async def confirm(self, theirs: Hello) -> None:
+        """Check that a greeted peer is the member that it claims to be, by calling it back.
+
+        Raises:
+            WorldError: the member cannot be reached, or has not sent this hello.
+        """
+        link = self._links.get(NodeId(theirs.node))
+        challenge = challenge_of(theirs)
+        if link is None or not (challenge.isascii() and challenge.isalnum()):
+            raise Refused(f"this is not a hello of node {theirs.node}")
+
+        def accept(member: Hello) -> str | None:
+            # An older version would accept the call without looking at the challenge.
+            is_member = member.node == link.peer and level_of(member) >= CONFIRMED_PEERS
+            return None if is_member else f"node {link.peer} is not at {link.address}"
+
+        question = with_facts(Hello(cluster=theirs.cluster), **{CONFIRM_FACT: challenge})
+        connection, _ = await dial_and_greet(self._transport, link.address, question, accept)
+        await connection.aclose()
+
+    def has_dialled_with(self, challenge: str) -> bool:
+        """The answer to a peer's ``confirm``."""
+        known = [link.challenge for link in self._links.values() if link.challenge]
+        return any(compare_digest(challenge, each) for each in known)
+
     async def _dial_forever(self, link: PeerConnection, serve: Serve) -> None:
         async def dial() -> Connection:
             return await self._greet(link, self._hello())
@@ -416,6 +454,7 @@ class PeerConnections:
                 return self._refusal(theirs)
             return f"{link.address} is node {theirs.node}, expected node {link.peer}"
 
+        link.challenge = challenge_of(hello)
         try:
             connection, theirs = await dial_and_greet(self._transport, link.address, hello, accept)
         except TakenOut as error:

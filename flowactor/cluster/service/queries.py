@@ -24,6 +24,7 @@ from flowactor.cluster.runs.large_sealing import by_size
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.service.event_views import HistoryRow, event_bytes, event_views
 from flowactor.cluster.service.listing import check_selection, select_runs
+from flowactor.cluster.service.promise_tokens import check_exportable
 from flowactor.cluster.service.queue_sql import count_backlog
 from flowactor.cluster.service.revealing import Reveal
 from flowactor.cluster.service.statistics import check_period, compute_statistics
@@ -349,12 +350,17 @@ class RunQueries:
         return page.reversed()
 
     async def export(
-        self, summary: RunSummary, asked: ExportHistory, code: UserCode
+        self,
+        summary: RunSummary,
+        asked: ExportHistory,
+        code: UserCode,
+        reader: Reveal | None = None,
     ) -> HistoryPart:
         """Return a page of a run's history, as the bytes of its stored rows.
 
         The cursor's offset counts bytes here, so a row may be split across pages. Its time and node
-        are sent in ``stamps`` with its last piece.
+        are sent in ``stamps`` with its last piece. ``reader`` is given for a caller who has only
+        that role.
         """
         if summary.version == ACTOR_VERSION:
             raise InvalidInput(f"{summary.workflow_id!r} is an actor: it has no history to replay")
@@ -372,6 +378,8 @@ class RunQueries:
                     raise Unavailable(
                         f"the history of {summary.workflow_id} was truncated: try again"
                     )
+                if reader is not None:
+                    check_exportable(row.data, reader)
                 data = await self._exported(row.data, code, is_opened=asked.opened)
                 piece = data[offset : offset + room]
                 pieces.append(piece)

@@ -115,8 +115,9 @@ async def history(context: RequestContext, request: Request, body: GetHistory) -
 async def export(context: RequestContext, request: Request, body: ExportHistory) -> Answer:
     """Return a page of one run's stored history rows."""
     await context.barrier(request)
+    reader = context.reveal(request) if request.hides_values else None
     return await context.queries.export(
-        context.find(body.workflow_id, body.run_id), body, context.code
+        context.find(body.workflow_id, body.run_id), body, context.code, reader
     )
 
 
