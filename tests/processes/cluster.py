@@ -32,6 +32,7 @@ class Cluster:
     def __init__(self, folder: Path, starter: Starter, size: int = 3) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self.outside = Outside(folder)
+        self.token = ""  # of its clients, if the nodes require one
         addresses = sorted(free_addresses(size))  # as the cluster itself numbers its founders
         self.addresses = dict(enumerate(addresses, start=1))
         self.nodes = {
@@ -78,7 +79,7 @@ class Cluster:
     async def client(self, *numbers: int, **options: float) -> AsyncIterator[fa.Client]:
         """A client of these nodes, or of all."""
         chosen = ",".join(self.addresses[number] for number in numbers or self.addresses)
-        async with fa.connect(chosen, **options) as client:
+        async with fa.connect(chosen, token=self.token, **options) as client:
             yield client
 
     @asynccontextmanager

@@ -26,6 +26,7 @@ def nodes(tmp_path_factory, starter):
     tokens = folder / "tokens"
     tokens.write_text("".join(Tokens.line_of(*each) for each in ACCOUNTS.items()))
     cluster = Cluster(folder, starter)
+    cluster.token = "acts"
     for node in cluster.nodes.values():
         node.options = ["--web", "127.0.0.1:0", "--tokens", str(tokens), *node.options]
     try:

@@ -52,6 +52,13 @@ def until(condition) -> None:
 
 @pytest.fixture
 def node(tmp_path):
+    config = fa.NodeConfig(data=tmp_path / "data", listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App(app.steps), config) as running:
+        yield running
+
+
+@pytest.fixture
+def node_with_tokens(tmp_path):
     write_tokens(tmp_path / "tokens")
     config = fa.NodeConfig(
         data=tmp_path / "data", listen="127.0.0.1:0", bootstrap=True, tokens=tmp_path / "tokens"
@@ -119,14 +126,14 @@ def test_the_time_limit_of_a_process_begins_after_its_imports(node, monkeypatch)
 
 @pytest.mark.long
 @pytest.mark.processes
-def test_the_role_worker_stands_apart(node):
+def test_the_role_worker_stands_apart(node_with_tokens):
     """An operator cannot be a worker, an admin can, and a worker can do nothing else."""
     for token, text in ((TOKENS["operator"], "needs the role worker"), ("fa_x", "not know")):
         with pytest.raises(fa.Refused, match=text):
-            fa.sync.Worker(app, node.address, token=token).start()
-    with fa.sync.Worker(app, node.address, token=TOKENS["admin"]) as worker:
+            fa.sync.Worker(app, node_with_tokens.address, token=token).start()
+    with fa.sync.Worker(app, node_with_tokens.address, token=TOKENS["admin"]) as worker:
         assert worker.nodes == (1,)
-    with fa.sync.connect(node.address, token=TOKENS["worker"]) as client:
+    with fa.sync.connect(node_with_tokens.address, token=TOKENS["worker"]) as client:
         with pytest.raises(fa.Forbidden):
             client.list()
         with pytest.raises(fa.Forbidden):
@@ -135,28 +142,34 @@ def test_the_role_worker_stands_apart(node):
 
 @pytest.mark.long
 @pytest.mark.processes
-def test_a_worker_gets_only_the_steps_of_its_workflow_types(node):
+def test_a_worker_gets_only_the_steps_of_its_workflow_types(node_with_tokens):
     """An older step of another type keeps waiting."""
-    other = node.client.start(on_workers.share.run)
-    with fa.sync.Worker(app, node.address, token=TOKENS["narrow"], slots=1):
-        node.client.execute(on_workers.traced.run)
+    other = node_with_tokens.client.start(on_workers.share.run)
+    with fa.sync.Worker(app, node_with_tokens.address, token=TOKENS["narrow"], slots=1):
+        node_with_tokens.client.execute(on_workers.traced.run)
         assert [step.state for step in other.describe().steps] == ["waiting for a worker"]
 
 
 @pytest.mark.long
 @pytest.mark.processes
-def test_revoking_a_token_disconnects_its_worker(node, tmp_path):
+def test_revoking_a_token_disconnects_its_worker(node_with_tokens, tmp_path):
     """The worker loses its connection, and is refused when it connects again."""
-    with fa.sync.Worker(app, node.address, token=TOKENS["revoked"]) as worker:
+    with fa.sync.Worker(app, node_with_tokens.address, token=TOKENS["revoked"]) as worker:
         write_tokens(tmp_path / "tokens", without="revoked")
         until(lambda: not worker.nodes)
 
 
 @pytest.mark.long
 @pytest.mark.processes
-def test_the_command_drains_on_sigterm(node, tmp_path):
+def test_the_command_drains_on_sigterm(node_with_tokens, tmp_path):
     """``flowactor worker`` finishes its running step after the signal, and then exits with 0."""
-    options = ["--app", "tests.processes.on_workers:app", "--connect", node.address, "--json"]
+    options = [
+        "--app",
+        "tests.processes.on_workers:app",
+        "--connect",
+        node_with_tokens.address,
+        "--json",
+    ]
     options += ["--token", TOKENS["worker"], "--label", "web", "--drain", "60", "--name", "w-1"]
     command = [sys.executable, "-m", "flowactor", "worker", *options]
     pipe = subprocess.PIPE
@@ -169,10 +182,12 @@ def test_the_command_drains_on_sigterm(node, tmp_path):
                 "labels": ["web"],
                 "pid": process.pid,
             }
-            handle = node.client.start(on_workers.wait_for_file.run, str(tmp_path / "go"))
+            handle = node_with_tokens.client.start(
+                on_workers.wait_for_file.run, str(tmp_path / "go")
+            )
             until((tmp_path / "go.begun").exists)
             process.send_signal(signal.SIGTERM)
-            until(lambda: node.client.workers().workers[0].is_draining)
+            until(lambda: node_with_tokens.client.workers().workers[0].is_draining)
             (tmp_path / "go").touch()
             assert (handle.result(), process.wait(60)) == (process.pid, 0)
             assert b"w-1 is stopping, and waits up to 60 s" in process.stderr.read()

@@ -20,7 +20,11 @@ from tests.docs.blocks import DOCS, files_of
 
 PAGE = DOCS / "guides/other_languages.md"
 WORDS = fa.Stream("words", str)
-TOKENS = {Role.OPERATOR: new_token("1" * 64), Role.WORKER: new_token("2" * 64)}
+TOKENS = {
+    Role.OPERATOR: new_token("1" * 64),
+    Role.WORKER: new_token("2" * 64),
+    Role.ADMIN: new_token("3" * 64),
+}
 
 
 def run(folder, *command, **environment):
@@ -79,7 +83,11 @@ def site(tmp_path_factory):
         )
         first = closing.enter_context(fa.sync.Node(app, config))
         config = fa.NodeConfig(
-            data=folder / "2", listen="127.0.0.1:0", join=(first.address,), **settings
+            data=folder / "2",
+            listen="127.0.0.1:0",
+            join=(first.address,),
+            join_token=TOKENS[Role.ADMIN],
+            **settings,
         )
         closing.enter_context(fa.sync.Node(app, config))
         api = f"http://{first.web_address}/api"
