@@ -17,6 +17,8 @@ transaction is rolled back.
 
 **A lost connection.** The watcher also looks up the sessions of its own process. If one has
 disappeared, or is idle although the attempt waits for an answer, it shuts that connection down.
+This ends with the transaction, because a pooler may then close the session while the connection
+stays healthy.
 
 **A database that is down.** If one of flowactor's own statements loses the database, the attempt is
 retried without being counted. An error inside the function is the function's own.
@@ -74,7 +76,8 @@ class WatchedAttempt:
 
     Call ``begin`` and ``take_mark``. Until that succeeds, end the transaction, call ``ask``, pause,
     and begin again. Then call the function inside ``running``, put the later statements between
-    ``expect_answer`` and ``stop_expecting``, and always call ``release_mark``.
+    ``expect_answer`` and ``stop_expecting``, call ``note_commit`` as soon as the transaction has
+    committed, and always call ``release_mark``.
 
     Args:
         call: the call of the step.
@@ -103,6 +106,7 @@ class WatchedAttempt:
         self._has_warned = False
         self._is_called = False
         self._has_returned = False
+        self._is_committed = False
         self._function_error: BaseException | None = None
         self._wait: _Wait | None = None  # None while the application's code is running
 
@@ -194,6 +198,14 @@ class WatchedAttempt:
         """The application's code may follow, which can leave the session idle for any time."""
         self._wait = None
 
+    def note_commit(self) -> None:
+        """The transaction has committed, so the connection is no longer checked. The application's
+        callbacks follow. Questions are still answered, because on MySQL the mark is still taken.
+        """
+        self._is_committed = True
+        self._wait = None
+        self._socket.limit(math.inf)
+
     def limit_cleanup(self) -> None:
         """Only a rollback and the like follow, which lose nothing if they are cut short."""
         self._socket.limit(time_limits.ANSWER_SECONDS)
@@ -220,10 +232,19 @@ class WatchedAttempt:
         """In the watcher's thread: shut the connection down if the server will never answer it."""
         assert self.session is not None, "only attempts with a mark are watched"
         wait = self._wait
+        if self._is_committed:
+            return
         state = sessions.state_of(self.session, self.mark, time_limits.ANSWER_SECONDS)
-        # The attempt may have continued while the server was asked.
-        is_overdue = wait is not None and wait is self._wait and wait.is_overdue()
-        if state == "gone" or (state == "idle" and is_overdue):
+        if wait is not self._wait or self._is_committed:
+            return  # the attempt has continued while the server was asked
+        if wait is None:
+            is_lost = state == "gone"
+        else:
+            wait.looks += 1
+            is_overdue = wait.looks * LOOK_SECONDS > time_limits.ANSWER_SECONDS
+            # At the first look, the answer to a commit may still be on its way.
+            is_lost = (state == "gone" and wait.looks > 1) or (state == "idle" and is_overdue)
+        if is_lost:
             self._socket.limit(0)
 
 
@@ -233,15 +254,14 @@ def followed_the_function(error: BaseException) -> bool:
 
 
 class _Wait:
-    """A stretch of flowactor's own statements, between which no code of the application runs."""
+    """A stretch of flowactor's own statements, between which no code of the application runs.
+
+    Attributes:
+        looks: how often the watcher has seen it.
+    """
 
     def __init__(self) -> None:
-        self._looks = 0
-
-    def is_overdue(self) -> bool:
-        """Count a look of the watcher. True if the statements should have been answered by now."""
-        self._looks += 1
-        return self._looks * LOOK_SECONDS > time_limits.ANSWER_SECONDS
+        self.looks = 0
 
 
 class _Watcher:

@@ -3,11 +3,12 @@
 The statements of the application have no such limit, because any of them may be slow on purpose.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
 from flowactor._support.silent_sockets import DriverSocket
+from flowactor.ext import libpq_settings
 
 ANSWER_SECONDS: Final = 10
 """How long a database has to accept a connection, or to answer a statement that is always quick."""
@@ -43,19 +44,29 @@ def limited_statements(driver: Any, function: Callable[..., Any]) -> Iterator[Ca
 
 
 def connect_in_time(
-    connect: Callable[[dict[str, Any]], Any], driver_name: str, parameters: Mapping[str, Any]
+    connect: Callable[[dict[str, Any]], Any],
+    driver_name: str,
+    parameters: Mapping[str, Any],
+    arguments: Sequence[Any] = (),
 ) -> Any:
-    """Call ``connect`` with a driver's parameters, and add a timeout unless they have one."""
+    """Call ``connect`` with a driver's parameters, and add a timeout unless the user has set one.
+    ``arguments`` are the positional arguments that ``connect`` will pass to the driver.
+    """
     limits = {}
     if driver_name == "asyncpg":
         limits = {"timeout": ANSWER_SECONDS}
-    elif driver_name in ("psycopg", "psycopg2", "mysqldb", "asyncmy", "aiomysql"):
+    elif driver_name in ("psycopg", "psycopg2"):
+        if not libpq_settings.may_have_connect_timeout(driver_name, arguments, parameters):
+            limits = {"connect_timeout": ANSWER_SECONDS}
+    elif driver_name in ("mysqldb", "asyncmy", "aiomysql"):
+        # mysqlclient prefers a timeout in its option file to this parameter.
         limits = {"connect_timeout": ANSWER_SECONDS}
     elif driver_name == "pymysql":
         # Its ``connect_timeout`` covers neither the server's greeting nor the TLS handshake. These
         # two timeouts do, but they must not apply to the application's statements.
         added = [name for name in ("read_timeout", "write_timeout") if name not in parameters]
-        driver = connect({**parameters, **dict.fromkeys(added, ANSWER_SECONDS)})
+        seconds = parameters.get("connect_timeout") or ANSWER_SECONDS
+        driver = connect({**parameters, **dict.fromkeys(added, seconds)})
         for name in added:
             setattr(driver, f"_{name}", None)  # there is no public way to change it
         return driver

@@ -184,7 +184,7 @@ def _commit(
         """This is the first callback after the commit, so any later error comes from a callback."""
         nonlocal is_committed
         is_committed = True
-        attempt.stop_expecting()
+        attempt.note_commit()
 
     is_mysql = connection.vendor == "mysql"
     try:

@@ -256,7 +256,7 @@ class _Transaction:
             self._connection_guard.prepare_commit()
             attempt.expect_answer()
             self._connection.commit()
-            attempt.stop_expecting()
+            attempt.note_commit()
             is_committed = True
 
         try:

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import socket
+import time
 from contextlib import contextmanager
 
 import pytest
@@ -11,6 +12,8 @@ from django.db import OperationalError, connections, transaction
 from django.test import override_settings
 
 import flowactor as fa
+from flowactor._support import silent_sockets
+from flowactor.ext import lost_attempts
 from flowactor.ext.django import get_client, make_app, models, once, send, start
 from flowactor.ext.django.framework import TaskResultStatus as Status
 from flowactor.ext.django.framework import task
@@ -18,7 +21,9 @@ from flowactor.ext.django.hook import OwnConnections
 from flowactor.ext.django.tables import Tables
 from flowactor.steps.django_connections import budget, spares
 from tests.ext import freezing, lost_machines
+from tests.ext.conftest import pgbouncer
 from tests.ext.django import setups
+from tests.ext.django.attempts import attempt
 from tests.ext.django.shop.models import Entry
 from tests.ext.lost_machines import STRIDES, until
 
@@ -253,3 +258,22 @@ def test_a_task_gets_no_spare_connection_that_is_silent(proxy, monkeypatch):
     setups.disconnect()  # this thread's own connection
     proxy.silence(ends_sessions=True)
     assert outcome(count_entries.enqueue(0)) == Status.SUCCESSFUL
+
+
+def test_the_watch_of_a_connection_ends_with_its_transaction(configure, postgres_port, monkeypatch):
+    """PgBouncer closes the server's session after the commit, while a callback is still at work."""
+    monkeypatch.setattr(lost_attempts, "LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(silent_sockets, "_TICK_SECONDS", 0.02)
+
+    def after_commit():
+        time.sleep(1)
+        Entry.objects.using("postgres").create(case="after the commit")
+
+    @once(using="postgres")
+    def close_order() -> str:
+        transaction.on_commit(after_commit, "postgres")
+        return "closed"
+
+    with pgbouncer(postgres_port, server_lifetime=0) as port:
+        configure("postgres", setups.PGBOUNCER | {"PORT": port})
+        assert attempt(close_order, key="watched until the commit") == "closed"
