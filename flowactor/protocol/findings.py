@@ -7,7 +7,7 @@ from attrs import evolve
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
-from flowactor.levels import CLOCK_LEADS, TASK_NAMES
+from flowactor.levels import CLOCK_LEADS, STOPPED_RELAYS, TASK_NAMES
 
 
 class Cause(enum.Enum):
@@ -25,6 +25,9 @@ class Cause(enum.Enum):
     SKIPPING = "skipping"  # a schedule; 1; the reason for the latest skip
     UNDECLARED = "undeclared"  # a schedule; 1; no detail
     IGNORED = "ignored"  # "queue NAME" or "schedule NAME"; 1; the release that would apply it
+    RELAY_PAUSED = "relay paused"  # an outbox; 1; no detail
+    RELAY_DELETED = "relay deleted"  # the same
+    RELAY_BLOCKED = "relay blocked"  # an outbox; 1; the workflow id of the run that does not end
     FAILED_MESSAGES = "failed messages"  # an actor type; the messages
     QUEUE_PAUSED = "paused"  # a queue; its waiting runs; the note of the pause
     QUEUE_DEADLOCKED = "deadlocked"  # the same; the workflow id of a parent
@@ -34,6 +37,8 @@ class Cause(enum.Enum):
     @property
     def level(self) -> int:
         """The lowest level of a node or client that can decode it."""
+        if self.is_of_relay:
+            return STOPPED_RELAYS
         if self is Cause.CLOCK_AHEAD:
             return CLOCK_LEADS
         newest = (
@@ -48,6 +53,10 @@ class Cause(enum.Enum):
     @property
     def is_of_queue(self) -> bool:
         return self.name.startswith("QUEUE_")
+
+    @property
+    def is_of_relay(self) -> bool:
+        return self.name.startswith("RELAY_")
 
 
 @record(1150)

@@ -15,7 +15,7 @@ from typing import Final, Literal, assert_never
 from attrs import evolve
 
 from flowactor._support.lazy_classes import frozen
-from flowactor.identity import NodeId
+from flowactor.identity import TASK_TYPE, NodeId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.protocol.disk_space import FREE_SPACE, full_disks
@@ -197,7 +197,13 @@ def problems_of_workers(view: WorkersView) -> Iterator[Problem]:
                 f" the label {label.label}, and no connected worker can execute"
                 f" {', '.join(label.unserved_steps)}"
             )
-            advice = f"Start one with `flowactor worker --app MODULE:APP --label {label.label}`."
+            in_django = f"`python manage.py flowactor worker --label {label.label}`"
+            advice = (
+                f"Start one with `flowactor worker --app MODULE:APP --label {label.label}`, or in a"
+                f" Django project with {in_django}."
+            )
+            if TASK_TYPE in label.unserved_steps:
+                advice = f"Start one with {in_django}."
             if label.workers:
                 advice = (
                     "See `flowactor workers`. A worker needs the step in its app, a connection to"
@@ -233,6 +239,7 @@ def _of_overload(overload: Overload) -> Problem:
 
 
 def _of_outboxes(view: ClusterView) -> Iterator[Problem]:
+    stopped = {x.name for group in view.groups for x in group.findings if x.cause.is_of_relay}
     for each in view.outboxes:
         name = each.name
         if each.trouble:
@@ -246,7 +253,7 @@ def _of_outboxes(view: ClusterView) -> Iterator[Problem]:
                 " cause and set a row's `due` to 0, or delete the row."
             )
             yield Problem("outbox_refused", name, count, summary, advice)
-        elif each.waited_ms >= _OUTBOX_DELAY_MS_MAX and not each.trouble:
+        elif each.waited_ms >= _OUTBOX_DELAY_MS_MAX and not each.trouble and name not in stopped:
             summary = (
                 f"the outbox {name!r} is behind: its oldest row has waited"
                 f" {each.waited_ms // 1000} s"
@@ -410,6 +417,8 @@ def _problem(found: Finding) -> Problem:
             return _of_clock(count)
         case Cause.REFUSED | Cause.SKIPPING | Cause.UNDECLARED:
             return _of_schedule(found)
+        case Cause.RELAY_PAUSED | Cause.RELAY_DELETED | Cause.RELAY_BLOCKED:
+            return _of_relay(found)
         case Cause.IGNORED:
             summary = f"the new settings of {name} are ignored, because the release is unchanged"
             advice = (
@@ -502,6 +511,19 @@ def _of_schedule(found: Finding) -> Problem:
         " then use `flowactor schedules backfill` for the runs that it has missed."
     )
     return Problem("schedule_failing", name, found.count, summary, advice)
+
+
+def _of_relay(found: Finding) -> Problem:
+    why = "its schedule is paused"
+    advice = f"Resume it with `flowactor schedules resume {shlex.quote(found.name)}`."
+    if found.cause is Cause.RELAY_DELETED:
+        why = "its schedule was deleted"
+        advice = "Increase `release`, in `fa.App` or in the Django settings, and deploy."
+    elif found.cause is Cause.RELAY_BLOCKED:
+        why = f"its run {found.detail} does not end"
+        advice = f"See `flowactor show {shlex.quote(found.detail)}`, and resume or terminate it."
+    summary = f"the outbox {found.name!r} delivers nothing, because its relay is stopped: {why}"
+    return Problem("outbox_stalled", found.name, 1, summary, advice)
 
 
 def _runs(count: int) -> str:

@@ -242,7 +242,7 @@ async def test_a_group_whose_voters_cannot_reach_each_other(autojump_clock, tmp_
         await trio.sleep(6)
         problems = (await c.client(3).status()).problems
         assert [(x.kind, x.name) for x in problems] == [("group_stopped", n) for n in "01"]
-        assert "has been unable to commit for" in problems[0].summary
+        assert "lost its majority: of its 3 voters nodes 1, 2 are silent" in problems[0].summary
 
 
 def test_a_machine_with_a_closed_second_port_is_not_told_to_start():

@@ -19,7 +19,13 @@ from flowactor.cluster.api.replica_reports import (
     workflows_of,
 )
 from flowactor.cluster.group.actor import GroupActor
-from flowactor.cluster.group.findings import clock_findings, failing_of, findings_of, outboxes_of
+from flowactor.cluster.group.findings import (
+    clock_findings,
+    failing_of,
+    findings_of,
+    outboxes_of,
+    relay_findings,
+)
 from flowactor.identity import BUILT_IN_TYPES, ClusterId, GroupId, NodeId, describe_version
 from flowactor.levels import NEW_MACHINES_WAIT
 from flowactor.limits import NANOSECONDS, STALLED_SECONDS, TICK_SECONDS
@@ -108,12 +114,15 @@ class ClusterStatus:
             low_space=space if space.is_low else None,
         )
 
-    def cluster(self, others: Iterable[ReplicasView] | None = None) -> ClusterView:
+    def cluster(
+        self, others: Iterable[ReplicasView] | None = None, asked: Collection[NodeId] = ()
+    ) -> ClusterView:
         """Return this node's view of the cluster.
 
         Args:
             others: the reports of other nodes. With None, no nodes were asked: the view has only
                 the groups with a replica here, and no group counts as missing.
+            asked: the nodes that were asked for their reports.
         """
         own_report = self.replicas()
         management = self._groups()[MANAGEMENT_GROUP]
@@ -128,12 +137,13 @@ class ClusterStatus:
         if topology.feature_level < NEW_MACHINES_WAIT:
             del settings["new_group_after_seconds"]
         report_of = {each.node: each for each in reports}
+        mute = _mute_nodes(own_report, asked, report_of)
         nodes = tuple(
             _with_topology(
                 NodeView(
                     node,
                     address,
-                    reachable=node == self._node or self._connected(node),
+                    reachable=node == self._node or (self._connected(node) and node not in mute),
                     workflows=tuple(
                         f"{name} {describe_version(version)}"
                         for name, version in workflows_of(node, reports)
@@ -171,6 +181,19 @@ class ClusterStatus:
             tolerance=tolerance,
             slots_to_move=slots_to_move(topology),
         )
+
+
+def _mute_nodes(
+    own_report: ReplicasView, asked: Collection[NodeId], answered: Collection[NodeId]
+) -> set[NodeId]:
+    """The nodes that count as unreachable because they have sent no report.
+
+    A suspended node keeps its connections. Normally the management group notices its silence, and
+    a late report means nothing. While that group is stalled, the reports are the only evidence.
+    """
+    management = next(each for each in own_report.groups if each.group == MANAGEMENT_GROUP)
+    is_watched = management.leader and not management.stalled_seconds
+    return set() if is_watched else {*asked} - {*answered}
 
 
 def _stalled_seconds(ticks: int) -> int:
@@ -253,7 +276,7 @@ def _group_view(group: GroupActor[Any], hidden: Collection[str], unchecked: int 
         by_leader=status.role is Role.LEADER,
         undelivered=outbox.unanswered if outbox else 0,
         waited_ms=outbox.waited_ns(group.clock.now_ns()) // 1_000_000 if outbox else 0,
-        findings=_findings(group) if outbox else (),
+        findings=_findings(group, hidden) if outbox else (),
         outboxes=outboxes_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
         stalled_seconds=_stalled_seconds(group.stalled_ticks),
         failing=failing_of(group.machine) if outbox else (),
@@ -262,9 +285,10 @@ def _group_view(group: GroupActor[Any], hidden: Collection[str], unchecked: int 
     )
 
 
-def _findings(group: GroupActor[Any]) -> tuple[Finding, ...]:
+def _findings(group: GroupActor[Any], hidden: Collection[str]) -> tuple[Finding, ...]:
     of_runs = findings_of(group.machine, group.clock.now_ns(), group.sealer)
-    return (*clock_findings(group.clock), *of_runs)
+    of_relays = relay_findings(group.machine, hidden, group.sealer)
+    return (*clock_findings(group.clock), *of_runs, *of_relays)
 
 
 def _placement_view(topology: Topology, group: GroupRecord) -> PlacementView:

@@ -416,8 +416,9 @@ class Router:
 
     async def _describe(self, request: Request, body: requests.DescribeCluster) -> Answer:
         """Describe the cluster, with the reports of other nodes if the client wants them."""
-        others = await self._reports(self._informed_nodes()) if body.everywhere else None
-        view = self._overview.cluster(others)
+        asked = self._informed_nodes() if body.everywhere else []
+        others = await self._reports(asked) if body.everywhere else None
+        view = self._overview.cluster(others, asked)
         if not (request.hides_values and self._has_keys):
             return view
         groups = (

@@ -14,7 +14,7 @@ the names of those actors' attributes. Renaming such an attribute can silently h
 """
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from datetime import datetime
 from heapq import nlargest
@@ -28,8 +28,15 @@ from flowactor.codec.payloads.api import decode_payload
 from flowactor.codec.sealing import Sealer
 from flowactor.codec.truncation import shortened
 from flowactor.errors import InvalidInput, RetryAfter, UnsealError
-from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, SCHEDULE_TYPE, RunId, actor_of
-from flowactor.levels import APP_ROLLBACKS
+from flowactor.identity import (
+    ACTOR_VERSION,
+    BACKUP_TYPE,
+    BUILT_IN_TYPES,
+    SCHEDULE_TYPE,
+    RunId,
+    actor_of,
+)
+from flowactor.levels import APP_ROLLBACKS, STOPPED_RELAYS
 from flowactor.limits import (
     ACTOR_PAGE_ROWS,
     CLOCKS_DIFFER_SECONDS,
@@ -60,6 +67,8 @@ _run_id_of: Final = itemgetter(0)
 _DETAIL_BYTES_MAX: Final = 400
 _PARKED_RUNS_MAX: Final = 1000
 """How many parked runs are checked for whether they block a schedule."""
+_RELAY_SKIPS_REPORTED: Final = 15
+"""A relay that has skipped this many times in a row is past the timeout of its step."""
 
 
 def findings_of(machine: Machine, now_ns: int, sealer: Sealer | None = None) -> tuple[Finding, ...]:
@@ -83,6 +92,40 @@ def clock_findings(clock: LogClock) -> tuple[Finding, ...]:
     """The finding that log time is ahead of the machines' clocks, if it is."""
     seconds = round(clock.lead_ns() / NANOSECONDS)
     return (Finding(Cause.CLOCK_AHEAD, "", seconds),) if seconds > CLOCKS_DIFFER_SECONDS else ()
+
+
+def relay_findings(
+    machine: Machine, housekeeping: Collection[str], sealer: Sealer | None
+) -> Iterator[Finding]:
+    """The relays of outboxes whose schedules start no runs. A relay is one of the ``housekeeping``
+    workflow types, and its schedule has the same name.
+    """
+    if machine.level < STOPPED_RELAYS:
+        return  # an older node could not decode the finding
+    sealer = sealer or Sealer()
+    rows = machine.actors.rows
+    for name in sorted({*housekeeping} - {*BUILT_IN_TYPES, BACKUP_TYPE}):
+        actor = f"{SCHEDULE_TYPE}/{name}"
+        if machine.elsewhere(actor) or (run := machine.find(actor, "")) is None:
+            continue
+        paused, next_time, changed_in = (
+            _opened(sealer, rows.get(run.run_id, ATTRIBUTE + attribute), hint)
+            for attribute, hint in (
+                (b"paused", bool),
+                (b"next", datetime | None),
+                (b"changed_in", int),
+            )
+        )
+        latest = islice(_recent_events(rows, run.run_id), _RELAY_SKIPS_REPORTED)
+        if paused:
+            yield Finding(Cause.RELAY_PAUSED, name, 1)
+        elif next_time is None and changed_in not in (None, -1):
+            yield Finding(Cause.RELAY_DELETED, name, 1)
+        elif (
+            sum(event.detail.endswith("is still open") for event in latest) == _RELAY_SKIPS_REPORTED
+        ):
+            for open_run, row in _first_entries(rows, run.run_id, _prefix("running"), 1):
+                yield Finding(Cause.RELAY_BLOCKED, name, 1, _opened(sealer, row, str) or open_run)
 
 
 def outboxes_of(machine: Machine, now_ns: int, sealer: Sealer | None) -> tuple[OutboxView, ...]:

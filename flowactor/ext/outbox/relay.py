@@ -41,6 +41,7 @@ import flowactor as fa
 from flowactor.ext import system
 from flowactor.ext.outbox import (
     blocking,
+    counting,
     delivery,
     journal,
     pruning,
@@ -134,6 +135,12 @@ def relay_of(
         # The ids of a schedule's runs begin with its name and "@".
         if fa.step_info().workflow_id.startswith(f"{name}@"):
             await stopping.with_limited_grace(partial(run_round, take_over, is_scheduled=True))
+            await counting.continue_if_stopped(without_waiting(fa.step_client()), name)
+        elif counting.is_counting_run(name):
+            client = fa.step_client()
+            if await counting.continue_if_stopped(client, name):
+                counts = await _latest_counts(name, client, use_tables)
+                await report_outbox(client, name, counts, system.now())
         else:
             await run_round(take_over, is_scheduled=False)
 
@@ -150,7 +157,7 @@ def relay_of(
             advice = "Check that every node can reach the database, and may write to it."
             if isinstance(error, blocking.BlockedError):
                 trouble, advice = error.trouble
-            counts = await _counts_after_failure(name, client, use_tables)
+            counts = await _latest_counts(name, client, use_tables)
             report = evolve(counts, trouble=trouble, advice=advice)
             await report_outbox(client, name, report, system.now())
             raise
@@ -686,7 +693,7 @@ def _held_by(lease: Lease) -> list[Condition]:
     return [("origin", "exact", lease.origin), ("cluster", "exact", lease.cluster)]
 
 
-async def _counts_after_failure(name: str, client: fa.Client, use: UseTables) -> OutboxReport:
+async def _latest_counts(name: str, client: fa.Client, use: UseTables) -> OutboxReport:
     """Count the rows, or else repeat the last report. Zeros would look like an empty outbox."""
     with suppress(Exception):  # each library has its own errors
         return await use(lambda x: _counts(x, has_messages=x.has("messages")))
