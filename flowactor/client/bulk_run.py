@@ -30,7 +30,7 @@ from flowactor.limits import BULK_AT_ONCE, BULK_REFUSALS_MAX, BULK_RUNS_MAX, PAG
 from flowactor.machine.replies import Done
 from flowactor.machine.requests import CONTROLS, SignalRun
 from flowactor.protocol.built_ins import ENGINE_STEPS, SERVE, role_for
-from flowactor.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
+from flowactor.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk, more_than_confirmed
 from flowactor.protocol.calls import UpdateRunJson, UpdateState
 from flowactor.protocol.requests import Answer, Mutation, Request, SignalJson
 from flowactor.protocol.run_views import SelectedRuns
@@ -195,9 +195,12 @@ class BulkRun:
 
     async def run(self, action: str, order: bytes) -> BulkReport:
         self.so_far.action = action
+        runs_max = records.decode(order).runs_max
         runs: list[_Listed] = []
         while page := await list_runs(order, runs[-1] if runs else None):
             runs += page
+            if runs_max is not None and len(runs) > runs_max:
+                raise more_than_confirmed(runs_max)
             if len(runs) > BULK_RUNS_MAX:
                 raise InvalidInput(f"more than {BULK_RUNS_MAX} runs: narrow the selection")
         self.so_far.total = len(runs)

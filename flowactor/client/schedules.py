@@ -10,12 +10,14 @@ from typing import Any, cast
 from flowactor.client.calls.built_in_actors import BuiltInActors
 from flowactor.client.calls.checked import check_call
 from flowactor.client.calls.typed import check_function
+from flowactor.client.cluster import Cluster
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.queues import Queues
 from flowactor.client.views.starting import backfill_span
-from flowactor.errors import InvalidInput, NotFound, UnknownWorkflowType
+from flowactor.errors import InvalidInput, NotFound, Refused, UnknownWorkflowType
 from flowactor.identity import SCHEDULE_TYPE
+from flowactor.levels import STOPPED_BACKFILLS
 from flowactor.protocol.run_views import SelectedRuns
 from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.workflow import Schedule, ScheduleView
@@ -96,6 +98,26 @@ class Schedules:
         view = await self.describe(schedule)
         span = backfill_span(view.schedule, start, end)
         return int(await self._actors.update(view.name, "backfill", *span))
+
+    async def backfill_left(self, schedule: Schedule | str) -> int:
+        """Return how many times of the schedule's backfills have not been started yet."""
+        await self._check_backfill_level()
+        view = await self.describe(schedule)
+        return int(await self._actors.query(view.name, "backfill_left"))
+
+    async def stop_backfill(self, schedule: Schedule | str) -> int:
+        """Drop the times of the schedule's backfills that have not been started yet, and return
+        their number. Open runs continue.
+        """
+        await self._check_backfill_level()
+        return int(await self._update(schedule, "stop_backfill"))
+
+    async def _check_backfill_level(self) -> None:
+        if (await Cluster(self._sender).view()).level < STOPPED_BACKFILLS:
+            raise Refused(
+                f"inspecting or stopping a backfill needs level {STOPPED_BACKFILLS}: upgrade all"
+                " nodes of the cluster first"
+            )
 
     async def delete(self, schedule: Schedule | str) -> bool:
         """Delete the schedule. Its open runs continue. Returns False if there is no such

@@ -13,7 +13,7 @@ class VersionUse:
     """A version that a node has registered, or that has open runs. Keyed actors have version 0.
 
     Attributes:
-        open: the number of open runs, or for actors, the number that are not idle.
+        open: the number of open runs, or of actors that have not been deleted.
         parked: how many of them are parked.
         oldest_ns: when the oldest of them started; 0 if there is none.
         owners: how many of them each node executes.

@@ -12,7 +12,13 @@ from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
 from flowactor.identity import RunId
-from flowactor.levels import ACCOUNTED_RETRIES, CHECKED_RETRIES, KEPT_KEYS, REPAIR
+from flowactor.levels import (
+    ACCOUNTED_RETRIES,
+    CHECKED_RETRIES,
+    CONFIRMED_BULKS,
+    KEPT_KEYS,
+    REPAIR,
+)
 from flowactor.machine.forks.plan import KEEPING_KEYS
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import (
@@ -54,6 +60,7 @@ class StartBulk:
         option: the matching of forks unless it is the default, or ``"remaining"`` for a decision.
         repair: the step whose failed calls the forks repeat.
         keys: ``"keep"`` or ``"new"``, if the caller has chosen the idempotency keys of the forks.
+        runs_max: if more runs match, the operation fails without changing any of them.
     """
 
     needs = Role.OPERATOR
@@ -70,10 +77,13 @@ class StartBulk:
     option: str = since(CHECKED_RETRIES, default="")
     repair: str = since(ACCOUNTED_RETRIES, default="")
     keys: str = since(KEPT_KEYS, default="")
+    runs_max: int | None = since(CONFIRMED_BULKS, default=None)
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose nodes can all carry out the action."""
+        if self.runs_max is not None:
+            return max(CONFIRMED_BULKS, self.criteria.level)
         if self.keys == "keep":
             return max(KEPT_KEYS, self.criteria.level)
         if self.repair or self.option == "strict":
@@ -103,6 +113,13 @@ class StartBulk:
             raise InvalidInput("keys is only for a fork, and must be 'keep' or 'new'")
         if self.action in ("signal", "update") and not self.name:
             raise InvalidInput(f"name the {self.action}")
+
+
+def more_than_confirmed(confirmed: int) -> InvalidInput:
+    """The error of an action that would reach more runs than its limit allows."""
+    return InvalidInput(
+        f"more runs match now than the {confirmed:,} that you confirmed, so nothing was changed"
+    )
 
 
 def reached_by(criteria: Criteria, action: str) -> Criteria:

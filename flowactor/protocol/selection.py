@@ -7,6 +7,7 @@ from attrs import evolve
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.levels import (
+    CONFIRMED_BULKS,
     EXPLAINED_WAITS,
     FAILING_STEPS,
     QUEUE_APART,
@@ -64,6 +65,8 @@ class Criteria:
         key: the key under which it does so.
         unresolved: only runs that failed or timed out and were neither forked nor replaced, or only
             the others.
+        without_successor: only runs that were neither forked nor replaced, whatever their status.
+        id_suffix: the end of the workflow id. It has no index.
     """
 
     types: tuple[str, ...] = ()
@@ -88,11 +91,15 @@ class Criteria:
     running_in: str = since(EXPLAINED_WAITS, default="")
     key: str | None = since(EXPLAINED_WAITS, default=None)
     unresolved: bool | None = since(UNRESOLVED_FAILURES, default=None)
+    without_successor: bool = since(CONFIRMED_BULKS, default=False)
+    id_suffix: str = since(CONFIRMED_BULKS, default="")
 
     @property
     def feature(self) -> str:
         """The feature that an older node would lack, if any, for an error message."""
         used = {
+            "a search that excludes retried runs": self.without_successor,
+            "a search by the end of an id": self.id_suffix,
             "a search that includes or excludes unresolved failures": self.unresolved is not None,
             "a search that includes or excludes repaired runs": self.repaired is not None,
             "a search by the error of a failing step": self.failing and self.error_type,
@@ -107,6 +114,8 @@ class Criteria:
     @property
     def level(self) -> int:
         """The lowest level of a node that understands the criteria."""
+        if self.without_successor or self.id_suffix:
+            return CONFIRMED_BULKS
         if self.unresolved is not None:
             return UNRESOLVED_FAILURES
         if self.repaired is not None or (self.failing and self.error_type):

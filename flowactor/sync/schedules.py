@@ -12,17 +12,19 @@ from typing import Any, cast
 from flowactor.client.calls.typed import check_function
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.views.starting import backfill_span
-from flowactor.errors import InvalidInput, NotFound, UnknownWorkflowType
+from flowactor.errors import InvalidInput, NotFound, Refused, UnknownWorkflowType
 from flowactor.identity import SCHEDULE_TYPE
+from flowactor.levels import STOPPED_BACKFILLS
 from flowactor.protocol.run_views import SelectedRuns
 from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.sync.built_in_actors import BuiltInActors
 from flowactor.sync.checked_calls import check_call
+from flowactor.sync.cluster import Cluster
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.queues import Queues
 from flowactor.sync.request_sender import BlockingSender
 from flowactor.workflow import Schedule, ScheduleView
-from flowactor.workflow.starting.schedules import schedule_name
+from flowactor.workflow.starting.schedules import check_new_schedule, schedule_name
 
 
 class Schedules:
@@ -41,11 +43,12 @@ class Schedules:
 
         Raises:
             UnknownWorkflowType, NotFound: no node has the workflow, or its queue.
-            InvalidInput: the arguments do not fit the workflow.
+            InvalidInput: the arguments do not fit the workflow, or there are too many expressions.
         """
         given: object = schedule
         if not isinstance(given, Schedule):
             raise InvalidInput(f"put takes a fa.Schedule, not {given!r:.80}")
+        check_new_schedule(schedule)
         call = schedule.call
         check_function(self._sender.app, call)
         # This search returns no runs, only the known versions of these types. Version 0 in the
@@ -98,6 +101,26 @@ class Schedules:
         view = self.describe(schedule)
         span = backfill_span(view.schedule, start, end)
         return int(self._actors.update(view.name, "backfill", *span))
+
+    def backfill_left(self, schedule: Schedule | str) -> int:
+        """Return how many times of the schedule's backfills have not been started yet."""
+        self._check_backfill_level()
+        view = self.describe(schedule)
+        return int(self._actors.query(view.name, "backfill_left"))
+
+    def stop_backfill(self, schedule: Schedule | str) -> int:
+        """Drop the times of the schedule's backfills that have not been started yet, and return
+        their number. Open runs continue.
+        """
+        self._check_backfill_level()
+        return int(self._update(schedule, "stop_backfill"))
+
+    def _check_backfill_level(self) -> None:
+        if (Cluster(self._sender).view()).level < STOPPED_BACKFILLS:
+            raise Refused(
+                f"inspecting or stopping a backfill needs level {STOPPED_BACKFILLS}: upgrade all"
+                " nodes of the cluster first"
+            )
 
     def delete(self, schedule: Schedule | str) -> bool:
         """Delete the schedule. Its open runs continue. Returns False if there is no such

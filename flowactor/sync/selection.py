@@ -14,9 +14,10 @@ from flowactor.client.connection.request_sender import expect
 from flowactor.client.forks.keys import Keys
 from flowactor.client.forks.planning import Before, Matching, check_options, step_name
 from flowactor.identity import RunId
+from flowactor.levels import CONFIRMED_BULKS
 from flowactor.limits import COUNTED_RUNS_MAX, REQUEST_NUMBER_MAX
 from flowactor.machine.requests.control import Choice, decision_named
-from flowactor.protocol.bulk import StartBulk, reached_by
+from flowactor.protocol.bulk import StartBulk, more_than_confirmed, reached_by
 from flowactor.protocol.run_views import RunView, SelectedRuns
 from flowactor.protocol.selection import Criteria, ListPlace, Placed, SelectRuns
 from flowactor.sync.bulk import BulkOperation, Progress, check_progress, outbox_warning
@@ -24,6 +25,7 @@ from flowactor.sync.cluster import Cluster
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.request_sender import BlockingSender
 from flowactor.workflow import HandlerKind, attach_context_to_json
+from flowactor.workflow.starting.checks import checked_count
 
 Ts = TypeVarTuple("Ts")
 
@@ -92,6 +94,7 @@ class Selection:
         option: str = "",
         repair: str = "",
         keys: Keys | None = None,
+        at_most: int | None = None,
     ) -> BulkOperation:
         """Start an action and return without waiting for it to finish.
 
@@ -104,7 +107,10 @@ class Selection:
             option: the ``matching`` of forks, or ``"remaining"`` for a decision.
             repair: the step whose failed calls the forks repeat.
             keys: the idempotency keys of the steps that the forks resume.
+            at_most: the number of runs that a user has confirmed. If more runs match, none is
+                changed, and either this call raises ``InvalidInput`` or the operation fails.
         """
+        runs_max = None if at_most is None else self._limit(action, at_most)
         run_id = RunId(self._sender.entropy.token_hex(16))
         ids = (f"bulk-{run_id}", run_id)
         criteria = reached_by(self._criteria, action)
@@ -125,9 +131,19 @@ class Selection:
                 option,
                 repair,
                 keys or "",
+                runs_max,
             )
         )
         return BulkOperation(WorkflowHandle(self._sender, *ids, BulkReport))
+
+    def _limit(self, action: str, at_most: int) -> int | None:
+        """Check the number of runs, and return the limit that the operation checks again once it
+        has listed them. That is None while some nodes are too old to do so.
+        """
+        checked_count("at_most", at_most, 0, REQUEST_NUMBER_MAX)
+        if self.reached_by(action).count() > at_most:
+            raise more_than_confirmed(at_most)
+        return at_most if (Cluster(self._sender).view()).level >= CONFIRMED_BULKS else None
 
     def cancel(self, reason: str = "", *, progress: Progress | None = None) -> int:
         """Request the cancellation of the runs."""

@@ -21,7 +21,7 @@ from flowactor.client import WorkflowHandle
 from flowactor.client.forks.attended import with_matching
 from flowactor.client.forks.keys import ABOUT_NEW_KEYS, Keys
 from flowactor.client.forks.planning import Matching
-from flowactor.errors import DeadlineExceeded, InvalidInput
+from flowactor.errors import AlreadyExists, DeadlineExceeded, InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.actors.lifecycle import DELETED, IDLE
 from flowactor.machine.events import Subject
@@ -81,6 +81,7 @@ class Action:
         is_harsh: it cannot be undone.
         needs: the role that may do it.
         statuses: when it is applied to a whole list, only runs with these statuses are affected.
+        statuses_if_named: further statuses that are affected if the list's filter names them.
     """
 
     name: str
@@ -94,6 +95,7 @@ class Action:
     is_harsh: bool = False
     needs: Role = Role.OPERATOR
     statuses: tuple[RunStatus, ...] = OPEN
+    statuses_if_named: tuple[RunStatus, ...] = ()
 
 
 async def _signal(handle: WorkflowHandle[Any], form: Form) -> bool:
@@ -167,11 +169,18 @@ def keys_in(form: Form) -> Keys | None:
 async def _fork(handle: WorkflowHandle[Any], form: Form) -> bool:
     before = form.get("before", "").strip() or None
     repair = form.get("repair", "").strip() or None
-    fork = await with_matching(
-        handle,
-        matching_in(form),
-        lambda how: handle.fork(before, matching=how, repair=repair, keys=keys_in(form)),
-    )
+    try:
+        fork = await with_matching(
+            handle,
+            matching_in(form),
+            lambda how: handle.fork(before, matching=how, repair=repair, keys=keys_in(form)),
+        )
+    except (AlreadyExists, InvalidInput):
+        successor = (await handle.describe()).repair.replaced_by
+        if not successor:
+            raise
+        handle.run_id = successor  # somebody has been faster, so show the run that took over
+        return False
     handle.run_id = fork.run_id  # so that the caller redirects to the new run
     return True
 
@@ -206,6 +215,7 @@ FORK: Final = Action(
         DESPITE_PARENT,
     ),
     statuses=(RunStatus.FAILED,),
+    statuses_if_named=(RunStatus.TIMED_OUT, RunStatus.CANCELLED, RunStatus.TERMINATED),
 )
 
 _TITLES: Final[Mapping[type, str]] = {
@@ -239,7 +249,9 @@ _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
     ),
     # A step has a ``due_ns`` while it waits for its next retry.
     RetryRun: lambda run: (
-        run.status is RunStatus.RUNNING and any(step.due_ns for step in run.steps)
+        run.status is RunStatus.RUNNING
+        and not run.paused
+        and any(step.due_ns for step in run.steps)
     ),
 }
 # Overrides ``Action.statuses``.

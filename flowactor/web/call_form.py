@@ -5,13 +5,10 @@ the HTTP API. ``untyped`` is the fallback if no node can tell the types, and tak
 command line.
 
 The dashboard never imports the app. It sends ``ReadCallType`` to a node that has the code, which
-answers with a schema and converts the JSON. A hash of the form's random token and its values is the
-id of the update or signal, and the default id of a new run, so a repeated post has no second
-effect.
+answers with a schema and converts the JSON.
 """
 
 import json
-from hashlib import blake2b
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -28,7 +25,6 @@ from flowactor.errors import (
     FlowactorError,
     Forbidden,
     NotFound,
-    UpdateFailed,
 )
 from flowactor.protocol.call_types import CallType
 from flowactor.web.calls import Arguments, CallResult, FormCall, PromiseCall, StartCall
@@ -47,7 +43,6 @@ class CallForm:
 
     Attributes:
         options: the fields that are not arguments, such as the id of a new run.
-        once: a random token that makes sending this form twice harmless.
         found: the declared type, if it is known. Otherwise ``unknown`` says why not.
         arguments: the fields of the arguments, in the mode ``fields``.
         text: the arguments in the other modes, whose errors are ``text_errors``.
@@ -58,7 +53,6 @@ class CallForm:
     visit: Visit
     call: FormCall
     options: FormField
-    once: str
     mode: str
     text: str
     found: CallType | None = None
@@ -83,8 +77,9 @@ class CallForm:
 
     def page(self, template: str, **values: Any) -> Response:
         """Answer with a page that shows this form."""
-        is_wrong = self.has_errors or (self.failure and not self.is_pending)
-        status = HTTPStatus.BAD_REQUEST if is_wrong else HTTPStatus.OK
+        status = HTTPStatus.BAD_REQUEST if self.has_errors or self.failure else HTTPStatus.OK
+        if self.is_pending:
+            status = HTTPStatus.ACCEPTED
         return self.visit.page(template, status, call=self, **values)
 
     async def load(self, arguments: str = "") -> TypedInput | None:
@@ -99,11 +94,7 @@ class CallForm:
             arguments = await self._converted()
             if self.has_errors:
                 return None
-            # With other values it is another call, even if the browser has restored an old form.
-            # The ``repr`` of a call must be the same in each request, or repeats get new keys.
-            parts = json.dumps([self.once, repr(self.call), self.options.value, self.text])
-            key = blake2b(parts.encode(), digest_size=16).hexdigest()
-            outcome = await self.call.send(self.visit, arguments, self.options.value, key)
+            outcome = await self.call.send(self.visit, arguments, self.options.value)
         except Forbidden:
             raise
         except FlowactorError as error:
@@ -111,7 +102,7 @@ class CallForm:
             return None
         if isinstance(outcome, Response):
             return outcome
-        self.result, self.once = outcome, _new_once(self.visit)
+        self.result = outcome
         return None
 
     async def _converted(self) -> Arguments:
@@ -141,8 +132,6 @@ class CallForm:
             return
         self.failure = str(error)
         self.is_pending = error.outcome_unknown or isinstance(error, DeadlineExceeded)
-        if isinstance(error, UpdateFailed):  # its answer is final, so another try needs a new key
-            self.once = _new_once(self.visit)
 
 
 async def open_form(
@@ -162,10 +151,9 @@ async def open_form(
     sent = visit.form
     # ``sent`` has the posted fields, whereas ``asked`` reads the URL's query string.
     mode = sent.get("mode") or (_JSON if visit.asked("json") else _FIELDS)
-    once = sent.get("once") or _new_once(visit)
     text = sent.get("arguments", "")
     fields = build_fields(options, "option", sent)
-    form = CallForm(visit, call, fields, once, mode, text, unknown=unknown)
+    form = CallForm(visit, call, fields, mode, text, unknown=unknown)
     if not unknown and mode != _UNTYPED:
         await _add_arguments(form)
     # A new form can fall back to untyped JSON. A form that was filled in with types cannot.
@@ -205,7 +193,3 @@ async def _add_arguments(form: CallForm) -> None:
 def is_type_unknown(error: FlowactorError) -> bool:
     """True if a request for a type has failed, although the call itself may be possible."""
     return not isinstance(error, Forbidden | NotFound)
-
-
-def _new_once(visit: Visit) -> str:
-    return visit.site.entropy.token_hex(16)

@@ -8,7 +8,6 @@ on the run's page: ``start:1`` means that the call took effect, and ``start:`` t
 """
 
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any, Protocol
 
 from attrs import frozen
@@ -16,7 +15,7 @@ from starlette.responses import Response
 
 from flowactor.client.calls.encoded import EncodedCalls, Run
 from flowactor.codec.payloads import api as payloads
-from flowactor.errors import AlreadyExists, Refused
+from flowactor.errors import AlreadyExists
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.protocol.call_types import START, ReadCallType, ReadPromiseType
 from flowactor.web.actions import SIGNAL, UPDATE_SECONDS
@@ -41,9 +40,9 @@ class FormCall(Protocol):
         """The request for its type, which also converts ``arguments``."""
 
     async def send(
-        self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], key: str, /
+        self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], /
     ) -> Response | CallResult:
-        """Make the call. Calls with the same ``key`` take effect once."""
+        """Make the call."""
 
 
 @frozen
@@ -57,10 +56,10 @@ class StartCall:
         return ReadCallType(self.workflow_type, self.version, START, "", arguments)
 
     async def send(
-        self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], key: str, /
+        self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], /
     ) -> Response:
         others = {name: value for name, value in options.items() if name != "id"}
-        workflow_id = options.get("id") or f"{self.workflow_type:.100}-{key:.16}"
+        workflow_id = options.get("id") or f"{self.workflow_type:.100}-{visit.submission:.16}"
         try:
             if isinstance(arguments, str):
                 started = await visit.client.start_json(
@@ -94,45 +93,42 @@ class HandlerCall:
         return ReadCallType(self.workflow_type, self.version, self.kind.value, self.name, arguments)
 
     async def send(
-        self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], key: str, /
+        self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], /
     ) -> Response | CallResult:
         run = self.run
         name = options.get("name", self.name)
-        if "key" in options:  # the key of an actor, unrelated to the idempotency ``key``
+        if "key" in options:  # the key of an actor
             # An empty run id selects the current run.
             run = (visit.client.get_actor(self.workflow_type, options["key"]).id, "")
         if self.kind is HandlerKind.SIGNAL:
-            with suppress(Refused):  # below level 6, a signal cannot have an id
-                return await _signal(visit, run, name, arguments, key)
-            return await _signal(visit, run, name, arguments, None)
+            return await _signal(visit, run, name, arguments)
+        update_id = visit.submission
         if isinstance(arguments, bytes):
             calls = EncodedCalls(visit.client)
             arguments = attach_context(arguments)
             if self.kind is HandlerKind.QUERY:
                 return CallResult(await calls.query(run, name, arguments))
-            return CallResult(await calls.update(run, name, arguments, key, UPDATE_SECONDS))
+            return CallResult(await calls.update(run, name, arguments, update_id, UPDATE_SECONDS))
         handle = visit.client.get_handle(*run)
         if self.kind is HandlerKind.QUERY:
             value = await handle.query_json(name, arguments)
         else:
-            value = await handle.update_json(name, arguments, id=key, timeout=UPDATE_SECONDS)
+            value = await handle.update_json(name, arguments, id=update_id, timeout=UPDATE_SECONDS)
         return CallResult(payloads.encode_exact(value, Any, f"result of {name}"))
 
 
-async def _signal(
-    visit: Visit, run: Run, name: str, arguments: Arguments, key: str | None
-) -> Response:
+async def _signal(visit: Visit, run: Run, name: str, arguments: Arguments) -> Response:
     if isinstance(arguments, str):
-        await visit.client.get_handle(*run).signal_json(name, arguments, id=key)
+        await visit.client.get_handle(*run).signal_json(name, arguments)
     else:
-        await EncodedCalls(visit.client).signal(run, name, attach_context(arguments), key)
+        await EncodedCalls(visit.client).signal(run, name, attach_context(arguments), None)
     workflow_id, run_id = run
     return visit.redirect("/run", id=workflow_id, run=run_id, did=f"{SIGNAL.name}:1")
 
 
 @frozen
 class PromiseCall:
-    """Resolves a promise. It needs no key, because only the first answer counts."""
+    """Resolves a promise."""
 
     run: Run
     token: str
@@ -142,7 +138,7 @@ class PromiseCall:
         return ReadPromiseType(*self.run, parse_token(self.token)[1], arguments)
 
     async def send(
-        self, visit: Visit, arguments: Arguments, _options: Mapping[str, Any], _key: str, /
+        self, visit: Visit, arguments: Arguments, _options: Mapping[str, Any], /
     ) -> Response:
         if isinstance(arguments, str):
             changed = await visit.client.resolve_json(self.token, arguments)

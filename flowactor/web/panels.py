@@ -25,10 +25,12 @@ from flowactor.protocol.family import ChildView, FamilyView
 from flowactor.protocol.requests import Ended
 from flowactor.protocol.run_views import RunView, StepView
 from flowactor.security import Role
+from flowactor.web.actor_entries import read_entries
 from flowactor.web.conversation import conversation_in, streamed_text
 from flowactor.web.graph import graph_of
 from flowactor.web.groups import GROUP_SIZE_MIN, PAGE_PREFIX, Group, Slice, grouped, slice_of
 from flowactor.web.history_rows import DisplayRows, Row, split_key
+from flowactor.web.texts import is_deleted
 from flowactor.web.timeline import RunTimeline
 from flowactor.web.visit import Visit
 from flowactor.workflow.scopes import from_ns
@@ -147,7 +149,7 @@ class _Wait:
 async def _waits(page: RunPageData) -> Values | None:
     """The steps, timers and other things that an open run waits for, with repetitions grouped."""
     run = page.run
-    if not run.status.is_open:
+    if not run.status.is_open or is_deleted(run):
         return None
     waits = [
         _Wait(step.key, step.name, "retrying" if step.last_failure else step.state, step=step)
@@ -335,6 +337,15 @@ async def _variables(page: RunPageData) -> Values | None:
     return {"variables": page.slice(values, f"{PAGE_PREFIX}variables"), "large": run.large}
 
 
+async def _entries(page: RunPageData) -> Values | None:
+    """The entries of an actor's maps and logs."""
+    if page.run.version == ACTOR_VERSION and page.may_read_values:
+        with suppress(Forbidden, UnsealError):
+            if collections := await read_entries(page.visit, page.run):
+                return {"collections": collections}
+    return None
+
+
 async def _graph(page: RunPageData) -> Values | None:
     """The drawing of a graph workflow, with links from its nodes to groups in the timeline."""
     if page.handlers is not None and ("query", "progress") not in page.handlers:
@@ -390,6 +401,7 @@ PANELS: Final = (
     Panel("graph", "Graph", _graph),
     Panel("streams", "Streams", _streams),
     Panel("variables", "Variables", _variables),
+    Panel("entries", "Maps and logs", _entries),
     Panel("logs", "Log", _logs),
     Panel("history", "History", _history),
 )

@@ -6,7 +6,9 @@ from typing import Final
 from attrs import frozen
 from starlette.responses import Response
 
+from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE
 from flowactor.security import Role
+from flowactor.web.majority import needing_all_groups
 from flowactor.web.pages import (
     actors,
     apply,
@@ -17,6 +19,7 @@ from flowactor.web.pages import (
     queues,
     run,
     run_list,
+    schedules,
 )
 from flowactor.web.visit import Visit
 
@@ -28,9 +31,12 @@ class Page:
     Attributes:
         path: the URL path, relative to the dashboard's root.
         answer: makes the response.
-        method: ``POST`` for actions. Their form must come from the dashboard itself.
+        method: ``POST`` for actions. Their form must come from the dashboard itself, and takes
+            effect once.
         needs: the role that a visitor needs, or None for a public page.
         title: its name in the menu, if it appears there.
+        shows_type: the menu has it only for visitors who may see this workflow type.
+        form_page: the page that has the action's form. It is shown again if the form is refused.
     """
 
     path: str
@@ -38,14 +44,16 @@ class Page:
     method: str = "GET"
     needs: Role | None = Role.READER
     title: str = ""
+    shows_type: str = ""
+    form_page: Callable[[Visit], Awaitable[Response]] | None = None
 
 
 PAGES: Final = (
     Page("/overview", overview.show, title="Overview"),
-    Page("/", run_list.show, title="Runs"),
-    Page("/actors", actors.show, title="Actors"),
+    Page("/", needing_all_groups(run_list.show), title="Runs"),
+    Page("/actors", needing_all_groups(actors.show), title="Actors"),
     Page("/run", run.show),
-    Page("/run", run.act, "POST"),
+    Page("/run", run.act, "POST", form_page=run.show),
     Page("/promise", run.answer_promise, "POST"),
     Page("/start", calls.start),
     Page("/start", calls.start, "POST"),
@@ -54,17 +62,22 @@ PAGES: Final = (
     Page("/answer", calls.answer),
     Page("/answer", calls.answer, "POST"),
     Page("/history", run.history),
-    Page("/apply", apply.confirm),
-    Page("/apply", apply.act, "POST"),
+    Page("/apply", needing_all_groups(apply.confirm)),
+    Page("/apply", apply.act, "POST", form_page=apply.confirm),
     Page("/applied", apply.progress),
     Page("/login", login.show, needs=None),
     Page("/login", login.log_in, "POST", None),
     Page("/logout", login.log_out, "POST", None),
-    Page("/versions", cluster.show_versions, title="Versions"),
-    Page("/queues", queues.show_queues, title="Queues"),
-    Page("/queues", queues.change_queue, "POST"),
-    Page("/schedules", queues.show_schedules, title="Schedules"),
-    Page("/schedules", queues.change_schedule, "POST"),
+    Page("/versions", needing_all_groups(cluster.show_versions), title="Versions"),
+    Page("/queues", needing_all_groups(queues.show), title="Queues", shows_type=QUEUE_TYPE),
+    Page("/queues", queues.change, "POST", form_page=queues.show),
+    Page(
+        "/schedules",
+        needing_all_groups(schedules.show),
+        title="Schedules",
+        shows_type=SCHEDULE_TYPE,
+    ),
+    Page("/schedules", schedules.change, "POST", form_page=schedules.show),
     Page("/workers", cluster.show_workers, title="Workers"),
     Page("/cluster", cluster.show, title="Cluster"),
 )

@@ -11,12 +11,16 @@ import attrs
 from attrs import evolve, field, frozen
 
 from flowactor.client import Selection
+from flowactor.client.narrowing import narrowed
 from flowactor.client.search import parse_terms
 from flowactor.errors import InvalidInput
+from flowactor.identity import TASK_TYPE
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import encode_attributes
 from flowactor.protocol.run_views import SelectedRuns
+from flowactor.web.actions import Action
 from flowactor.web.run_kinds import ACTORS, WORKFLOWS, Kinds
+from flowactor.web.task_rows import ELLIPSIS
 from flowactor.web.visit import Visit
 
 # This is a search criterion, not a stored status. In ``STATUSES``, "" means any status.
@@ -41,7 +45,8 @@ class RunFilter:
 
     Attributes:
         status: one of ``STATUSES``.
-        q: the beginning of an id, or the terms of a search. A run must match all fields.
+        q: the beginning of an id, the short id of a task, or the terms of a search. A run must
+            match all fields.
         since: one of ``PERIODS``.
         kind: ``WORKFLOWS``, ``ACTORS``, or empty for both.
         key: the beginning of the key, for the actors of one type.
@@ -100,7 +105,12 @@ class RunFilter:
     @property
     def is_prefix(self) -> bool:
         """Whether ``q`` is the beginning of an id rather than a search."""
-        return not _TERM.match(self.q)
+        return not (_TERM.match(self.q) or self._id_suffix)
+
+    @property
+    def _id_suffix(self) -> str:
+        """The end of a task's id, if ``q`` is a short id as the list shows it."""
+        return self.q.removeprefix(ELLIPSIS) if self.q.startswith(ELLIPSIS) else ""
 
     def with_status(self, status: str) -> "RunFilter":
         return evolve(self, status=status)
@@ -109,13 +119,24 @@ class RunFilter:
         """Turn ``q`` into arguments of ``Client.select``. ``now`` anchors relative times, so
         callers that only need the statuses pass ``_EPOCH``.
         """
+        if self._id_suffix:
+            return {"type": [TASK_TYPE]}
         return {"id_prefix": self.q} if self.is_prefix else parse_terms(self.q, now)
 
     def among(self, statuses: Collection[RunStatus]) -> list[RunStatus]:
         """Return the ``statuses`` that both the field ``status`` and the search terms allow."""
         searched = self._terms(_EPOCH).get("status")
-        chosen = (each for each in statuses if self.status in {"", FAILING, each.value})
+        chosen = (
+            each
+            for each in statuses
+            if self.status in {"", each.value} or (self.status == FAILING and each.is_open)
+        )
         return [each for each in chosen if searched is None or each.value in searched]
+
+    def reached_by(self, action: Action) -> list[RunStatus]:
+        """The statuses of the matching runs to which an action would apply."""
+        names_status = self.status or "status" in self._terms(_EPOCH)
+        return self.among((*action.statuses, *(action.statuses_if_named if names_status else ())))
 
     def select(
         self,
@@ -148,7 +169,7 @@ class RunFilter:
             options["started_before"] = min(until, options.get("started_before", until))
         if self.kind:
             options = kinds.narrow(options, self.kind)
-        return visit.client.select(**options)
+        return narrowed(visit.client.select(**options), id_suffix=self._id_suffix)
 
     def describe(self, found: SelectedRuns, kind: str = "") -> str:
         """The choice in words: ``1,204 failed runs of Order``.
@@ -164,11 +185,14 @@ class RunFilter:
             self.type and f"of {self.type}",
             self.key and f"whose key begins with “{self.key}”",
             self.since and f"from the {PERIODS[self.since][0]}",
-            f"with {self.q}"
-            if _TERM.match(self.q)
-            else self.q and f"whose id begins with “{self.q}”",
+            self.q and self._describe_search(),
         ]
         return " ".join(filter(None, words))
+
+    def _describe_search(self) -> str:
+        if self._id_suffix:
+            return f"whose id ends with “{self._id_suffix}”"
+        return f"whose id begins with “{self.q}”" if self.is_prefix else f"with {self.q}"
 
 
 def _columns(visit: Visit) -> str:

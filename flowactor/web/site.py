@@ -1,6 +1,7 @@
 """The ASGI application: finds out who the visitor is, and lets a page answer."""
 
 import logging
+from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from typing import Final
@@ -27,10 +28,12 @@ from flowactor.limits import WEB_FORM_BYTES_MAX, WEB_LOGIN_FORM_BYTES_MAX
 from flowactor.security.tokens import without_tokens
 from flowactor.web.guard import FORM_COOKIE, FORM_FIELD, Guard, is_from_this_site
 from flowactor.web.proxies import BelowPrefix
+from flowactor.web.refusals import in_form_words
 from flowactor.web.rendering import RUN_PAGE_COMPILED, compile_run_page
 from flowactor.web.request_input import check_address, read_form
 from flowactor.web.revocation import RightsLost, while_allowed
 from flowactor.web.routes import PAGES, Page
+from flowactor.web.submissions import ONCE_FIELD, submission_id
 from flowactor.web.visit import Site, Visit
 from flowactor.web.visitors import Visitors
 
@@ -133,7 +136,29 @@ class _Answering:
                 raise Forbidden(_FOREIGN_FORM)
         if needs is not None:
             await visit.require(needs, "this page")
-        return await self._page.answer(visit)
+        if self._page.method != "POST":
+            return await self._page.answer(visit)
+        # A request without the field does not come from a page, and repeats nothing.
+        form = {ONCE_FIELD: self._site.entropy.token_hex(16), **visit.form}
+        submission = submission_id(visit.account, visit.address, form)
+        visit = evolve(visit, form=form, submission=submission)
+        return await self._site.submissions.answer(submission, partial(self._submit, visit))
+
+    async def _submit(self, visit: Visit) -> Response:
+        """Let the page act on a form. If that is refused, show the form again with the reason."""
+        try:
+            return await self._page.answer(visit)
+        except FlowactorError as error:
+            is_outage = isinstance(error, WorldError) and not isinstance(error, Refused)
+            is_refusal = not (is_outage or error.outcome_unknown or isinstance(error, Forbidden))
+            if is_refusal and self._page.form_page is not None:
+                with suppress(FlowactorError):  # the subject of the form may be gone
+                    response = await self._page.form_page(
+                        evolve(visit, refusal=in_form_words(str(error)))
+                    )
+                    response.status_code = HTTPStatus.BAD_REQUEST
+                    return response
+            return _error_page(visit, error)
 
     def _has_same_rights(self, visit: Visit) -> bool:
         """False if the visitor's token was revoked or changed since the request began."""
@@ -168,4 +193,5 @@ def _error_page(visit: Visit, error: FlowactorError) -> Response:
             title = "The cluster refused this request"
         elif isinstance(error, Unavailable | Overloaded | DeadlineExceeded):
             title = "No answer from the cluster"
-    return visit.page("error.html", status, title=title, text=str(error))
+    is_temporary = status is HTTPStatus.SERVICE_UNAVAILABLE
+    return visit.page("error.html", status, title=title, text=str(error), is_temporary=is_temporary)

@@ -7,7 +7,7 @@ entries, because accounts may see different values.
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import anyio
 
@@ -24,22 +24,30 @@ _DECODED_BYTES_MAX: Final = 64 * 1024
 """For larger arguments, a list shows only their size."""
 _ARGUMENT_LENGTH_MAX: Final = 40
 _CALL_LENGTH_MAX: Final = 400
+_TOOLTIP_LENGTH_MAX: Final = 2000
 _RUNS_MAX: Final = 2000
+
+
+class ShownArguments(NamedTuple):
+    """A task's arguments as in a call: for the row, where each is cut, and for its tooltip."""
+
+    short: str
+    long: str
 
 
 class TaskCalls:
     """The arguments of the tasks that visitors have seen most recently."""
 
     def __init__(self) -> None:
-        self._texts: Final[dict[tuple[Account, str], str]] = {}
+        self._texts: Final[dict[tuple[Account, str], ShownArguments]] = {}
 
     async def read(
         self, account: Account, client: Client, runs: Sequence[RunView]
-    ) -> dict[str, str]:
+    ) -> dict[str, ShownArguments]:
         """Return the arguments of the tasks among ``runs``, by run id. Arguments are left out if
         the account may not read them, or if they do not arrive in time.
         """
-        texts: dict[str, str] = {}
+        texts: dict[str, ShownArguments] = {}
 
         async def read_one(run: RunView) -> None:
             key = account, run.run_id
@@ -73,21 +81,29 @@ async def _input_of(client: Client, run: RunView) -> bytes:
     return data
 
 
-def _arguments_in(data: bytes) -> str | None:
+def _arguments_in(data: bytes) -> ShownArguments | None:
     """Write a task's arguments as in a call. None if the input is not a task's, or is encrypted."""
     if len(data) > _DECODED_BYTES_MAX:
-        return f"{size(len(data))} of arguments"
+        text = f"{size(len(data))} of arguments"
+        return ShownArguments(text, text)
     match payload(data):
         case [{"args": list(args), "kwargs": dict(kwargs)}]:
-            named = (f"{name}={_short(value)}" for name, value in kwargs.items())
-            return _shortened(", ".join([*map(_short, args), *named]), _CALL_LENGTH_MAX)
+            short = _call(args, kwargs, _ARGUMENT_LENGTH_MAX)
+            long = _call(args, kwargs, _TOOLTIP_LENGTH_MAX // max(1, len(args) + len(kwargs)))
+            return ShownArguments(
+                _shortened(short, _CALL_LENGTH_MAX), _shortened(long, _TOOLTIP_LENGTH_MAX)
+            )
         case _:
             return None
 
 
-def _short(value: Any) -> str:
-    """One long argument must not hide the others."""
-    return _shortened(brief(value), _ARGUMENT_LENGTH_MAX)
+def _call(args: list[Any], kwargs: dict[str, Any], length_max: int) -> str:
+    """Each argument is cut separately, so that a long one does not hide the others."""
+
+    def shown(value: Any) -> str:
+        return _shortened(brief(value), max(length_max, _ARGUMENT_LENGTH_MAX))
+
+    return ", ".join([*map(shown, args), *(f"{name}={shown(x)}" for name, x in kwargs.items())])
 
 
 def _shortened(text: str, length_max: int) -> str:

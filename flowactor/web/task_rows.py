@@ -12,6 +12,8 @@ from attrs import Factory, define, frozen
 from flowactor.identity import TASK_TYPE
 from flowactor.protocol.statistics import OpenTasks, TaskStatistics
 
+ELLIPSIS: Final = "…"
+"""Stands for the beginning that a short id leaves out."""
 _LONG_ID: Final = re.compile(r"[0-9a-f]{24}([0-9a-f]{8})|.+(@\d{4}-\d\d-\d\dT.+)|.{2,}(.{24})")
 """An enqueued task's id, a periodic task's ``NAME@TIME``, or any other long id. The group is the
 end that is shown.
@@ -84,6 +86,6 @@ def short_ids(workflow_ids: Iterable[str]) -> dict[str, str]:
     short = {}
     for workflow_id in workflow_ids:
         match = _LONG_ID.fullmatch(workflow_id)
-        short[workflow_id] = f"…{match[match.lastindex or 0]}" if match else workflow_id
+        short[workflow_id] = f"{ELLIPSIS}{match[match.lastindex or 0]}" if match else workflow_id
     uses = Counter(short.values())
     return {whole: end if uses[end] == 1 else whole for whole, end in short.items()}

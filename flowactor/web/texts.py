@@ -13,7 +13,9 @@ from flowactor.client.views.runs import failed_count, sequel
 from flowactor.client.views.starting import activity
 from flowactor.client.views.values import size, without_declared_types, without_outer_type
 from flowactor.codec.escaping import escaped, escaped_block
+from flowactor.identity import ACTOR_VERSION
 from flowactor.limits import NANOSECONDS
+from flowactor.machine.actors.lifecycle import DELETED
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import decode_attributes, text_of
@@ -149,6 +151,11 @@ def cut(text: str) -> str:
     return text if more <= 0 else f"{text[:_TEXT_MAX]}\n… {more:,} more characters"
 
 
+def is_deleted(run: RunView) -> bool:
+    """True for a deleted actor, whose status is still "running"."""
+    return run.version == ACTOR_VERSION and run.reason == DELETED
+
+
 def note(run: RunView) -> str:
     """A short note on a run in a list: why it failed, or which step is failing."""
     for step in run.steps:
@@ -199,6 +206,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "date_time": date_time,
     "duration": duration,
     "escaped": escaped,
+    "is_deleted": is_deleted,
     "iso": iso,
     "note": note,
     "sequel": sequel,

@@ -5,6 +5,7 @@ links and responses.
 """
 
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -28,6 +29,7 @@ from flowactor.web.guard import FORM_FIELD
 from flowactor.web.histories import Histories
 from flowactor.web.proxies import is_encrypted
 from flowactor.web.rendering import TEMPLATES, Assets
+from flowactor.web.submissions import ONCE_FIELD, Submissions, client_for
 from flowactor.web.task_calls import TaskCalls
 from flowactor.web.texts import with_visible_controls
 from flowactor.web.visitors import ANYBODY, Visitors, remote_of
@@ -42,6 +44,8 @@ class MenuItem(Protocol):
     def path(self) -> str: ...
     @property
     def title(self) -> str: ...
+    @property
+    def shows_type(self) -> str: ...
 
 
 @frozen(eq=False)
@@ -57,6 +61,7 @@ class Site:
     """Workflow types and versions that are not graphs."""
     histories: Histories = field(factory=Histories)
     task_calls: TaskCalls = field(factory=TaskCalls)
+    submissions: Submissions = field(factory=Submissions)
 
 
 @frozen(eq=False)
@@ -67,6 +72,8 @@ class Visit:
         account: the visitor, if known. Pages that need one use ``user``.
         form_token: the CSRF token that forms of this page must repeat.
         form: the fields of the form that was sent.
+        submission: the id that all requests with that form share; see ``submissions``.
+        refusal: why that form was refused, if its page is shown again.
     """
 
     site: Site
@@ -74,6 +81,8 @@ class Visit:
     account: Account | None
     form_token: str
     form: Mapping[str, str] = field(factory=dict)
+    submission: str = ""
+    refusal: str = ""
 
     @property
     def user(self) -> Account:
@@ -105,9 +114,21 @@ class Visit:
         return str(scope["path"]).removeprefix(scope.get("root_path", "")) or "/"
 
     @property
+    def address(self) -> str:
+        """The address of this page, written in the same way however the browser has encoded it."""
+        query = sorted((name, value) for name, value in self.request.query_params.items() if value)
+        return self.url(self.here) + (f"?{urlencode(query)}" if query else "")
+
+    @cached_property
     def client(self) -> Client:
         """A client that has the rights of the visitor, and whose changes are audited."""
-        return self.site.visitors.client_of(self.user, remote_of(self.request))
+        client = self.site.visitors.client_of(self.user, remote_of(self.request))
+        return client_for(self.submission, client) if self.submission else client
+
+    def is_refused(self, action: str, **address: str) -> bool:
+        """True if the page is shown again for the form with this action and these parameters."""
+        is_there = all(self.asked(name) == value for name, value in address.items())
+        return bool(self.refusal) and self.form.get("action") == action and is_there
 
     @property
     def has_token(self) -> bool:
@@ -160,6 +181,8 @@ class Visit:
             url=self.url,
             assets=self.site.assets,
             form_field=FORM_FIELD,
+            once_field=ONCE_FIELD,
+            once=self.site.entropy.token_hex(16),
             is_named=self.account not in {None, ANYBODY},
             menu=self.site.menu,
             now_ns=self.site.clock.now_ns(),
@@ -181,6 +204,9 @@ class Visit:
             samesite="strict",
         )
 
-    def redirect(self, path: str, **query: object) -> Response:
-        """Answer an action: the browser then gets this page."""
-        return RedirectResponse(self.url(path, **query), HTTPStatus.SEE_OTHER)
+    def redirect(self, path: str, fragment: str = "", /, **query: object) -> Response:
+        """Answer an action: the browser then gets this page, and scrolls to the element with the
+        id ``fragment``.
+        """
+        address = self.url(path, **query) + (f"#{fragment}" if fragment else "")
+        return RedirectResponse(address, HTTPStatus.SEE_OTHER)

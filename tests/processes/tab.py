@@ -41,13 +41,20 @@ class Tab(Browser):
 
     def press(self, selector):
         """Click on the middle of an element."""
-        x, y = self.until(f"""(element => {{
+        self.click_at(*self.middle_of(selector), 1)
+
+    def middle_of(self, selector):
+        """Scroll to an element once it is visible, and return its position."""
+        return self.until(f"""(element => {{
             element.scrollIntoView({{block: "nearest", inline: "nearest"}});
             const box = element.getBoundingClientRect();
             return box.width && [box.x + box.width / 2, box.y + box.height / 2];
         }})({_element(selector)})""")
+
+    def click_at(self, x, y, count):
+        """Click without waiting for the page. ``count`` is 2 for the end of a double click."""
         for kind in ("mousePressed", "mouseReleased"):
-            self.mouse(kind, x, y, button="left", clickCount=1)
+            self.mouse(kind, x, y, button="left", clickCount=count)
 
     def fill(self, selector, text):
         self.press(selector)

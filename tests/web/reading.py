@@ -2,10 +2,12 @@
 
 import html
 import re
+from contextlib import asynccontextmanager
 
 import httpx
 
 import flowactor as fa
+from tests.web.conftest import Forms
 
 
 async def get(site, address="/overview", status=200):
@@ -15,6 +17,21 @@ async def get(site, address="/overview", status=200):
         answer = await http.get("/flows" + address.removeprefix("/flows"))
     assert answer.status_code == status, answer.text
     return answer.text
+
+
+@asynccontextmanager
+async def browser(client, cookies=None):
+    """A browser for a new instance of the dashboard, which remembers no submission."""
+    transport = httpx.ASGITransport(fa.web.asgi(client, allow=lambda _: True))
+    options = {"base_url": "http://shop.test", "follow_redirects": True, "cookies": cookies}
+    async with httpx.AsyncClient(transport=transport, **options) as http:
+        yield http
+
+
+async def form_of(http, page, action):
+    """The address and the hidden fields of a page's form."""
+    forms = Forms((await http.get(page)).text).found
+    return next(form for form in reversed(forms) if form[1].get("action") == action)
 
 
 def section(page, name):

@@ -20,6 +20,7 @@ from flowactor.security.tokens import Tokens
 from flowactor.web.routes import PAGES
 from tests.processes.tab import Tab, needs_browser
 from tests.simulation.timeline.browser import needs
+from tests.web.reading import links
 from tests.web.visiting import visit
 from tests.web.workflows import Fickle, Order, app
 
@@ -112,13 +113,15 @@ def test_an_operator_of_some_types_meets_no_others(site):
     with visit(site, "operator") as visitor:
         assert "<h1>1 run</h1>" in visitor.get("/").text
         assert "No run fits" in visitor.get("/?q=secret").text
+        menu = visitor.get("/").text.partition("<nav")[2].partition("</nav>")[0]
+        assert {visitor.get(link).status_code for link in links(menu)} == {200}
         assert visitor.get("/cluster").status_code == visitor.get("/run?id=own").status_code == 200
         hidden = f"run={site.secret.run_id}"
         for page in ("/?type=Fickle", "/run?id=secret", f"/run?{hidden}", f"/history?{hidden}"):
             assert visitor.get(page).status_code == 403
         assert visitor.get(f"/run?id=own&{hidden}").status_code in {403, 404}
         assert visitor.send_form("/", "/run?id=secret", action="cancel").status_code == 403
-        assert "Done: 1 of 1" in visitor.send_form("/", "/apply", action="terminate").text
+        assert "Done: 1 of 1" in visitor.send_form("/apply?action=terminate").text
     assert site.secret.describe().status.is_open
     assert not order.describe().status.is_open
     assert audited(site, AccountActed, "otto", "start bulk")

@@ -340,8 +340,10 @@ def test_a_promise_is_answered_with_its_type(node, visitor):
     )
     assert page.errors.keys() == {"arg.value.0.approved", "arg.value.0.limit"}
     right = {"arg.value.0.approved": "false", "arg.value.0.limit": "5"}
-    assert "promise answered" in page.send(visitor, right).text
-    assert "was already answered" in page.send(visitor, right).text
+    for _ in range(2):
+        assert "promise answered" in page.send(visitor, right).text
+    other = right | {"arg.value.0.limit": "6"}
+    assert "was already answered" in page.send(visitor, other).text
     assert run.result() == [Verdict(approved=False, limit=Decimal(5))]
     ended = visitor.get("/run?id=promised").text
     assert ('id="do-query"' in ended, 'id="do-update"' in ended) == (True, False)

@@ -51,8 +51,8 @@ def test_actions_that_cannot_work_say_why(node, visitor):
     """The answer of the cluster is shown: for a wrong signal, and for a run that has ended."""
     node.client.start(Order.run, "good", id="steady")
     page = visitor.send_form("/run?id=steady", action="signal", signal="nope")
-    assert page.status_code == 404
-    assert "note" in page.text
+    assert page.status_code == 400
+    assert "note" in page.text.partition('role="alert"')[2].partition("</p>")[0]
     visitor.send_form("/run?id=steady", action="terminate", reason="enough")
     assert "enough" in visitor.get("/run?id=steady").text
     assert visitor.get("/run?id=nobody").status_code == 404
@@ -102,7 +102,7 @@ def test_an_action_on_all_runs_of_a_filter(node, visitor):
     total = node.client.list(status=orders[0].describe().status, type=Order).total
     page = "/apply?action=terminate&status=running&type=Order"
     assert f"{total} running runs of Order" in visitor.get(page).text
-    done = visitor.send_form(page, "/apply?status=running&type=Order", action="terminate")
+    done = visitor.send_form(page)
     assert f"Done: {total} of {total} runs" in done.text
     assert f"{total}: terminated" in done.text
     assert not any(order.describe().status.is_open for order in orders)

@@ -27,7 +27,7 @@ def test_a_menu_does_not_override_the_search(visitor, order, chosen):
     """The heading names both conditions, so a bulk action must not reach a run that fails one."""
     assert "run-" + order.run_id not in visitor.get("/", params=chosen).text
     address = visitor.build_request("GET", "/apply", params=chosen).url
-    visitor.send_form("/apply?action=terminate", str(address), action="terminate")
+    visitor.send_form("/apply?action=terminate", str(address), action="terminate", confirmed="9")
     assert order.describe().status.is_open
 
 

@@ -63,6 +63,7 @@ def test_a_service_mounts_the_dashboard(tmp_path):
                 for link in links:
                     assert (await http.get(link.replace("&amp;", "&"))).status_code == 200, link
                 form = {"action": "cancel", "form_token": http.cookies["flowactor_form"]}
+                form["confirmed"] = "0"
                 assert (
                     "Done: 0 of 0"
                     in (await http.post("/flows/apply", data=form, follow_redirects=True)).text

@@ -30,7 +30,7 @@ from flowactor.web.task_rows import short_ids
 from flowactor.web.visit import Site
 from tests.cluster.harness import TrioClock, cluster
 from tests.features.messages.conftest import add_group
-from tests.web.reading import check_numbers, get, section, words
+from tests.web.reading import browser, check_numbers, get, section, words
 
 pytestmark = pytest.mark.long
 
@@ -230,6 +230,10 @@ async def test_the_list_shows_the_arguments_and_distinct_ids_of_tasks(tmp_path, 
             await trio.sleep(1)
             page = await get(site, "/")
             assert f"shop.mail edit={edit}" in words(page)
+        assert f'title="&#39;{"&lt;b&gt;" * 300}' in page  # the tooltip has more than the row
+        async with browser(client) as http:
+            for short_id in ("000000a1", "…000000a1"):
+                assert (await http.get("/", params={"q": short_id})).url.params["id"] == ids[0]
     error = "NonRetryableError: no such customer (flowactor.errors)"
     assert f"…000000a1 shop.mail '{'<b>' * 12}<b…, order=7 {error}" in words(page)
     assert "…000000a2 shop.mail 300 kB of arguments" in words(page)

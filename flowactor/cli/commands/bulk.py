@@ -23,6 +23,7 @@ from flowactor.client.forks.attended import begin_forks, with_matching
 from flowactor.client.forks.keys import ABOUT_NEW_KEYS, Keys
 from flowactor.client.forks.parents import to_confirm
 from flowactor.client.forks.planning import Matching
+from flowactor.client.narrowing import started_so_far
 from flowactor.errors import InvalidInput
 
 _SHOWN: Final = 3
@@ -62,6 +63,8 @@ async def act_on_all(
     # Unless the search names statuses, keep those that suit the action, such as failed for fork.
     selection = client.search(where).reached_by(action)
     warning = await outbox_warning(client.cluster, action)
+    if not yes:  # runs that start while the user reads the question are left alone
+        selection = await started_so_far(selection)
     count = await selection.count()
     if not (count or yes):  # an operation could find runs that nobody has confirmed
         return _show(output, None, BulkReport(action, "completed"), warning)
@@ -73,6 +76,7 @@ async def act_on_all(
         if not is_terminal(sys.stdin):
             raise InvalidInput(f"this would {what}: add --yes to do it")
         await _confirm(output, f"{what}?")
+        given["at_most"] = count
     if action == "fork":
         operation = await begin_forks(selection, **given)
     else:

@@ -199,6 +199,18 @@ async def backfill(client: Client, output: Output, name: str, start: date, end: 
             output.text("those that already have a run are skipped")
 
 
+@schedules.command(name="stop-backfill")
+@name_argument
+@client_command
+async def stop_backfill(client: Client, output: Output, name: str) -> None:
+    """Drop the occurrences of a backfill that have not started yet. Open runs continue."""
+    times = await client.schedules.stop_backfill(name)
+    if output.as_json:
+        output.document({"name": name, "times": times})
+    else:
+        output.text(f"{name}: occurrences dropped: {times}")
+
+
 @schedules.command()
 @name_argument
 @client_command

@@ -236,7 +236,8 @@ class BulkForks:
 
     async def _is_selected(self, run: RunView) -> bool:
         """True if the run matches the operation's criteria now."""
-        criteria = self._bulk.criteria
+        # This operation may just have given the run a successor.
+        criteria = evolve(self._bulk.criteria, without_successor=False)
         if not run.workflow_id.startswith(criteria.id_prefix):
             return False
         # One page is enough, because this exact id sorts before all longer ids with the prefix.

@@ -108,7 +108,7 @@ def _limit(name: str, text: str) -> int | Rate | None:
     is_rate = name.startswith("rate")
     if count.isdecimal() and not is_rate and not per:
         return int(count)
-    span = parse_duration(per) or parse_duration(f"1{per}")
+    span = parse_duration(f"1{per}" if per.isalpha() else per)
     if count.isdecimal() and is_rate and span:
         return Rate(int(count), per=span)
     example = "100/60s" if is_rate else "20"

@@ -9,6 +9,7 @@ to its workflow types, and ``built_in_rights`` has the role of each built-in wor
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from typing import Final
 
@@ -18,12 +19,14 @@ from flowactor.cluster.api.built_in_rights import check_built_ins
 from flowactor.cluster.api.type_rights import TypeRights
 from flowactor.cluster.service.context import rejection_of
 from flowactor.cluster.service.promise_tokens import without_promise_tokens
+from flowactor.codec.payloads.api import decode_payload
 from flowactor.codec.truncation import shortened
 from flowactor.errors import FlowactorError, Forbidden
+from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE, actor_of
 from flowactor.limits import TEXT_BYTES_MAX
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
-from flowactor.machine.requests import DiscardMessages, RedeliverMessages
+from flowactor.machine.requests import DiscardMessages, RedeliverMessages, UpdateRun
 from flowactor.observability.events import AccountActed, AccountRefused, Observer
 from flowactor.placement.operations import AdmitNode
 from flowactor.protocol import backups
@@ -184,4 +187,15 @@ def _target_of(body: Body) -> str:
     run = getattr(body, "workflow_id", "") or getattr(body, "run_id", "")
     if isinstance(body, RedeliverMessages | DiscardMessages) and body.number is not None:
         return f"{run} message {body.number}"
+    if isinstance(body, UpdateRun) and _is_resume(body):
+        return f"{run} resume"
     return f"{run} {getattr(body, 'name', '')}".strip()
+
+
+def _is_resume(update: UpdateRun) -> bool:
+    """A queue is resumed with its update ``pause(None)``, and a schedule with ``pause(False)``."""
+    if update.name == "pause" and actor_of(update.workflow_id)[0] in (QUEUE_TYPE, SCHEDULE_TYPE):
+        with suppress(FlowactorError):  # the node refuses such arguments
+            arguments = decode_payload(update.arguments, list[object], "the update")
+            return arguments[:1] in ([None], [False])
+    return False

@@ -145,6 +145,11 @@ _DORMANT: Final = f"""
     ))
     FROM dormant_totals AS runs WHERE {LISTED} GROUP BY label
 """
+_IDLE_ACTORS: Final = f"""
+    SELECT count(*), min(started_ns) FROM {BY_START}
+    WHERE type = :type AND status = 'running' AND version = {ACTOR_VERSION} AND closed_ns = 0
+        AND {LISTED} AND NOT EXISTS (SELECT 1 FROM open_runs WHERE open_runs.run_id = runs.run_id)
+"""
 _DECLARED: Final = "SELECT 1 FROM declarations WHERE actor = :actor"
 _CODE: Final = "SELECT node, workflows FROM nodes JOIN voters USING (node) WHERE alive"
 
@@ -255,6 +260,13 @@ def _versions(types: Sequence[str], select: Select) -> Iterator[VersionCount]:
             yield VersionCount(
                 label.workflow_type, label.version, NodeId(0), count, parked=0, oldest_ns=oldest_ns
             )
+    # An idle actor is only on disk too, but its next message or reminder needs the code.
+    for name, status, version, _ in list(select(_SIZES, {})):
+        is_wanted = name not in BUILT_IN_TYPES and (not types or name in types)
+        if is_wanted and (status, version) == (RunStatus.RUNNING.value, ACTOR_VERSION):
+            ((count, oldest_ns),) = select(_IDLE_ACTORS, {"type": name})
+            if count:
+                yield VersionCount(name, version, NodeId(0), count, parked=0, oldest_ns=oldest_ns)
     for node, workflows in select(_CODE, {}):
         for name, version in records.decode_plain(workflows):
             if not types or name in types:
@@ -376,6 +388,10 @@ class _Cells:
             conditions.append(f"{'' if self._criteria.repaired else 'NOT '}{is_repaired('runs')}")
         if self._criteria.unresolved is not None and (test := _IS_UNRESOLVED.get(status)):
             conditions.append(test if self._criteria.unresolved else f"NOT {test}")
+        if self._criteria.without_successor:
+            conditions.append(f"NOT {_HAS_SUCCESSOR}")
+        if suffix := self._criteria.id_suffix:
+            conditions.append(f"substr(runs.workflow_id, -{len(suffix)}) = {_literal(suffix)}")
         # Leave out deleted actors. A search for failures includes them for their failed messages.
         if status == RunStatus.RUNNING.value and not self._criteria.failing:
             sql = f"{_DELETED} AND {LISTED}" if hidden else _DELETED
@@ -427,12 +443,17 @@ def is_repaired(table: str) -> str:
 
 def _failing_with(error_type: str) -> tuple[str]:
     """The steps whose last error has this name, with or without its module."""
-    name = f"CAST(x'{error_type.encode().hex()}' AS TEXT)"
+    name = _literal(error_type)
     is_called = f"{_ERROR_OF_STEP} = {name}"
     if "." not in error_type:
         is_called = f"substr('.' || {_ERROR_OF_STEP}, -1 - length({name})) = '.' || {name}"
     failing_steps, _ = _FAILING
     return (f"{failing_steps} AND {is_called}",)
+
+
+def _literal(text: str) -> str:
+    """An SQL expression for any string."""
+    return f"CAST(x'{text.encode().hex()}' AS TEXT)"
 
 
 def _has_flag(flag: Sequence[str]) -> str:

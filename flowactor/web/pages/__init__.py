@@ -4,10 +4,11 @@ To add a page, write its function and list it in ``routes``. The parts of a run'
 ``panels``, and the buttons are in ``actions``. Pages are rendered on the server, make no request to
 another host, and work without JavaScript.
 
-Actions are forms that post and then redirect. A bulk action starts a run in the cluster, and its
-page only shows the progress. The script adds keyboard shortcuts, and reloads the page every few
-seconds to patch what has changed. It matches elements by name and ``id``, so rows and forms that
-come and go need an ``id``.
+Actions are forms that post and then redirect. ``submissions`` makes each take effect once.
+A bulk action starts a run in the cluster, and its page only shows the progress.
+
+The script adds keyboard shortcuts, and reloads the page every few seconds to patch what has
+changed. It matches elements by name and ``id``, so rows and forms that come and go need an ``id``.
 
 ``visit.asked`` and ``visit.number`` read URL parameters, and return "" or 0 for a missing one.
 

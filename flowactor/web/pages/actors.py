@@ -71,7 +71,7 @@ async def show(visit: Visit) -> Response:
             for action in ACTIONS
             if action.name in _ACTIONS
             and visit.user.may(action.needs)
-            and wanted.among(action.statuses)
+            and wanted.reached_by(action)
         ],
     )
 

@@ -2,45 +2,54 @@
 
 ``confirm`` shows how many runs match, ``act`` starts the action, and ``progress`` follows it. The
 cluster executes the action, so the visitor can leave the progress page and return later.
+
+An action reaches no more runs than the visitor has confirmed. Runs that start later are left out.
+An older run can begin to match as well, so the form also repeats the number of runs, and the ids of
+a small selection. If those no longer cover the selection, the visitor must confirm it again.
 """
 
 from contextlib import suppress
 from typing import Final
 
+from attrs import evolve
 from starlette.responses import Response
 
+from flowactor.client import Selection
 from flowactor.client.bulk import outbox_warning
 from flowactor.client.forks.attended import begin_forks
-from flowactor.errors import (
-    DeadlineExceeded,
-    InvalidInput,
-)
+from flowactor.client.narrowing import narrowed
+from flowactor.errors import DeadlineExceeded, InvalidInput, WorkflowFailed
+from flowactor.levels import CONFIRMED_BULKS
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.replies import RunStatus
 from flowactor.web.actions import FORK, OPEN, Action, action_named, keys_in, matching_in
+from flowactor.web.refusals import in_form_words
 from flowactor.web.run_filter import RunFilter
 from flowactor.web.run_kinds import Kinds
 from flowactor.web.visit import Visit
 
 _SHOWN: Final = 5
+_NAMED_MAX: Final = 100
+"""The form repeats the run ids of a selection up to this size."""
 _WAIT_SECONDS: Final = 3.0
 """How long ``act`` waits, so that a short action has finished when its progress is shown."""
 
 
 async def confirm(visit: Visit) -> Response:
     """Say what would be done, and to how many runs. Runs that start later are left alone."""
-    action, wanted = await _asked(visit, visit.asked("action"))
+    action, wanted = await _asked(visit, visit.form.get("action") or visit.asked("action"))
     newest = await visit.client.select().page(1)
     until_ns = max((run.started_ns for run in newest.runs), default=1)
-    selection = wanted.select(visit, await Kinds.of(visit), action.statuses, until_ns)
-    selection = selection.reached_by(action.name)
-    found = await selection.page(_SHOWN, count_max=REQUEST_NUMBER_MAX)
-    choice = wanted.describe(found, _kind_of(action))
+    selection = await _selection(visit, action, wanted, until_ns)
+    found = await selection.page(_NAMED_MAX, count_max=REQUEST_NUMBER_MAX)
+    is_default = {*wanted.reached_by(action)} <= {*action.statuses}
+    choice = wanted.describe(found, _kind_of(action) if is_default else "")
     return visit.page(
         "apply.html",
         action=action,
         wanted=wanted,
-        found=found,
+        found=evolve(found, runs=found.runs[:_SHOWN]),
+        run_ids=[run.run_id for run in found.runs] if found.total <= _NAMED_MAX else [],
         choice=choice,
         until_ns=until_ns,
         warning=await outbox_warning(visit.client.cluster, action.name),
@@ -50,8 +59,17 @@ async def confirm(visit: Visit) -> Response:
 async def act(visit: Visit) -> Response:
     """Start the confirmed action, and redirect to its progress page."""
     action, wanted = await _asked(visit, visit.form.get("action", ""))
-    selection = wanted.select(visit, await Kinds.of(visit), action.statuses, visit.number("until"))
+    selection = await _selection(visit, action, wanted, visit.number("until"))
     form = {name: value.strip() for name, value in visit.form.items()}
+    confirmed = form.get("confirmed", "")
+    if not confirmed.isdecimal() or len(confirmed) >= len(str(REQUEST_NUMBER_MAX)):
+        raise InvalidInput("nothing was changed, because the number of runs was not confirmed")
+    if named := {*form.get("run_ids", "").split()}:
+        matching = await selection.page(_NAMED_MAX + 1, count_max=0)
+        if not named.issuperset(run.run_id for run in matching.runs):
+            raise InvalidInput(
+                "other runs match now than those that you confirmed, so nothing was changed"
+            )
     if action is FORK:
         operation = await begin_forks(
             selection,
@@ -59,6 +77,7 @@ async def act(visit: Visit) -> Response:
             name=form.get("before", ""),
             repair=form.get("repair", ""),
             keys=keys_in(form),
+            at_most=int(confirmed),
         )
     else:
         operation = await selection.begin(
@@ -67,6 +86,7 @@ async def act(visit: Visit) -> Response:
             name=form.get("call") or form.get(action.name, ""),
             option=form.get("option", ""),
             arguments=form.get("arguments") or "[]",
+            at_most=int(confirmed),
         )
     with suppress(DeadlineExceeded):
         await operation.run.wait(_WAIT_SECONDS)
@@ -76,7 +96,10 @@ async def act(visit: Visit) -> Response:
 async def progress(visit: Visit) -> Response:
     """The progress of a bulk action, and the runs that refused it."""
     operation = visit.client.get_bulk(visit.asked("id"))
-    report = await operation.report()
+    try:
+        report = await operation.report()
+    except WorkflowFailed as error:  # it has found too many runs, and has changed none
+        return await confirm(evolve(visit, refusal=str(error.__cause__ or error)))
     action = action_named(report.action or visit.asked("action"))
     wanted = RunFilter.of(visit)
     return visit.page(
@@ -85,8 +108,18 @@ async def progress(visit: Visit) -> Response:
         wanted=wanted,
         operation=operation,
         report=report,
+        in_form_words=in_form_words,
         warning=await outbox_warning(visit.client.cluster, action.name),
     )
+
+
+async def _selection(visit: Visit, action: Action, wanted: RunFilter, until_ns: int) -> Selection:
+    """The runs that the action would reach. A retry leaves out those that have been retried."""
+    kinds = await Kinds.of(visit)
+    selection = wanted.select(visit, kinds, wanted.reached_by(action), until_ns)
+    if action is FORK and kinds.cluster.level >= CONFIRMED_BULKS:
+        selection = narrowed(selection, without_successor=True)
+    return selection.reached_by(action.name)
 
 
 async def _asked(visit: Visit, name: str) -> tuple[Action, RunFilter]:
@@ -97,7 +130,7 @@ async def _asked(visit: Visit, name: str) -> tuple[Action, RunFilter]:
     action = action_named(name)
     wanted = RunFilter.of(visit)
     await visit.require(action.needs, action.name)
-    if not wanted.among(action.statuses):
+    if not wanted.reached_by(action):
         why = "which the filter excludes" if "status=" in wanted.q else f"not {wanted.status} ones"
         raise InvalidInput(f"{action.name} is for {_kind_of(action)} runs, {why}")
     return action, wanted

@@ -37,10 +37,20 @@ _KEY_TEXT: Final = "An update or a signal creates the actor if it does not exist
 _START_OPTIONS: Final[Schema] = {
     "properties": {
         "id": _NAME | {"title": "Workflow id", "description": "Leave it empty for a random id."},
+        "if_closed": {
+            "type": "string",
+            "enum": ["retry", "replace"],
+            "title": "If a closed run has this id",
+            "description": (
+                "Choose retry to start again unless that run has completed, or replace to start"
+                " again in any case."
+            ),
+            QUIET: True,
+        },
         **{
             each.name: {**each.schema, "description": each.description, QUIET: True}
             for each in START_OPTIONS
-            if not each.name.startswith("if_")  # with "replace", a double click would start twice
+            if not each.name.startswith("if_")
         },
     }
 }

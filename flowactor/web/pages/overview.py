@@ -149,6 +149,7 @@ def _link(visit: Visit, problem: Problem) -> str:
         "schedule_failing": visit.url("/schedules"),
         "schedule_skipping": visit.url("/schedules"),
         "schedule_undeclared": visit.url("/schedules"),
+        "outbox_stalled": visit.url("/schedules", prefix=problem.name),
         "queue_stalled": visit.url("/queues"),
         "no_worker": visit.url("/workers"),
     }

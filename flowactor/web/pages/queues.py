@@ -1,26 +1,30 @@
-"""The pages that show queues with their depth and limits, and schedules with their times."""
+"""The page that shows queues with their depth and limits, and changes them."""
 
-from datetime import UTC, date, datetime
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
 from typing import Final
 
 from starlette.responses import Response
 
 from flowactor.client.queue_lines import longest_lines
-from flowactor.client.search import parse_day_or_time, parse_time
-from flowactor.client.views.starting import backfilled, bounds, parse_limits
+from flowactor.client.views.starting import parse_limits
 from flowactor.errors import FlowactorError, InvalidInput
 from flowactor.limits import NANOSECONDS
+from flowactor.protocol.problems import Problem, problems_of_workers
+from flowactor.protocol.run_views import WAITING_FOR_A_WORKER
 from flowactor.protocol.statistics import OpenTasks
 from flowactor.security import Role
 from flowactor.web.task_rows import task_rows
 from flowactor.web.visit import Visit
-from flowactor.workflow import Schedule
-from flowactor.workflow.starting.cron import zone_named
+from flowactor.workflow import QueueView
 
+_HOLDERS_CHECKED_MAX: Final = 5
+"""How many of the runs that hold a queue's slots are checked for whether they lack a worker."""
 _KEYS_SHOWN_MAX: Final = 20
 
 
-async def show_queues(visit: Visit) -> Response:
+async def show(visit: Visit) -> Response:
     """All queues."""
     queues = await visit.client.queues.list()
     prefix = visit.asked("key")
@@ -35,8 +39,32 @@ async def show_queues(visit: Visit) -> Response:
         for view in queues
     }
     return visit.page(
-        "queues.html", queues=queues, keys=keys, tasks=tasks, prefix=prefix, may_act=may_act
+        "queues.html",
+        queues=queues,
+        keys=keys,
+        tasks=tasks,
+        missing_workers=await _missing_workers(visit, queues),
+        prefix=prefix,
+        may_act=may_act,
     )
+
+
+async def _missing_workers(visit: Visit, queues: Sequence[QueueView]) -> dict[str, Problem]:
+    """The queues whose slots are held by steps that no connected worker can execute."""
+    client = visit.client
+    missing: dict[str, Problem] = {}
+    busy = [queue.name for queue in queues if queue.running]
+    with suppress(FlowactorError):  # the rest of the page is still worth showing
+        problems = problems_of_workers(await client.workers()) if busy else ()
+        by_label = {problem.name: problem for problem in problems}
+        for name in busy if by_label else ():
+            holders = await client.select(running_in=name).page(_HOLDERS_CHECKED_MAX, count_max=0)
+            for holder in holders.runs:
+                run = await client.get_handle(holder.workflow_id, holder.run_id).describe()
+                for step in run.steps:
+                    if step.state == WAITING_FOR_A_WORKER and step.label in by_label:
+                        missing[name] = by_label[step.label]
+    return missing
 
 
 async def _open_tasks(visit: Visit) -> tuple[OpenTasks, ...]:
@@ -50,14 +78,17 @@ async def _open_tasks(visit: Visit) -> tuple[OpenTasks, ...]:
     return () if found.missing else found.open_tasks
 
 
-async def change_queue(visit: Visit) -> Response:
+async def change(visit: Visit) -> Response:
     """Pause, resume or change a queue or one of its keys."""
     await visit.require(Role.OPERATOR, "change a queue")
     queues = visit.client.queues
     name = visit.asked("name")
     get = visit.form.get
-    # None means the whole queue. The key in the URL is preferred, because it is exact.
-    key = visit.asked("key") or get("key")  # a browser changes the line breaks in a form's fields
+    # None means the whole queue. The key in the URL is exact, whereas a browser changes the line
+    # breaks in a form's fields, and a pasted key often has a space at its end.
+    key = visit.asked("key") or get("key")
+    if key and not visit.asked("key"):
+        key = key.strip()
     match get("action"):
         case "pause":
             await queues.pause(name, get("note", ""))
@@ -72,55 +103,4 @@ async def change_queue(visit: Visit) -> Response:
             await queues.reset(name, key=key or "")
         case other:
             raise InvalidInput(f"a queue has no action {other!r}")
-    return visit.redirect("/queues")
-
-
-async def show_schedules(visit: Visit) -> Response:
-    """All schedules, or those whose names begin with a prefix."""
-    prefix = visit.asked("prefix").strip()
-    may_act = visit.user.may(Role.OPERATOR)
-    views = await visit.client.schedules.list(prefix=prefix)
-    problems = (await visit.client.cluster.view(everywhere=True)).problems
-    undeclared = {each.name for each in problems if each.kind == "schedule_undeclared"}
-    return visit.page(
-        "schedules.html",
-        undeclared=undeclared,
-        schedules=views,
-        prefix=prefix,
-        bounds=bounds,
-        may_act=may_act,
-    )
-
-
-async def change_schedule(visit: Visit) -> Response:
-    """Pause, resume, trigger or backfill a schedule."""
-    await visit.require(Role.OPERATOR, "change a schedule")
-    schedules = visit.client.schedules
-    name = visit.asked("name")
-    match visit.form.get("action"):
-        case "pause":
-            await schedules.pause(name, visit.form.get("note", ""))
-        case "resume":
-            await schedules.resume(name)
-        case "trigger":
-            run = await schedules.trigger(name)
-            return visit.redirect("/run", id=run.id, run=run.run_id)
-        case "backfill":
-            schedule = (await schedules.describe(name)).schedule
-            start, end = (_bound(visit, field, schedule) for field in ("start", "end"))
-            if not (count := await schedules.backfill(name, start, end)):
-                raise InvalidInput(f"schedule {name} has no past time from {start} to {end}")
-            first, last = backfilled(schedule, start, count)
-            # The list of runs parses ``did`` to confirm the backfill.
-            return visit.redirect("/", q=f"schedule={name}", did=f"{count} {first} {last}")
-        case other:
-            raise InvalidInput(f"a schedule has no action {other!r}")
-    return visit.redirect("/schedules", prefix=visit.asked("prefix"))
-
-
-def _bound(visit: Visit, field: str, schedule: Schedule) -> date:
-    """One end of a backfill: a day, perhaps with a time of day in the schedule's time zone."""
-    day, time = (visit.form.get(name, "").strip() for name in (field, f"{field}_time"))
-    if not time:
-        return parse_day_or_time(day)
-    return parse_time(f"{day}T{time}").replace(tzinfo=zone_named(schedule.timezone))
+    return visit.redirect("/queues", f"queue-{name}")

@@ -19,7 +19,7 @@ from flowactor.errors import FlowactorError, NotFound, PromiseRejected
 from flowactor.identity import ALERT_QUEUE, BUILT_IN_TYPES, actor_of
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.requests import DeleteRun
+from flowactor.machine.requests import DeleteRun, RetryRun
 from flowactor.protocol.requests import Ended, EventView
 from flowactor.protocol.run_views import RunView
 from flowactor.security import Role
@@ -35,9 +35,11 @@ from flowactor.web.actions import (
     for_run,
 )
 from flowactor.web.history_rows import DisplayRows, Row
+from flowactor.web.majority import unless_stopped
 from flowactor.web.pages.calls import handlers_of, kinds_of
 from flowactor.web.panels import PANELS, RunPageData, read_run_page, types_of
 from flowactor.web.retry_dialog import retry_dialog
+from flowactor.web.successors import successors_of
 from flowactor.web.visit import Visit
 from flowactor.workflow import members_of, message_of
 
@@ -47,7 +49,7 @@ _EVENTS_MAX: Final = 200
 
 async def show(visit: Visit) -> Response:
     """All panels that have something to show."""
-    run = await _handle(visit).describe()
+    run = await unless_stopped(visit, _handle(visit).describe)
     may_read_values = await visit.may_read_values()
     handlers = await handlers_of(visit, run) if may_read_values else ()
     page = await read_run_page(visit, run, handlers, may_read_values=may_read_values)
@@ -72,6 +74,7 @@ async def show(visit: Visit) -> Response:
         parent_warning=child and await _parent_warning(visit, child),
         reported=_reported_run(page),
         call_kinds=kinds_of(page),
+        successor=(await successors_of(visit.client, [run]))[run.run_id],
         said=_said(visit, run),
     )
 
@@ -135,6 +138,8 @@ def _said(visit: Visit, run: RunView) -> str:
         return f"{run.workflow_id}: the promise was already answered, or its run has ended"
     if name == "promise":
         return f"{run.workflow_id}: promise {'answered' if changed else 'was answered before'}"
+    if name == RetryRun.command and not changed and run.paused:
+        return f"{run.workflow_id}: it is paused, so its steps are retried once you resume it"
     action = action_named(name)
     return f"{run.workflow_id}: {action.done if changed else action.otherwise}"
 
@@ -146,7 +151,7 @@ async def act(visit: Visit) -> Response:
     await visit.require(action.needs, action.name)
     changed = await action.do(handle, visit.form)
     if action.name == DeleteRun.command:
-        return visit.redirect("/")
+        return visit.redirect("/", did=f"delete:{handle.id or handle.run_id}")
     did = f"{action.name}:{'1' if changed else ''}"
     return visit.redirect("/run", id=handle.id, run=handle.run_id, did=did)
 
@@ -178,7 +183,9 @@ def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
             FORK,
             title="Run again from a step",
             help=f"{_KEEPS} repeats everything from the step that you name.",
-            fields=(ActionField("before", "Step", "its name in the timeline", is_required=True),),
+            fields=(
+                ActionField("before", "Before step", "its name in the timeline", is_required=True),
+            ),
         )
     if repair:
         keys, _, _, *options = FORK.fields

@@ -15,8 +15,9 @@ function interval() {
 }
 
 function isInUse(node) {
-  // Somebody fills in a form here, or has marked this text.
-  if (node instanceof Element) return node.matches(".menu[open], select:focus");
+  // Somebody fills in a form here, or has marked this text. A form keeps its field "once", by which
+  // the server recognizes a second submission.
+  if (node instanceof Element) return node.matches(".menu[open], select:focus, [type=hidden][name=once]");
   const selection = getSelection();
   return !selection.isCollapsed && selection.containsNode(node, true);
 }
@@ -62,7 +63,10 @@ function updateChildren(old, fresh) {
 async function refresh() {
   const response = await fetch(location.href, { signal: AbortSignal.timeout(ANSWER_MS) });
   if (response.redirected) return location.replace(response.url); // such as to the login
-  if (!response.ok) throw new Error(response.statusText);
+  // Another kind of page has come or gone: the cluster answers again, or the run was deleted.
+  const isError = Boolean(document.getElementById("error"));
+  if (response.status === 404 || (isError && response.status !== 503)) return location.reload();
+  if (!response.ok && !isError) throw new Error(response.statusText);
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   update(document.getElementById("main"), page.getElementById("main"));
 }
@@ -101,7 +105,7 @@ document.addEventListener("keydown", (event) => {
   if (event.target.matches("input, textarea, select")) return;
   if (event.key === "/") {
     event.preventDefault();
-    document.querySelector(".search input")?.focus();
+    document.querySelector(".search [type=search]")?.focus();
   }
   if (event.key === "j") move(1);
   if (event.key === "k") move(-1);
@@ -109,8 +113,30 @@ document.addEventListener("keydown", (event) => {
 
 // -- forms and menus -----------------------------------------------------------------------------
 
+// Arrow keys and letters change a closed menu at each press, so such a choice waits for Enter.
+let isKeyDown = false;
+document.addEventListener("keydown", (event) => {
+  const form = event.target.closest("form[data-submit-on-change]");
+  if (!form || !event.target.matches("select")) return;
+  if (event.key === "Enter" && document.documentElement.classList.contains("choosing")) {
+    event.preventDefault();
+    form.requestSubmit();
+  }
+  isKeyDown = true;
+  setTimeout(() => (isKeyDown = false));
+});
+
+// If the next page loads quickly, it gets the second half of a double click.
+let hasBeenClicked = false;
+document.addEventListener("click", (event) => {
+  if (event.detail > 1 && !hasBeenClicked) event.preventDefault();
+  else hasBeenClicked = true;
+}, true);
+
 document.addEventListener("change", (event) => {
-  event.target.closest("form[data-submit-on-change]")?.requestSubmit();
+  const filters = event.target.closest("form[data-submit-on-change]");
+  if (filters && isKeyDown) document.documentElement.classList.add("choosing");
+  else filters?.requestSubmit();
   // The server draws the fields of the chosen member of a union.
   if (event.target.matches("[data-redraw]")) event.target.nextElementSibling.click();
 });
@@ -143,11 +169,10 @@ document.addEventListener("mouseover", ({ target }) => {
   if (target.matches("time")) target.title = new Date(target.dateTime).toLocaleString([], { timeZoneName: "short" });
 });
 
-// What an action did is said once.
+// What an action did is said once. If this page is the answer to a form, replacing its entry in the
+// history also lets Back and Reload fetch the page, instead of asking to send the form again.
 const address = new URL(location.href);
-if (address.searchParams.has("did")) {
-  address.searchParams.delete("did");
-  history.replaceState(null, "", address);
-}
+address.searchParams.delete("did");
+history.replaceState(null, "", address);
 
 follow();

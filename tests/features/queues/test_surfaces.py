@@ -174,11 +174,12 @@ def test_the_page_backfills(node):
         assert "in the years 1900" in backfill(start="0001-01-01T00:00+05", end="2021-01-01").text
         assert "no past time" in backfill(start="2020-02-01T00:00", end="2020-03-01T00:00").text
         assert not node.client.schedules.describe("s").started
-        page = backfill(start="2019-06-01T00:00", end="2020-01-01T00:00")
+        page = visitor.confirm(backfill(start="2019-06-01T00:00", end="2020-01-01T00:00").text)
         assert any("s@2020-01-01" in visitor.get(page.url).text for _ in range(2_000))
         when = {"cron": "0 2 * * *", "timezone": "Asia/Tokyo"}
         node.client.schedules.put(fa.Schedule("s", fa.call(Report.run), **when))
         page = backfill(start="2024-03-01", start_time="02:01", end="2024-03-03", end_time="")
+        page = visitor.confirm(page.text)
         assert "is 2024-03-02T02:00:00+09:00, and the last is 2024-03-03T02:00:00" in page.text
 
 

@@ -100,6 +100,34 @@ def test_a_terminal_is_asked_before_anything_changes(node, typed, code):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("late", ["older", "newer"])
+def test_a_yes_covers_no_more_runs_than_its_question(node, late):
+    """While the user reads it, an older run begins to match, or a new one starts."""
+    older, asked = (node.client.start(Line.run, [], id=f"{late}-{n}", delay=600) for n in "ab")
+    asked.pause()
+    words = ["terminate", "--where", f"id_prefix={late} paused=true", "--connect", node.address]
+    keyboard, terminal = pty.openpty()
+    with subprocess.Popen(
+        [sys.executable, "-m", "flowactor", *words], stdin=terminal, stderr=subprocess.PIPE
+    ) as process:
+        try:
+            assert process.stderr.readline().decode().startswith("terminate 1 run")
+            other = older
+            if late == "newer":
+                other = node.client.start(Line.run, [], id="newer-c", delay=600)
+            other.pause()
+            os.write(keyboard, b"y\n")
+            assert (process.wait(60) == 0) == (late == "newer")
+            assert other.describe().status.is_open
+            assert asked.describe().status.is_open == (late == "older")
+        finally:
+            process.kill()
+            os.close(keyboard)
+            os.close(terminal)
+            node.client.select(id_prefix=late).terminate()
+
+
+@pytest.mark.long
 def test_the_dashboard_forks_pauses_and_resumes(node):
     """The report of an action has an address of its own."""
     fail(node, "web-1", "web-2")
@@ -108,7 +136,7 @@ def test_the_dashboard_forks_pauses_and_resumes(node):
         assert "Fork of" in visitor.send_form("/run?id=web-1", action="fork").text
         done = visitor.send_form("/apply?action=fork&q=web", action="fork")
         node.client.get_bulk(done.url.params["id"]).wait()
-        assert "Done: 2 of 2" in visitor.get(done.url).text
+        assert "Done: 1 of 1" in visitor.get(done.url).text
         assert ">paused</span>" in visitor.send_form("/run?id=held", action="pause").text
         assert "held: resumed" in visitor.send_form("/run?id=held", action="resume").text
 

@@ -17,7 +17,7 @@ from flowactor.protocol.validation import check_level
 from flowactor.web.pages import actors, run_list
 from tests.cluster.harness import cluster
 from tests.features.search.workflows import Parcel, Shelf
-from tests.web.conftest import FORM
+from tests.web.conftest import confirmation
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 
@@ -190,9 +190,8 @@ async def test_actors_have_their_own_page(autojump_clock, tmp_path, monkeypatch,
         assert listed(some) == ["b/1", "b/2"]
         assert listed(await http.get("/actors?key=c")) == []
         for page, paused in ((runs, ["parcel"]), (some, ["Shelf/b/1", "Shelf/b/2", "parcel"])):
-            form = (await http.get(link(page, "Pause"))).text
-            target = html.unescape(re.search(r'action="(/apply[^"]*)"', form)[1])
-            await http.post(target, data={"form_token": FORM.search(form)[1], "action": "pause"})
+            address, fields = confirmation((await http.get(link(page, "Pause"))).text)
+            await http.post(address, data=fields)
             assert await ids(client.select(paused=True)) == paused
         for path in ("/actors?status=odd", "/apply?action=pause&key=b", "/?columns=<", "/?q=a>1,0"):
             assert (await http.get(path)).status_code == 400, path
