@@ -1,12 +1,14 @@
 """A workload in which several tenants share an actor, and each must only see its own context."""
 
+import decimal
+from contextvars import ContextVar
 from random import Random
 from typing import Final
 
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.levels import CONTEXTS
+from flowactor.levels import CONTEXTS, RUN_CONTEXTS
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Scenario, Start
 from flowactor.simulation.world import World, current_world
@@ -14,6 +16,7 @@ from flowactor.workflow import has_level
 
 PREFIX: Final = "tenant/"
 Context = dict[str, str]
+_OWNER: Final = ContextVar("owner", default="nobody")
 
 
 @fa.step(retry=fa.RetryPolicy(initial_interval=0.05))
@@ -45,6 +48,9 @@ class Lodger:
 
     def __init__(self) -> None:
         self.handled = 0
+        self.found = (_OWNER.get(), decimal.getcontext().prec)
+        _OWNER.set(fa.workflow_info().workflow_id)
+        decimal.getcontext().prec = 3
 
     async def run(self, expected: Context, is_new: bool) -> None:
         if not is_new:
@@ -52,6 +58,9 @@ class Lodger:
         await witness("continued child", expected)
         await fa.wait_condition(lambda: self.handled == 2)
         await witness("run after its handlers", expected)
+        assert self.found == ("nobody", 28), f"its constructor has found {self.found}"
+        if has_level(RUN_CONTEXTS):
+            assert _OWNER.get() == fa.workflow_info().workflow_id, f"it serves {_OWNER.get()}"
 
     @fa.signal
     async def knock(self, expected: Context) -> None:

@@ -22,6 +22,7 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.levels import (
     ATTEMPT_DETAILS,
     AWAITED_CLEANUP,
+    AWAITED_TASKS,
     FAIR_PROCESSES,
     SAGAS_AWAIT_STEPS,
     STEP_MODULES,
@@ -184,7 +185,19 @@ class BodyEnded:
     number: int
 
 
-AboutAttempt = Take | Report | Ended | BodyEnded | Unknown | SaveCheckpoint | LoadCheckpoints
+@record(2590)
+@frozen
+class TasksEnding:
+    """An attempt with ``Begin.cancel_timeout_ms`` has timed out, and its asyncio tasks are still
+    ending. ``Ended`` follows within that time.
+    """
+
+    number: int
+
+
+AboutAttempt = (
+    Take | Report | Ended | BodyEnded | TasksEnding | Unknown | SaveCheckpoint | LoadCheckpoints
+)
 FromWorker = Join | Beat | AboutAttempt
 
 
@@ -231,6 +244,7 @@ class Begin:
         queue, priority: for Python workers, from ``StepInfo.place``.
         is_repeatable: for Python workers. A step with ``in_process`` is not at-most-once. An older
             node does not say so, and the worker then treats the step with the same care.
+        cancel_timeout_ms: for Python workers; see ``StepCall`` and ``TasksEnding``.
     """
 
     number: int
@@ -264,6 +278,7 @@ class Begin:
     queue: str = since(FAIR_PROCESSES, default="")
     priority: int = since(FAIR_PROCESSES, default=0)
     is_repeatable: bool = since(FAIR_PROCESSES, default=False)
+    cancel_timeout_ms: int = since(AWAITED_TASKS, default=0)
 
 
 @record(1302)
@@ -285,6 +300,16 @@ class Stop:
 
     number: int
     cancel: bool
+
+
+@record(2591)
+@frozen
+class TimeOut:
+    """An attempt with ``Begin.cancel_timeout_ms`` has exceeded a time limit of the node. Cancel
+    the body, and answer with ``OutOfTime`` once its asyncio tasks have ended.
+    """
+
+    number: int
 
 
 @record(1304)
@@ -314,4 +339,4 @@ class CheckpointAnswer:
     error: Failure | None = None
 
 
-FromNode = Offer | Begin | Nothing | Stop | Nodes | CheckpointAnswer
+FromNode = Offer | Begin | Nothing | Stop | TimeOut | Nodes | CheckpointAnswer

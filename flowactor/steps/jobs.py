@@ -153,7 +153,7 @@ class BodyRunner(Protocol):
     """
 
     cancels: bool
-    """Whether a body can be told to end."""
+    """Whether every body can be told to end."""
 
     def begin(self, job: Job) -> None:
         """Run the body soon, if ``job.take`` allows it. When it has ended, ``job.settle`` is called
@@ -161,7 +161,7 @@ class BodyRunner(Protocol):
         """
 
     def cancel(self, job: Job, taker: Any) -> None:
-        """Cancel the body, which ``taker`` runs."""
+        """Cancel the body, which ``taker`` runs, as far as that is possible."""
 
 
 class BegunJob:
@@ -263,7 +263,7 @@ def _cancel(job: Job, runner: BodyRunner) -> None:
     if job.outcome.done:
         return
     taker = job.give_up()
-    if taker is not None and runner.cancels:
+    if taker is not None:
         runner.cancel(job, taker)
 
 
@@ -273,7 +273,7 @@ async def _wait_for_cleanup(job: Job, runner: BodyRunner) -> Outcome | None:
         return job.outcome.result()
     if job.taker is None:  # the body never began, so no runner will call ``settle``
         job.ended()
-    elif runner.cancels:
+    elif runner.cancels or (job.info.tasks is not None and job.info.tasks.is_running):
         with trio.move_on_after(job.grace_seconds, shield=True):
             return await job.outcome.wait()
     return None

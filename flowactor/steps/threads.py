@@ -26,6 +26,7 @@ from flowactor.steps.stopping import CUT_OFF_CHECK, may_be_cut_off, withdrawal
 from flowactor.steps.task_modules import import_task, needs_import
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import encode_failure, step_context
+from flowactor.workflow.engine.errors.tracebacks import stopped_at
 
 
 class WorkerThreads:
@@ -57,7 +58,12 @@ class WorkerThreads:
         PACER.start(PacedBody(launch, refuse, job.set_waiting, add_wait))
 
     def cancel(self, job: Job, taker: object) -> None:
-        """See ``BodyRunner``. Nothing can end a thread."""
+        """See ``BodyRunner``. Nothing can end a thread, but the coroutine of an async task can be
+        cancelled.
+        """
+        del taker
+        if job.info.tasks is not None:
+            job.info.tasks.stop()
 
     def _launch(self, job: Job, context: Context, paced: PacedBody) -> None:
         body = partial(context.run, self._live, job, paced)
@@ -97,8 +103,10 @@ class WorkerThreads:
                 PACER.deliver_soon(self._back.flush)
 
 
-def _perform(job: Job, paced: PacedBody) -> Outcome:
-    """Call the step's function in this thread, and return its encoded result or its failure."""
+def _perform(job: Job, paced: PacedBody) -> Outcome | None:
+    """Call the step's function in this thread, and return its encoded result or its failure. Return
+    None if the node has cancelled its coroutine.
+    """
     name = getattr(job.call.function, "__qualname__", "")
     CUT_OFF_CHECK.set(partial(_is_cut_off, job))
     try:
@@ -110,6 +118,9 @@ def _perform(job: Job, paced: PacedBody) -> Outcome:
                 job.set_waiting(False)
             result = invoke_like_a_request(job.call)
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
+        if isinstance(error, asyncio.CancelledError) and job.is_given_up:
+            job.info.stopped_at[:] = stopped_at(error)
+            return None
         return failure_of(error, job.info, ())
     exit_if_forked(job.info)
     return result

@@ -65,6 +65,7 @@ from flowactor.workflow import (
     encode_failure,
     step_context,
 )
+from flowactor.workflow.steps.attempt_tasks import AttemptTasks
 
 WORKER_SETUP: Final = "FLOWACTOR_WORKER_SETUP"
 """An environment variable: ``MODULE:FUNCTION`` that each worker process calls at its start."""
@@ -134,11 +135,12 @@ class WorkerJob:
     @classmethod
     def of(cls, call: StepCall, info: StepInfo) -> Self:
         """Describe an attempt with values that can be pickled."""
+        tasks = AttemptTasks(call.cancel_timeout)  # the sender cannot cancel them
         return cls(
             call.function.__module__,
             call.function.__qualname__,
             call.arguments,
-            evolve(info, reporter=None, client=None, checkpoints=None),
+            evolve(info, reporter=None, client=None, checkpoints=None, tasks=tasks),
             None if info.reporter is None else info.reporter.last_details,
             current_levels(),
             call.run_level,

@@ -43,11 +43,13 @@ from flowactor.machine.failures import Failure
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.observability.events import Observer, StepAbandoned, StepFinished, StepStarted
 from flowactor.observability.tracing import below
-from flowactor.protocol.workers import Begin, BodyEnded, Ended, OutOfTime, Unknown
+from flowactor.protocol.workers import Begin, BodyEnded, Ended, OutOfTime, TasksEnding, Unknown
 from flowactor.steps import StepExecutor, TakenSlots
+from flowactor.steps.leftovers import has_leftovers, wait_for_leftovers
 from flowactor.steps.stopping import cut_off, may_be_cut_off
 from flowactor.worker.reports import BodyReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure
+from flowactor.workflow.steps.attempt_tasks import AttemptTasks
 from flowactor.workflow.steps.checkpoints import Checkpoints
 
 _RESULT_WAIT_SECONDS: Final = 60.0
@@ -83,6 +85,7 @@ class WorkerBody:
     Attributes:
         claims: for each connection and number, the attempt that the owner is at.
         watchers: the connections and numbers that are told when the function has really ended.
+        patient_claims: the claims whose owners wait for the body's asyncio tasks after a timeout.
         scope: cancels the body. Its deadline is the end of the lease while there is no claim.
         outcome: None while the body runs.
         claimed_until: the latest end of a lease among the claims that have ended.
@@ -91,16 +94,18 @@ class WorkerBody:
         task: names the background task that the body executes. Empty for any other step.
         released_at: when an owner last let go of the body on purpose, as it does when it stops.
         is_cut_off: the worker has cancelled the body, because it is stopping.
+        is_out_of_time: an owner has cancelled the body, because it has exceeded a time limit.
     """
 
     def __init__(self, key: str, reports: "Callable[[WorkerBody], BodyReports]") -> None:
         self.key: Final = key
         self.claims: Final[dict[tuple[Claimant, int], int]] = {}
         self.watchers: Final[list[tuple[Claimant, int]]] = []
+        self.patient_claims: Final[list[tuple[Claimant, int]]] = []
         self.scope: Final = trio.CancelScope()
         self.reports: Final = reports(self)
         self.outcome: bytes | Failure | OutOfTime | None = None
-        self.is_delivered = self.is_awaited = self.is_cut_off = False
+        self.is_delivered = self.is_awaited = self.is_cut_off = self.is_out_of_time = False
         self.task = ""
         self.claimed_until = self.released_at = -math.inf
 
@@ -297,6 +302,13 @@ class Bodies:
         elif not body.claims:
             body.scope.cancel()
 
+    def time_out(self, claimant: Claimant, number: int) -> None:
+        """Cancel a body, but keep the claim. An outdated owner is ignored, as in ``stop``."""
+        body = claimant.claims.get(number)
+        if body is not None and body.claims[claimant, number] == max(body.claims.values()):
+            body.is_out_of_time = True
+            body.scope.cancel()
+
     def _claim(self, body: WorkerBody, claimant: Claimant, begin: Begin) -> None:
         """Make an owner wait for the body, or send it the outcome if the body has finished."""
         if body.outcome is not None:
@@ -309,6 +321,8 @@ class Bodies:
         body.is_awaited |= begin.cleanup_ms > 0
         if begin.reports_end:
             body.watchers.append((claimant, begin.number))
+        if begin.cancel_timeout_ms:
+            body.patient_claims.append((claimant, begin.number))
         body.scope.deadline = math.inf
         body.reports.repeat()
 
@@ -359,6 +373,12 @@ class Bodies:
                 # The executor returns None for a timeout. So ``outcome`` stays None only if the
                 # scope is cancelled.
                 outcome = OutOfTime(tuple(info.stopped_at)) if outcome is None else outcome
+            if outcome is None and body.is_out_of_time:
+                outcome = OutOfTime(tuple(info.stopped_at))
+            if isinstance(outcome, OutOfTime) and has_leftovers(info):
+                for claimant, number in body.patient_claims:
+                    claimant.send(TasksEnding(number))
+                await wait_for_leftovers(info)
         finally:
             reports.close()
             self._observer(StepFinished(run_id, info.name, begin.attempt, _NAMES[type(outcome)]))
@@ -398,6 +418,7 @@ class Bodies:
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,
             checkpoints=None if call.is_plain else Checkpoints(call.run_level),
+            tasks=AttemptTasks(begin.cancel_timeout_ms / 1000 or call.cancel_timeout),
         )
 
     def _finish(self, body: WorkerBody, outcome: bytes | Failure | OutOfTime) -> None:

@@ -52,6 +52,7 @@ from flowactor.protocol.workers import (
     Offer,
     Stop,
     Take,
+    TimeOut,
 )
 from flowactor.steps import TakenSlots
 from flowactor.steps.task_wait import TaskWait, WaitingLog
@@ -191,6 +192,8 @@ class Link:
                 if not message.cancel and (body := self.claims.get(message.number)):
                     body.released_at = trio.current_time()
                 self._bodies.stop(self, message.number, cancel=message.cancel)
+            case TimeOut():
+                self._bodies.time_out(self, message.number)
             case CheckpointAnswer():
                 if body := self.claims.get(message.number):
                     body.reports.on_answer(message)

@@ -1,6 +1,7 @@
 """Mutants of the context that follows a call."""
 
 from contextlib import AbstractContextManager, nullcontext
+from contextvars import Context
 from typing import Any, Final
 
 from attrs import evolve
@@ -9,6 +10,7 @@ from flowactor.cluster.user_code import hosted_run
 from flowactor.codec.payloads.context_envelope import context_of
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.workflow import contexts
+from flowactor.workflow.engine.run_context import RunContext
 from flowactor.workflow.engine.scheduler import Scheduler
 from simulations import swarm
 from simulations.context_isolation import with_context_isolation
@@ -22,6 +24,7 @@ CONTEXT_ISOLATION: Final = Workload(
         evolve(swarm.draw(seed), app=app, acts=(), old=(), invariants=())
     )
 )
+_SHARED: Final = Context()
 
 
 @mutant(contexts.receiving, rule="context_follows_the_call", workload=CONTEXT_ISOLATION)
@@ -31,6 +34,19 @@ def callers_context_stays_in_the_run(
     """The context of a signal is never removed again, so later handlers see an earlier caller."""
     scheduler.values = {**scheduler.values, **context_of(arguments)}
     return nullcontext()
+
+
+@mutant(RunContext.for_main_task, rule="runs_share_no_variables", workload=CONTEXT_ISOLATION)
+def main_task_lacks_the_runs_variables(_original: Original, _context: RunContext) -> Context:
+    """The main task does not see the tenant that the constructor has set."""
+    return Context()
+
+
+@mutant(RunContext.__init__, rule="runs_share_no_variables", workload=CONTEXT_ISOLATION)
+def runs_share_their_variables(original: Original, context: RunContext) -> None:
+    """A run sees the tenant that the constructor of another run has set."""
+    original(context)
+    context._variables = _SHARED
 
 
 @mutant(

@@ -99,6 +99,7 @@ from flowactor.protocol.workers import (
     Report,
     SaveCheckpoint,
     Take,
+    TasksEnding,
     Unknown,
 )
 from flowactor.security import EVERYTHING, Account
@@ -549,6 +550,8 @@ class WorkerPool:
         elif isinstance(message, Report):
             self._keep_lines(message.lines, remote.info)
             remote.on_report(message, remote.info)
+        elif isinstance(message, TasksEnding):
+            remote.has_leftovers = True
         elif isinstance(message, Unknown):
             remote.on_unknown()
         else:

@@ -52,6 +52,7 @@ from flowactor.errors import (
 )
 from flowactor.levels import (
     AWAITED_CLEANUP,
+    AWAITED_TASKS,
     FAIR_PROCESSES,
     SAGAS_AWAIT_STEPS,
     STEP_CHECKPOINTS,
@@ -79,6 +80,7 @@ from flowactor.protocol.workers import (
     Report,
     SaveCheckpoint,
     Stop,
+    TimeOut,
 )
 from flowactor.steps import Outcome
 from flowactor.steps.reports import AttemptReports
@@ -140,6 +142,7 @@ class RemoteAttempt:
         body_end: if given, it is set once the worker has finished with the body or is lost.
         on_body_end: if given, it is called once the function is known to have ended. For a stopped
             body that never happens if its worker is lost, is older, or is not written in Python.
+        has_leftovers: the worker has said that the asyncio tasks of the body are still ending.
     """
 
     def __init__(
@@ -164,6 +167,8 @@ class RemoteAttempt:
         self.cleanup_ns = 0
         self.body_end: trio.Event | None = None
         self.on_body_end: Callable[[], None] | None = None
+        self.has_leftovers = False
+        self._was_timed_out = False  # ``TimeOut`` has been sent
         self._code: Final = code
         self.is_adoption = False
         # None before ``grant`` and after ``_detach``. With a link but no ``info``, the attempt has
@@ -324,6 +329,25 @@ class RemoteAttempt:
             return await self._answer.wait()
         return None
 
+    async def end_after_timeout(self) -> None:
+        """Cancel a body that has exceeded a time limit, and wait for its asyncio tasks to end.
+        A worker that is silent, for example because it is frozen, gets only a moment.
+        """
+        link, info = self._link, self.info
+        if link is None or info is None or self._cleanup_ms(link.taker):
+            return  # it has ended, or its run waits for the whole body anyway
+        may_have_tasks = not self._call.in_process and (info.task or not self._call.is_plain)
+        if not (may_have_tasks and _knows_leftovers(link.taker)):
+            return
+        self._was_timed_out = True
+        link.taker.send(TimeOut(self._number))
+        with suppress(NotAdoptable):
+            with trio.move_on_after(_LATE_SECONDS):
+                await self._answer.wait()
+            if self.has_leftovers:
+                with trio.move_on_after(self._call.cancel_timeout):
+                    await self._answer.wait()
+
     def _readable(self, payload: bytes) -> bytes:
         """Heartbeat details or a checkpoint, in the form that the worker's version can read."""
         return payload if self._link is None else for_level(payload, self._link.taker.level)
@@ -373,6 +397,8 @@ class RemoteAttempt:
             begin = evolve(begin, is_repeatable=not info.is_at_most_once)
             if info.place is not None:
                 begin = evolve(begin, queue=info.place.queue, priority=info.place.priority)
+        if _knows_leftovers(taker):
+            begin = evolve(begin, cancel_timeout_ms=math.ceil(call.cancel_timeout * 1000))
         return evolve(
             begin,
             label=call.on,
@@ -468,7 +494,7 @@ class RemoteAttempt:
         """
         outcome = ended.outcome
         if isinstance(outcome, OutOfTime):
-            if math.isinf(self._seconds):
+            if math.isinf(self._seconds) and not self._was_timed_out:
                 raise MalformedDataError("OutOfTime for an attempt that has no time limit")
             # A shortened traceback has one more frame, which stands for those that were omitted.
             frames = outcome.frames[: FRAMES_OUTER_MAX + FRAMES_INNER_MAX + 1]
@@ -510,6 +536,10 @@ class RemoteAttempt:
                 is_stopping and self.info is not None and may_be_cut_off(self._call, self.info)
             )
             self._answer.set(evolve(encode_failure(WorkerLost(text)), was_cut_off=was_cut_off))
+
+
+def _knows_leftovers(taker: "Taker[RemoteAttempt]") -> bool:
+    return taker.join.values != JSON and taker.level >= AWAITED_TASKS
 
 
 def _module_of(call: StepCall) -> str:

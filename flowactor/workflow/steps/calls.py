@@ -23,7 +23,7 @@ from flowactor.codec.payloads.json_like import MissingCode
 from flowactor.errors import ConfigurationError, InvalidInput, RetryAfter, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, describe_key
 from flowactor.levels import COMPACT_VALUES, FAITHFUL_FORKS, REUSED_CALLS, UNKNOWN_OUTCOMES
-from flowactor.limits import CODE_WAIT_SECONDS_MAX
+from flowactor.limits import CANCEL_TIMEOUT_SECONDS, CODE_WAIT_SECONDS_MAX
 from flowactor.machine.commands import MarkUndo
 from flowactor.machine.failures import Failure, Frame
 from flowactor.machine.start_policy import QueuePlace
@@ -37,10 +37,13 @@ from flowactor.workflow.steps.retry_advice import RetryAdvice
 from flowactor.workflow.steps.thread_state import own_thread_state
 
 if TYPE_CHECKING:
+    from flowactor.workflow.steps.attempt_tasks import AttemptTasks
     from flowactor.workflow.steps.checkpoints import Checkpoints
 
 LoopKind = Literal["trio", "asyncio"]
 """The library that an async function is written for."""
+
+_NO_BLOCK: Final = contextlib.nullcontext()
 
 
 @fast_frozen
@@ -63,8 +66,9 @@ class StepCall:
         around: the hooks of the app that executes the body.
         is_replaced: the function is a test's fake, which other processes cannot import.
         key_prefix: what its idempotency key begins with; empty below level 7.
-        saga_timeout: how many seconds a saga waits for the body once it is stopped; 0 if the call
-            is not inside a saga.
+        cancel_timeout: how many seconds a stopped body is waited for, by a saga or because of its
+            asyncio tasks.
+        is_in_saga: the call is inside the block of a saga.
     """
 
     name: str
@@ -85,7 +89,13 @@ class StepCall:
     around: tuple[Hook, ...] = ()
     is_replaced: bool = False
     key_prefix: str = ""
-    saga_timeout: float = 0.0
+    cancel_timeout: float = CANCEL_TIMEOUT_SECONDS
+    is_in_saga: bool = False
+
+    @property
+    def saga_timeout(self) -> float:
+        """How many seconds a saga waits for the stopped body; 0 outside a saga."""
+        return self.cancel_timeout if self.is_in_saga else 0.0
 
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
@@ -109,7 +119,8 @@ class StepCall:
             self.around,
             self.is_replaced,
             self.key_prefix,
-            self.saga_timeout,
+            self.cancel_timeout,
+            self.is_in_saga,
         )
 
     async def invoke(self) -> bytes:
@@ -133,12 +144,14 @@ class StepCall:
         with StepBody(is_plain=False):  # raises if the body calls a step without awaiting it
             result = self._call()
             if inspect.isawaitable(result):
-                try:
-                    result = await _awaited(result)
-                except Exception:
-                    if (info := current_step()) is not None and info.checkpoints is not None:
-                        await info.checkpoints.finish()
-                    raise
+                info = current_step()
+                async with info.tasks.block() if info and info.tasks else _NO_BLOCK:
+                    try:
+                        result = await _awaited(result)
+                    except Exception:
+                        if info is not None and info.checkpoints is not None:
+                            await info.checkpoints.finish()
+                        raise
         return self.encoded(result)
 
     def invoke_plainly(self) -> bytes:
@@ -242,7 +255,8 @@ class StepInfo:
     and ``retry_advice`` has the arguments of each call of ``extending.advise_retry``.
     ``is_last_attempt`` means that a failure now would exhaust the policy's ``maximum_attempts``.
     ``is_at_most_once`` means that the step is not repeated after an interruption. ``place`` is set
-    only for a step with ``process=True``, and tells the pool when it is the step's turn.
+    only for a step with ``process=True``, and tells the pool when it is the step's turn. ``tasks``
+    ends the asyncio tasks that an async body leaves behind when it fails or is stopped.
     """
 
     workflow_id: str
@@ -269,6 +283,7 @@ class StepInfo:
     is_last_attempt: bool = field(default=False, repr=False, eq=False, kw_only=True)
     place: QueuePlace | None = field(default=None, repr=False, eq=False, kw_only=True)
     is_at_most_once: bool = field(default=False, repr=False, eq=False, kw_only=True)
+    tasks: "AttemptTasks | None" = field(default=None, repr=False, eq=False, kw_only=True)
 
     @property
     def original_key(self) -> str:
