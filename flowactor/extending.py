@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
 from re import Pattern
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from attrs import astuple, evolve, frozen
 
@@ -19,13 +19,24 @@ from flowactor.codec.deltas import apply_delta, base_number, make_delta
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.json_like import JSON_LIKE
 from flowactor.codec.payloads.ordinary_code import call_as_ordinary_code
+from flowactor.codec.row_keys import RowKeys
+from flowactor.codec.sealing import Sealer, is_sealed
 from flowactor.errors import FlowactorError, InvalidInput, RetryAfter, WorkflowMisuse
 from flowactor.identity import UNIQUE_ID_PREFIX
-from flowactor.levels import AGENT_KEYS, CHECKPOINT_POSITIONS, DELTAS, DESCRIBED_VALUES, TASKS
+from flowactor.levels import (
+    AGENT_KEYS,
+    CHECKPOINT_POSITIONS,
+    DELTAS,
+    DESCRIBED_VALUES,
+    SEALED_ROWS,
+    TASKS,
+)
+from flowactor.limits import OPERATION_BYTES_MAX
 from flowactor.machine.replies import Started
 from flowactor.machine.values.failure_members import members_of
 from flowactor.observability.tracing import is_tracing
 from flowactor.protocol import outboxes
+from flowactor.protocol.key_views import DescribeKeys, KeysView, key_of_row, needed_key
 from flowactor.protocol.run_views import RunView
 from flowactor.steps.django_connections import django_surroundings, leave_django_connections
 from flowactor.steps.inline_calls import OUTSIDE_BODY
@@ -55,11 +66,15 @@ if TYPE_CHECKING:
     from flowactor.sync.connecting import Connection
 
 __all__ = [
+    "DEV_SETUP",
     "JSON_LIKE",
+    "SEALED_BYTES_MAX",
     "CheckpointScope",
     "FinishingCalls",
     "OutboxReport",
+    "RowKeys",
     "RunView",
+    "Sealer",
     "SlotFrozenError",
     "adapt_calls",
     "advise_retry",
@@ -78,14 +93,20 @@ __all__ = [
     "has_stopped",
     "history_position",
     "is_cut_off",
+    "is_importing_main",
     "is_retryable",
+    "is_sealed",
     "is_tracing",
+    "key_of_row",
+    "keys_of_nodes",
     "leave_django_connections",
     "lineage",
     "make_delta",
     "may_store_deltas",
     "members_of",
+    "needed_key",
     "never_after_interruption",
+    "node_sealer",
     "offer_steps",
     "on_change",
     "reaches_outside",
@@ -103,6 +124,13 @@ __all__ = [
 ]
 
 T = TypeVar("T")
+
+DEV_SETUP: Final = "FLOWACTOR_DEV_SETUP"
+"""An environment variable: ``MODULE:FUNCTION`` that the node of ``flowactor dev`` calls before it
+imports the app.
+"""
+SEALED_BYTES_MAX: Final = OPERATION_BYTES_MAX
+"""A ``Sealer`` refuses to open a larger value."""
 
 
 def may_store_deltas() -> bool:
@@ -136,12 +164,37 @@ def shared_asyncio_loop() -> "AbstractContextManager[AbstractEventLoop | None]":
     return SHARED_LOOP.get()()
 
 
+def is_importing_main() -> bool:
+    """True while a child process of a node or a worker imports the main script of its parent."""
+    from flowactor.steps.worker import IMPORTING_MAIN
+
+    return IMPORTING_MAIN.is_set()
+
+
 def should_finish() -> bool:
     """In a step on a node: True once a drain or a move of its run is waiting for it to end. A step
     that only polls should then return.
     """
     step = current_step()
     return step is not None and bool(getattr(step.reporter, "should_finish", False))
+
+
+def node_sealer() -> tuple[Sealer, bool]:
+    """In a step on a node: its sealer, and whether the level allows encrypted rows in a database.
+    Elsewhere, the sealer has no keys.
+    """
+    step = current_step()
+    if step is None or (sealer := getattr(step.reporter, "sealer", None)) is None:
+        return Sealer(), False
+    return sealer, step.level >= SEALED_ROWS
+
+
+async def keys_of_nodes(client: "Client") -> tuple[set[str], set[str]]:
+    """The ids of the keys that the running nodes have, and of those that they use."""
+    sender = client._sender  # noqa: SLF001  # part of the client
+    nodes = expect(await sender.read(DescribeKeys()), KeysView).nodes
+    known = {key_id for node in nodes for key_id, _ in node.keys}
+    return known, {node.in_use for node in nodes if node.in_use}
 
 
 def decide_retry(*, is_retried: bool, is_counted: bool = True) -> None:

@@ -5,7 +5,7 @@ would find deleted rows in free pages.
 """
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from typing import Any, Final
 
 import apsw
@@ -29,13 +29,30 @@ def cells_with(needle: bytes, store: Store, name: str, copy: GroupCopy) -> Itera
     Raises:
         StorageError, OSError: the backup is damaged, or there is no temporary space.
     """
-    connect = _on_disk if store.blocks else _in_memory
-    with connect(store, name, copy) as connection:
-        for table, column in connection.execute(_COLUMNS).fetchall():
-            cell = f"CAST({_quoted(str(column))} AS BLOB)"  # TEXT would end at a zero byte
-            select = f"SELECT {cell} FROM {_quoted(str(table))} WHERE instr({cell}, ?)"  # noqa: S608
-            for (data,) in connection.execute(select, (needle,)):
-                yield data
+    with opened_state(store, name, copy) as connection:
+        yield from cells_in(connection, needle)
+
+
+def opened_state(store: Store, name: str, copy: GroupCopy) -> AbstractContextManager[Any]:
+    """Connect to a copy of a group's state. It blocks and raises like ``cells_with``."""
+    return (_on_disk if store.blocks else _in_memory)(store, name, copy)
+
+
+def cells_in(connection: Any, needle: bytes) -> Iterator[bytes]:
+    """Like ``cells_with``, for the result of ``opened_state``."""
+    for table, column in connection.execute(_COLUMNS).fetchall():
+        cell = f"CAST({_quoted(str(column))} AS BLOB)"  # TEXT would end at a zero byte
+        select = f"SELECT {cell} FROM {_quoted(str(table))} WHERE instr({cell}, ?)"  # noqa: S608
+        for (data,) in connection.execute(select, (needle,)):
+            yield data
+
+
+def variables_in(connection: Any, prefix: str) -> Iterator[str]:
+    """Yield the names with this prefix of the cluster variables that have not been deleted."""
+    if connection.table_exists(None, "variables"):  # the management group has no such table
+        select = "SELECT name FROM variables WHERE value IS NOT NULL AND instr(name, ?) = 1"
+        for (name,) in connection.execute(select, (prefix,)):
+            yield name
 
 
 @contextmanager

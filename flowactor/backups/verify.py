@@ -17,7 +17,7 @@ from flowactor.backups.restore import Progress, restore_backup
 from flowactor.cluster.restoring_copies import copy_name
 from flowactor.cluster.stored_group import StoredGroup, open_log
 from flowactor.codec.sealing import HEAD, Sealer, envelopes_in
-from flowactor.errors import MalformedDataError, StorageCorrupt, UnsealError
+from flowactor.errors import KeyMissing, MalformedDataError, StorageCorrupt, UnsealError
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, Slot
 from flowactor.machine.migration.slots import ALL_SLOTS, SlotState
 from flowactor.machine.replies import RunStatus
@@ -160,6 +160,13 @@ def check_keys(store: Store, backups: Iterable[Backup], ring: KeyRing) -> None:
                 except UnsealError as error:
                     raise type(error)(f"in the backup {backup.name}, {error}", key_id) from None
                 checked.add((key_id, fingerprint))
+        # The backup has no value for a key that only the rows in an application's database need.
+        for key_id in sorted(set(backup.keys or ()) - ring.secrets.keys()):
+            raise KeyMissing(
+                f"the backup {backup.name} needs the key {key_id} for rows in your database, but it"
+                " is not in the key file: add it with `flowactor keys import`",
+                key_id,
+            )
 
 
 def _stored_data(store: Store, backup: Backup) -> Iterator[bytes]:

@@ -4,7 +4,8 @@ A backup is a folder. For each group, it has a copy of the state file and the lo
 copy to the cut. The manifest is written last, and makes the backup complete.
 
 The manifest also lists the encryption keys that the backup needs. They are found by searching for
-sealed values, which begin with the bytes ``HEAD`` and name their key.
+sealed values, which begin with the bytes ``HEAD`` and name their key. The keys of the rows in an
+application's database are found through the variables that its relay keeps for them.
 """
 
 import threading
@@ -21,7 +22,7 @@ from attrs import evolve
 from flowactor._support.disk_reserve import check_reserve
 from flowactor.backups import parts
 from flowactor.backups.catalog import delete_backup, prune
-from flowactor.backups.cells import cells_with
+from flowactor.backups.cells import cells_in, opened_state, variables_in
 from flowactor.backups.manifest import (
     MANIFEST,
     Backup,
@@ -35,6 +36,7 @@ from flowactor.codec.sealing import HEAD, key_ids_in
 from flowactor.errors import FlowactorError, InvalidInput, Unavailable
 from flowactor.identity import ClusterId, GroupId
 from flowactor.placement.state import MANAGEMENT_GROUP
+from flowactor.protocol.key_views import NEEDED_KEYS, needed_keys_in
 from flowactor.raft import Entry, Snapshot
 from flowactor.storage import Image
 from flowactor.storage.snapshots import DIGEST_BYTES
@@ -52,9 +54,10 @@ _KEYS_UNKNOWN: Final = (
     "the backup is complete, but the encryption keys that it needs could not be listed: check that"
     " TMPDIR has room for the largest group, and that the backup can be read from the store"
 )
-_ENVELOPE_HALVES: Final = (HEAD[:8], HEAD[7:])
+_NEEDED: Final = NEEDED_KEYS.encode()
+_ENVELOPE_HALVES: Final = (HEAD[:8], HEAD[7:], _NEEDED[:13], _NEEDED[12:])
 """SQLite may split a large value between pages that are not adjacent in the file. Wherever that
-splits ``HEAD``, one of these stays whole.
+splits ``HEAD`` or ``NEEDED_KEYS``, one of these stays whole.
 """
 
 
@@ -227,10 +230,14 @@ class GroupWriter:
         name = self._folder.name
         if self._entries.may_have_envelopes:
             for part in self.copy.entries:  # a part has only whole entries
-                yield from key_ids_in(parts.read_part(store, name, part))
+                data = parts.read_part(store, name, part)
+                yield from key_ids_in(data) | needed_keys_in(data)
         if self._state.may_have_envelopes:
-            for cell in cells_with(HEAD, store, name, self.copy):
-                yield from key_ids_in(cell)
+            with opened_state(store, name, self.copy) as state:
+                for cell in cells_in(state, HEAD):
+                    yield from key_ids_in(cell)
+                for variable in variables_in(state, NEEDED_KEYS):
+                    yield from needed_keys_in(variable.encode())
 
     async def add_state(self, data: bytes) -> None:
         """Append the next bytes of the state file."""

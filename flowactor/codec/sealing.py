@@ -269,6 +269,12 @@ class Sealer:
         return self.keys is not None and self._key_in_use(self.keys.ring) is not None
 
     @property
+    def key_in_use(self) -> str:
+        """The id of the key for new values. Empty if they are not encrypted."""
+        ring = self.ring
+        return (ring and self._key_in_use(ring)) or ""
+
+    @property
     def lacks_key(self) -> bool:
         """True if other members encrypt and this node cannot, so it must not store values."""
         return bool(self.peer_keys) and not self.encrypts

@@ -24,6 +24,11 @@ def is_development() -> bool:
     return "FLOWACTOR_DEV_NODE" in os.environ
 
 
+def random_bytes(count: int) -> bytes:
+    """Random bytes that are fit for cryptography."""
+    return secrets.token_bytes(count)
+
+
 def unique_id() -> str:
     """32 random hexadecimal digits."""
     return secrets.token_hex(16)

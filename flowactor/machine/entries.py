@@ -50,7 +50,7 @@ from flowactor.machine.operations import (
     UnloadRuns,
     WakeRuns,
 )
-from flowactor.machine.queues.declarations import Declare, DeclareApp
+from flowactor.machine.queues.declarations import Declare, DeclareApp, Reseal
 from flowactor.machine.requests import ClientRequest
 from flowactor.machine.retention.attributes import DeclareRetention
 from flowactor.machine.values.shared_values import SharedAdvance
@@ -97,6 +97,7 @@ OtherOperation = (
     | DeclareRetention
     | Declare
     | DeclareApp
+    | Reseal
     | DeclareHandler
 )
 Operation = Advance | SharedAdvance | OtherOperation

@@ -89,7 +89,7 @@ from flowactor.machine.operations import (
 from flowactor.machine.owners.full_disks import FullDisks
 from flowactor.machine.owners.handover import Handovers
 from flowactor.machine.owners.ownership import Ownership
-from flowactor.machine.queues.declarations import Declarations, Declare, DeclareApp
+from flowactor.machine.queues.declarations import Declarations, Declare, DeclareApp, Reseal
 from flowactor.machine.replies import Ending, Moved, Reply
 from flowactor.machine.requests import (
     ClientRequest,
@@ -439,7 +439,7 @@ class Machine:
                 | ForgetSlots()
             ):
                 self._move_slots(operation)
-            case Declare() | DeclareApp() | DeclareRetention() | DeclareHandler():
+            case Declare() | DeclareApp() | Reseal() | DeclareRetention() | DeclareHandler():
                 self._declare(operation)
             case DeleteDebounces():
                 self.actors.delete_spent(operation)
@@ -479,12 +479,16 @@ class Machine:
         if node in self.alerts.declared:
             self.alerts.declare(DeclareHandler(node, None))
 
-    def _declare(self, operation: Declare | DeclareApp | DeclareRetention | DeclareHandler) -> None:
+    def _declare(
+        self, operation: Declare | DeclareApp | Reseal | DeclareRetention | DeclareHandler
+    ) -> None:
         match operation:
             case Declare():
                 self.declarations.declare(operation)
             case DeclareApp():
                 self.declarations.declare_app(operation)
+            case Reseal():
+                self.declarations.reseal(operation)
             case DeclareRetention():
                 self.retention.declare(operation)
             case DeclareHandler():

@@ -46,6 +46,7 @@ async def watch_sealing(
             ring = sealer.ring
             for runtime in runtimes.values():
                 runtime.run_actors.keys_changed()
+                runtime.group.defer(runtime.leases.tick)  # it encrypts the schedules again
         if obstacle := _obstacle(topology(), links):
             marker.remove()
             raise (

@@ -34,6 +34,7 @@ import trio
 from attrs import evolve
 
 from flowactor._support.fork_safety import FORKS
+from flowactor.codec.sealing import Sealer
 from flowactor.codec.truncation import shortened
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import EventLoop, current_loop
@@ -88,6 +89,7 @@ class AttemptReports:
         body_end: set when the body has really ended. None unless it has begun, and its run waits
             for its cleanup.
         is_claimed: no other owner can take this attempt over any more, even if it has no body.
+        sealer: the node's, for the relay of an outbox.
         should_finish: a planned handover is waiting for the body to end.
         is_over: the attempt has ended, so further reports do not count.
         alive_at: when the body began or sent its last heartbeat; infinite until it begins,
@@ -99,6 +101,7 @@ class AttemptReports:
     """
 
     recorded: Recorded
+    sealer: Sealer | None = None
     is_claimed = should_finish = False
     _lines: tuple[LogLine, ...] = ()
 

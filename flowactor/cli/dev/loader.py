@@ -6,17 +6,15 @@ import sys
 from pathlib import Path
 from pkgutil import resolve_name
 from types import ModuleType
-from typing import Final, Self
+from typing import Self
 
 from attrs import frozen
 
 from flowactor.errors import ConfigurationError
+from flowactor.extending import DEV_SETUP
 from flowactor.script import RunCalled, stopping_at_run
 from flowactor.workflow import App
 from flowactor.workflow.discovery import collect_app
-
-PROJECT_SETUP: Final = "FLOWACTOR_DEV_SETUP"
-"""An environment variable: ``MODULE:FUNCTION`` that is called before the target is imported."""
 
 
 @frozen
@@ -79,7 +77,7 @@ def load(target: Target) -> Loaded:
     """
     for folder in (Path.cwd(), target.folder):
         sys.path.insert(0, str(folder))
-    if setup := os.environ.get(PROJECT_SETUP):
+    if setup := os.environ.get(DEV_SETUP):
         resolve_name(setup)()
     sys.argv[:] = [str(target.file or target.module)]
     module, call = import_until_run(target)

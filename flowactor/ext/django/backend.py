@@ -48,7 +48,7 @@ from flowactor.ext.django.tables import Tables
 from flowactor.ext.django.task_signals import signals_named
 from flowactor.ext.django.task_values import ReturnValue
 from flowactor.ext.outbox.tables import load
-from flowactor.extending import JSON_LIKE, members_of
+from flowactor.extending import JSON_LIKE, is_sealed, members_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -129,6 +129,8 @@ def _in_outbox(result_id: str) -> tuple[Job, JobProgress] | None:
         if not tables.has("starts"):
             continue
         for row in load(tables, "starts", outbox.Start, ("key", "exact", result_id)):
+            if is_sealed(row.call):  # after a restore; the handle waits for its delivery
+                continue
             call = row.decoded()
             if call.name != run_task.name:
                 continue

@@ -25,7 +25,7 @@ from flowactor.ext import home, outbox, system
 from flowactor.ext.django import conf, routing, under_test
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.outbox.tables import IS_WAITING, NEVER, load
-from flowactor.extending import on_change, reaches_outside, wait_for_starts
+from flowactor.extending import is_sealed, on_change, reaches_outside, wait_for_starts
 
 R = TypeVar("R")
 
@@ -151,6 +151,8 @@ def _hold_task(client: "fa.sync.Client", task_id: str) -> None:
         has_key: outbox.Condition = ("key", "exact", task_id)
         is_untouched: list[outbox.Condition] = [has_key, IS_WAITING, ("attempted", "exact", 0)]
         rows = load(tables, "starts", outbox.Start, *is_untouched)
+        if rows and is_sealed(rows[0].call):  # after a restore; only a node can read it
+            return
         if not (rows and tables.update("starts", *is_untouched, due=NEVER, error=_HELD)):
             return
         not_before = max(rows[0].not_before, system.now() + _HOLD_SECONDS)

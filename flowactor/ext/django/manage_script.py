@@ -17,7 +17,7 @@ from typing import Final
 from django.apps import apps
 from django.conf import settings
 
-from flowactor.steps.worker import IMPORTING_MAIN
+from flowactor.extending import is_importing_main
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _VARIABLE: Final = "FLOWACTOR_MANAGE_SCRIPT"
@@ -35,7 +35,7 @@ def begin_command() -> bool:
     """
     if _IS_REPEATING[0]:
         raise _CommandReached
-    if IMPORTING_MAIN.is_set():
+    if is_importing_main():
         return False
     main = sys.modules["__main__"]
     # Any other program that calls ``execute_from_command_line`` may do much more than prepare.

@@ -5,8 +5,9 @@ The application inserts a row in its own transaction (``rows``). The relay, a sc
 arranges it (``ordering``), and delivers it to the cluster (``delivery``). It moves the rows to a
 journal, from which a restored cluster delivers them again (``journal``), and it deletes old rows
 (``pruning``). It reports a takeover by a new cluster (``replacements``), and sessions that block
-work (``blocking``). Writers can tell whether their cluster reads an outbox (``readers``). An
-integration provides only ``Tables``.
+work (``blocking``). With keys, it encrypts the rows that stay (``encryption``), and tracks which
+keys they need (``needed_keys``). Writers can tell whether their cluster reads an outbox
+(``readers``). An integration provides only ``Tables``.
 
 The cluster stores a *counter* that rises with each batch. A start's *policies* are its options
 ``if_running`` and ``if_closed``. Two columns have the state of a row's delivery:

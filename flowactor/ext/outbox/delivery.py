@@ -41,11 +41,20 @@ import flowactor as fa
 from flowactor.errors import MalformedDataError
 from flowactor.ext import system
 from flowactor.ext.outbox import ordering
+from flowactor.ext.outbox.encryption import Encryption
 from flowactor.ext.outbox.ordering import Chain, DeliveryBatch, RowTurn
 from flowactor.ext.outbox.reading import Pending, by_id
 from flowactor.ext.outbox.rows import CONFLICT, CleanupError, Message, Row, Start
 from flowactor.ext.outbox.tables import IS_WAITING, NEVER, Condition, Table, Tables
-from flowactor.extending import RunView, SlotFrozenError, deliver, is_tracing, repeatable, start_all
+from flowactor.extending import (
+    RunView,
+    SlotFrozenError,
+    deliver,
+    is_sealed,
+    is_tracing,
+    repeatable,
+    start_all,
+)
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -382,6 +391,11 @@ def settle(tables: Tables, outcomes: Sequence[TurnOutcome], began: float, now: f
             _give_up(tables, each)
 
 
+def refused_ids(outcomes: Sequence[TurnOutcome]) -> set[str]:
+    """The workflow ids that have a row which the cluster has refused."""
+    return {each.turn.pending.id for each in outcomes if each.error and each.is_refused}
+
+
 def _update_remaining(
     tables: Tables, table: Table, left: dict[str, TurnOutcome], began: float, now: float
 ) -> None:
@@ -439,6 +453,8 @@ async def _send(client: fa.Client, row: Row, answer: _Answer | None) -> fa.Flowa
     ``_start_together`` has already sent the row.
     """
     try:
+        if is_sealed(row.payload):
+            raise Encryption.of_step().obstacle(row)
         with fa.context(dict.fromkeys(fa.current_context())):  # only the row's own context
             if isinstance(row, Message):
                 await _send_message(client, row)

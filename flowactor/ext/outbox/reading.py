@@ -22,6 +22,7 @@ from attrs import Factory, define, frozen
 
 import flowactor as fa
 from flowactor.ext.outbox import keys
+from flowactor.ext.outbox.encryption import Encryption
 from flowactor.ext.outbox.rows import CONFLICT, Message, Row, Start
 from flowactor.ext.outbox.tables import (
     BATCH_BYTES,
@@ -98,6 +99,7 @@ def read_batch(
     has_messages: bool,
     overtaken: Busy | None = None,
     unordered: Collection[str] = (),
+    encryption: Encryption | None = None,
 ) -> tuple[list[Pending], bool]:
     """Return the candidates and their predecessors in order, and whether more rows may be due.
 
@@ -108,6 +110,7 @@ def read_batch(
         has_messages: False with the tables of version 0.3.0.
         overtaken: to look behind a backlog, the rows to leave out. Retries are then left out too.
         unordered: the lines whose order does not matter.
+        encryption: opens the rows that are encrypted.
     """
     # Only a row that waits for a retry has a positive ``due``.
     due = now if overtaken is None else 0
@@ -135,7 +138,7 @@ def read_batch(
     # The second argument is how many rows of one id or line are read at most.
     reader = _Predecessors(tables, 2 * limit + 1, has_messages, unordered)
     rows = reader.added_to([*messages, *starts])
-    _load_payloads(tables, _within_bytes(rows, 3 * BATCH_BYTES))
+    _load_payloads(tables, _within_bytes(rows, 3 * BATCH_BYTES), encryption or Encryption())
     return rows, has_more_messages or has_more_starts
 
 
@@ -389,7 +392,7 @@ def _select(
     return rows
 
 
-def _load_payloads(tables: Tables, rows: list[Pending]) -> None:
+def _load_payloads(tables: Tables, rows: list[Pending], encryption: Encryption) -> None:
     by_key = {each.key: each for each in rows}
 
     def listed(table: Table) -> Iterator[Condition]:
@@ -399,9 +402,9 @@ def _load_payloads(tables: Tables, rows: list[Pending]) -> None:
 
     for is_listed in listed("messages"):
         for message in load(tables, "messages", Message, is_listed):
-            by_key[message.key].row = message
+            by_key[message.key].row = encryption.opened(message)
     for is_listed in listed("starts"):
-        for start in load(tables, "starts", Start, is_listed):
+        for start in map(encryption.opened, load(tables, "starts", Start, is_listed)):
             pending = by_key[start.key]
             pending.row = start
             with suppress(fa.FlowactorError):  # its delivery reports a damaged row

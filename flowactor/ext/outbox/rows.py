@@ -91,6 +91,11 @@ class Start:
         return Start(new_key(call), workflow_id, data, system.increasing_time(), not_before)
 
     @property
+    def payload(self) -> bytes:
+        """The column that may be encrypted (see ``encryption``)."""
+        return self.call
+
+    @property
     def policies(self) -> dict[str, Any]:
         """The options ``if_running`` and ``if_closed``, as far as they were given."""
         if not self.call.startswith(_POLICIES):
@@ -165,6 +170,11 @@ class Message:
     number: int = 0
     refused: float = 0.0
     patience: float = 0.0
+
+    @property
+    def payload(self) -> bytes:
+        """The column that may be encrypted (see ``encryption``)."""
+        return self.message
 
     @property
     def is_cancellation(self) -> bool:

@@ -39,7 +39,7 @@ SIZE: Final = "size"
 LINE: Final = "line"
 """A condition on starts takes this as a column: the prefix of the key that names a line."""
 # The name of the payload column in each table that has one.
-PAYLOADS: Final = {"starts": "call", "messages": "message", "journal": "data"}
+PAYLOADS: Final = {"starts": "call", "messages": "message", "journal": "data", "steps": "result"}
 
 Table = Literal["steps", "starts", "messages", "journal", "lease"]
 Condition = tuple[str, Literal["exact", "gt", "lt", "lte", "like", "in", "not in"], Any]

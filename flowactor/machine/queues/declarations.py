@@ -17,6 +17,9 @@ Since level 10, a schedule with a *revision*, which is a hash of its settings, a
 release. It is replaced once no node that takes runs has the known revision, and deleted once no
 voter declares it. So it changes once, at the end of a rolling deploy or a rollback.
 
+Since level 13, the arguments of a schedule are encrypted if the nodes have keys. Equal schedules
+then have different bytes. ``Reseal`` replaces their stored form, without any signal.
+
 The actors get these signals, whose handlers are in ``library``:
 
 - ``declare``: use these settings if their release is higher.
@@ -37,7 +40,9 @@ from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload
 from flowactor.codec.record_layouts import record
+from flowactor.codec.sealing import is_sealed
 from flowactor.identity import QUEUE_TYPE, NodeId, RunId, actor_of, shard_id
 from flowactor.levels import DUE_ORDER
 from flowactor.limits import QUEUE_KEY_BYTES_MAX, QUEUE_NEWS_MAX, QUEUE_PRIORITY_MAX
@@ -87,6 +92,23 @@ class DeclareApp:
     def is_empty(self) -> bool:
         """Whether this is the same as no report."""
         return not self.release and not self.declarations
+
+
+@record(2641)
+@frozen
+class Reseal:
+    """A node has encrypted declarations with another key. Since level 13.
+
+    Each change has the actor, the ``digest`` of the declaration that was read, and its arguments in
+    their new form. A declaration that has been replaced since then stays as it is.
+    """
+
+    changes: tuple[tuple[str, NotPayload, Payload], ...]
+
+    @staticmethod
+    def digest(declaration: Declaration) -> bytes:
+        """Identify the stored arguments of a declaration."""
+        return blake2b(declaration.arguments, digest_size=16).digest()
 
 
 class Declarations:
@@ -143,6 +165,12 @@ class Declarations:
             wanted = [each for each in app.declarations if is_voter or each.actor not in self.known]
             self.declare(Declare(tuple(wanted)))
             self.follow_apps()
+
+    def reseal(self, operation: Reseal) -> None:
+        for actor, digest, arguments in operation.changes:
+            known = self.known.get(actor)
+            if known is not None and Reseal.digest(known) == digest:
+                self._store(evolve(known, arguments=arguments))
 
     def adopt(self, declaration: Declaration) -> None:
         """Take over a declaration from the source of a move.
@@ -256,13 +284,15 @@ class Declarations:
         """Send declarations to the actors that have moved to this group. They ignore the release
         that they have, and take a lower one only if it is what the nodes here run.
         """
-        running = {shard for each in self._running().values() for shard in _shards(each)}
+        wanted = self._running()
+        running = {shard for each in wanted.values() for shard in _shards(each)}
         for shard in shards:
             actor, _ = shard
             known = self.known.get(actor)
             if known is None or not known.revision:
                 # A shard is (actor id, arguments), so this also compares the settings.
-                self._tell([shard], "redeclare" if shard in running else "declare")
+                is_running = shard in running or _is_same_release(known, wanted.get(actor))
+                self._tell([shard], "redeclare" if is_running else "declare")
             elif known.withdrawn:
                 self._tell([(known.actor, _NO_ARGUMENTS)], "retire")
             else:
@@ -368,6 +398,14 @@ class Declarations:
         if not isinstance(run, RunState):
             run = self._actors.wake(run.run_id)
         self._live.enqueue(run, SignalReceived(name, arguments))
+
+
+def _is_same_release(known: Declaration | None, wanted: Declaration | None) -> bool:
+    """True if their settings cannot be compared because of encryption, and their releases agree."""
+    if known is None or wanted is None:
+        return False
+    is_encrypted = is_sealed(known.arguments) or is_sealed(wanted.arguments)
+    return is_encrypted and known.release == wanted.release
 
 
 def _shards(each: Declaration) -> list[tuple[str, bytes]]:

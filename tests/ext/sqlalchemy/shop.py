@@ -2,6 +2,8 @@
 
 import functools
 import inspect
+import subprocess
+import sys
 import time
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -12,6 +14,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
+from tests.ext.conftest import free_port
 
 ONE_ATTEMPT = fa.RetryPolicy(maximum_attempts=1)
 SOON = fa.RetryPolicy(initial_interval=0.01, maximum_attempts=3)
@@ -49,6 +52,13 @@ def wait_until(condition):
         assert time.monotonic() < deadline, "the condition has not become true"
         time.sleep(0.02)
     return found
+
+
+def restore(shop, name):
+    address = f"127.0.0.1:{free_port()}"
+    words = ["restore", shop.folder / "backups", "--data", shop.folder / name]
+    command = [sys.executable, "-m", "flowactor", "backup", *words, "--listen", address]
+    subprocess.run(command, check=True, capture_output=True)
 
 
 class Shop(ExitStack):

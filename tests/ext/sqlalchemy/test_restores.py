@@ -16,8 +16,7 @@ from sqlalchemy.orm import Session
 import flowactor as fa
 from flowactor.cli.dev import child
 from flowactor.ext.outbox import lease, relay, replacements
-from tests.ext.conftest import free_port
-from tests.ext.sqlalchemy.shop import Base, Entry, Shop, wait_until, write
+from tests.ext.sqlalchemy.shop import Base, Entry, Shop, restore, wait_until, write
 
 pytestmark = pytest.mark.processes
 
@@ -26,13 +25,6 @@ def node_of(shop, name, *workflows, db=None, **options):
     is_new = not (shop.folder / name).exists()
     config = fa.NodeConfig(data=shop.folder / name, listen="127.0.0.1:0", bootstrap=is_new)
     return fa.sync.Node(fa.App([*workflows, (db or shop.db).relay], **options), config)
-
-
-def restore(shop, name):
-    address = f"127.0.0.1:{free_port()}"
-    words = ["restore", shop.folder / "backups", "--data", shop.folder / name]
-    command = [sys.executable, "-m", "flowactor", "backup", *words, "--listen", address]
-    subprocess.run(command, check=True, capture_output=True)
 
 
 @fa.actor

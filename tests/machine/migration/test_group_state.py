@@ -1,15 +1,19 @@
 """A group that receives hash slots learns what their source knows about queues and schedules."""
 
+from secrets import token_hex
+
 import pytest
 from attrs import evolve
 
-from flowactor.identity import QUEUE_TYPE
-from flowactor.levels import MOVED_DECLARATIONS
+from flowactor.codec.sealing import Sealer
+from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE, slot_of
+from flowactor.levels import MOVED_DECLARATIONS, SEALED_SCHEDULES
 from flowactor.machine import TABLES
 from flowactor.machine.level import RaiseLevel
 from flowactor.machine.migration import moves
 from flowactor.machine.queues.declarations import DeclareApp
 from flowactor.machine.queues.declared import Declaration
+from flowactor.security.keys import KeyRing, Keys
 from tests.machine.migration.migrating import Migration
 
 MAILS = Declaration(f"{QUEUE_TYPE}/mails", 1, b"\x80", shards=4)
@@ -59,3 +63,26 @@ def test_older_levels_copy_no_declarations(groups):
     deploy([source], 1, MAILS, level=MOVED_DECLARATIONS - 1)
     Migration(source, target, [7]).run()
     assert not target.machine.declarations.known
+
+
+def test_an_encrypted_schedule_hears_of_a_rollback_after_its_move(groups):
+    """The declaration in force and the node's later report differ in their bytes alone."""
+    source, target = groups
+    actor = f"{SCHEDULE_TYPE}/report"
+    sealer = Sealer(Keys(KeyRing(bytes(32), {"k1": bytes(32)}, "k1")), token_hex=token_hex)
+
+    def declare(release):
+        declaration = Declaration(actor, release, sealer.seal(b"\x80"))
+        deploy(groups, release, declaration, level=SEALED_SCHEDULES)
+
+    declare(2)
+    migration = Migration(source, target, [slot_of(actor)])
+    migration.freeze()
+    migration.expect()
+    declare(1)
+    declare(1)
+    migration.copy()
+    migration.activate()
+    machine = target.machine
+    inbox = machine.runs[machine.find(actor, "").run_id].inbox
+    assert "redeclare" in repr(inbox)

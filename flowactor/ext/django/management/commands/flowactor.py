@@ -10,8 +10,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from flowactor.cli import main
-from flowactor.cli.dev.loader import PROJECT_SETUP
 from flowactor.ext.django import conf, manage_script
+from flowactor.extending import DEV_SETUP
 
 _APP: Final = f"{conf.PACKAGE}.project:app"
 _HASH_SEED: Final = "PYTHONHASHSEED"
@@ -62,7 +62,7 @@ def _run(words: Sequence[str]) -> None:
     command = main.get_command(click.Context(main), words[0]) if words else None
     defaults = {} if command is None else {words[0]: _defaults(command, conf.load())}
     if words and words[0] == "dev":
-        os.environ[PROJECT_SETUP] = f"{conf.PACKAGE}.hook:set_up"
+        os.environ[DEV_SETUP] = f"{conf.PACKAGE}.hook:set_up"
     main(words, prog_name="manage.py flowactor", default_map=defaults)
 
 
