@@ -541,9 +541,6 @@ LINK_QUEUE_BYTES_MAX: Final = 32 * 1024 * 1024
 """Messages that wait for one peer. Beyond it the oldest are dropped; Raft sends them again."""
 LINK_CONNECTIONS_MAX: Final = 1000
 """Inbound connections of one node."""
-SCHEDULE_BUFFERED_MAX: Final = 10_000
-"""The times that can wait in a schedule, from backfills or with the policy ``buffer_all``."""
-
 BULK_RUNS_MAX: Final = 200_000
 """The runs of one action on a selection. Its workflow has their ids in memory."""
 

@@ -21,7 +21,6 @@ from typing import Any, Final
 from flowactor.errors import AlreadyExists, FlowactorError, InvalidInput, NotFound, Refused
 from flowactor.identity import SCHEDULE_TYPE
 from flowactor.levels import APP_ROLLBACKS, DUE_TIMES_STAY, NEWEST_TIME_ONLY, SCHEDULE_BOUNDS
-from flowactor.limits import SCHEDULE_BUFFERED_MAX
 from flowactor.workflow import (
     Log,
     Map,
@@ -45,6 +44,7 @@ from flowactor.workflow import (
 )
 
 RECENT_MAX: Final = 20
+BUFFERED_MAX: Final = 10_000
 MISSED_AT_ONCE_MAX: Final = 500
 ON_TIME_SECONDS: Final = 1
 """No reminder is exact, so even ``catch_up=0`` allows this much."""
@@ -196,14 +196,12 @@ class ScheduleActor:
 
     @update
     def backfill(self, start: dt.datetime, end: dt.datetime) -> int:
-        room = SCHEDULE_BUFFERED_MAX - len(self.backlog)
+        room = BUFFERED_MAX - len(self.backlog)
         end = min(end, now())
         times_from_start = self._schedule.times_after(start - dt.timedelta.resolution)
         times = list(islice(takewhile(lambda time: time <= end, times_from_start), room + 1))
         if len(times) > room:
-            raise InvalidInput(
-                f"more than {SCHEDULE_BUFFERED_MAX} times would wait: backfill in parts"
-            )
+            raise InvalidInput(f"more than {BUFFERED_MAX} times would wait: backfill in parts")
         for time in times:
             self.backlog.append(time)
         self._plan()
@@ -444,7 +442,7 @@ class ScheduleActor:
                 self._note(ScheduleEvent(earlier, "skipped", _SUPERSEDED))
             self.buffer = Log()
         # ``cancel_other`` buffers one time too, which starts once the cancelled run has ended.
-        room = {"skip": 0, "buffer_all": SCHEDULE_BUFFERED_MAX}.get(overlap, 1)
+        room = {"skip": 0, "buffer_all": BUFFERED_MAX}.get(overlap, 1)
         if not self.running or overlap in ("allow_all", "terminate_other"):
             await self._try_to_start(time)
         elif len(self.buffer) < room:

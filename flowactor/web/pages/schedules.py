@@ -5,6 +5,7 @@ A backfill is sent twice. The first form only counts the times, and the second o
 
 from datetime import UTC, date, datetime, timedelta
 from itertools import islice, takewhile
+from typing import Final
 
 from starlette.responses import Response
 
@@ -12,11 +13,14 @@ from flowactor.client.search import parse_day_or_time, parse_time
 from flowactor.client.views.starting import backfill_span, backfilled, bounds, time_text
 from flowactor.errors import InvalidInput
 from flowactor.levels import STOPPED_BACKFILLS
-from flowactor.limits import NANOSECONDS, SCHEDULE_BUFFERED_MAX
+from flowactor.limits import NANOSECONDS
 from flowactor.security import Role
 from flowactor.web.visit import Visit
 from flowactor.workflow import Schedule
 from flowactor.workflow.starting.cron import zone_named
+
+_TIMES_MAX: Final = 10_000
+"""The page stops counting a backfill here, because a schedule accepts no more times either."""
 
 
 async def show(visit: Visit) -> Response:
@@ -72,10 +76,8 @@ async def _backfill(visit: Visit, schedule: Schedule) -> Response:
     times = _past_times(visit, schedule, start, end)
     if not times:
         raise InvalidInput(f"schedule {name} has no past time from {start} to {end}")
-    if len(times) > SCHEDULE_BUFFERED_MAX:
-        raise InvalidInput(
-            f"this period has more than {SCHEDULE_BUFFERED_MAX:,} times: backfill in parts"
-        )
+    if len(times) > _TIMES_MAX:
+        raise InvalidInput(f"this period has more than {_TIMES_MAX:,} times: backfill in parts")
     if visit.form.get("confirmed") != str(len(times)):
         # The confirmation has exact bounds, so that it covers no time that passes meanwhile.
         zone = zone_named(schedule.timezone)
@@ -99,7 +101,7 @@ def _past_times(visit: Visit, schedule: Schedule, start: date, end: date) -> lis
     first, last = backfill_span(schedule, start, end)
     last = min(last, datetime.fromtimestamp(visit.site.clock.now_ns() / NANOSECONDS, UTC))
     times = schedule.times_after(first - timedelta.resolution)
-    return list(islice(takewhile(lambda time: time <= last, times), SCHEDULE_BUFFERED_MAX + 1))
+    return list(islice(takewhile(lambda time: time <= last, times), _TIMES_MAX + 1))
 
 
 def _bound(visit: Visit, field: str, schedule: Schedule) -> date:
