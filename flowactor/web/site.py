@@ -26,7 +26,14 @@ from flowactor.errors import (
 )
 from flowactor.limits import WEB_FORM_BYTES_MAX, WEB_LOGIN_FORM_BYTES_MAX
 from flowactor.security.tokens import without_tokens
-from flowactor.web.guard import FORM_COOKIE, FORM_FIELD, Guard, is_from_this_site
+from flowactor.web.guard import (
+    FORM_COOKIE,
+    FORM_FIELD,
+    Filter,
+    Guard,
+    is_from_this_site,
+    refuse_foreign_pages,
+)
 from flowactor.web.proxies import BelowPrefix
 from flowactor.web.refusals import in_form_words
 from flowactor.web.rendering import RUN_PAGE_COMPILED, compile_run_page
@@ -56,6 +63,10 @@ def build_site(visitors: Visitors, more: tuple[BaseRoute, ...] = (), prefix: str
     routes += [
         Route(page.path, _Answering(site, page).answer, methods=[page.method]) for page in PAGES
     ]
+    # Forms and the HTTP API check the origin themselves, and audit what they refuse.
+    for route in routes:
+        if isinstance(route, Route) and route.methods != {"POST"}:
+            route.app = Filter(route.app, refuse_foreign_pages)
     paths = {route.path for route in routes if isinstance(route, Route)}
     missing = _Answering(site, Page("", _missing))
 

@@ -22,6 +22,7 @@ import flowactor as fa
 from flowactor.cli import main
 from flowactor.testing import Ledger, World
 from flowactor.web import bind_dashboard
+from tests.cluster.wires import Wires
 from tests.released.releases import RELEASES, versions_from
 from tests.released.surface import (
     command_line,
@@ -137,6 +138,15 @@ def test_bind_dashboard_takes_both_released_forms(tmp_path):
             assert callable(bind_dashboard(*first.values(), *named.values()))
             assert callable(bind_dashboard(*first.values(), **named))
             assert callable(bind_dashboard(**first, **named))
+
+
+async def test_mounts_refuse_their_released_forms():
+    """An intended break, which the signatures do not show: such a mount was open to everybody."""
+    async with fa.connect("memory:1", lazy=True, transport=Wires().transport("memory:2")) as client:
+        with pytest.raises(fa.ConfigurationError, match="allow="):
+            fa.web.asgi(client)
+        with pytest.raises(fa.ConfigurationError, match="allow="):
+            fa.web.api(client, fa.App([]))
 
 
 # -- what commands print --------------------------------------------------------------------------

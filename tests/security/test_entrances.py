@@ -200,11 +200,7 @@ def test_all_ports_are_known(site):
 def test_no_route_answers_a_foreign_page(site):
     """Not even with an admin's login and a valid form."""
     with closing(Caller(site, "admin")) as admin:
-        answers = {
-            route: admin.send_to(*route, FOREIGN)
-            for route in sorted(site.web)
-            if route[0] == "POST"
-        }
+        answers = {route: admin.send_to(*route, FOREIGN) for route in sorted(site.web)}
     assert {route for route, answer in answers.items() if answer.status_code != 403} == set()
 
 
