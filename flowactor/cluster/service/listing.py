@@ -42,7 +42,7 @@ from flowactor.cluster.service.views import FORKS_FOLLOWED_MAX, run_view
 from flowactor.codec import records
 from flowactor.errors import InvalidInput
 from flowactor.identity import ACTOR_VERSION, BACKUP_TYPE, BUILT_IN_TYPES, QUEUE_TYPE, NodeId
-from flowactor.limits import PAGE_ITEMS_MAX
+from flowactor.limits import PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
 from flowactor.machine.dormancy.index import OfVersion
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import check_attributes
@@ -145,10 +145,10 @@ _DORMANT: Final = f"""
     ))
     FROM dormant_totals AS runs WHERE {LISTED} GROUP BY label
 """
-_IDLE_ACTORS: Final = f"""
-    SELECT count(*), min(started_ns) FROM {BY_START}
+_OLDEST_ACTOR: Final = f"""
+    SELECT started_ns FROM {BY_START}
     WHERE type = :type AND status = 'running' AND version = {ACTOR_VERSION} AND closed_ns = 0
-        AND {LISTED} AND NOT EXISTS (SELECT 1 FROM open_runs WHERE open_runs.run_id = runs.run_id)
+        AND {LISTED} ORDER BY started_ns LIMIT 1
 """
 _DECLARED: Final = "SELECT 1 FROM declarations WHERE actor = :actor"
 _CODE: Final = "SELECT node, workflows FROM nodes JOIN voters USING (node) WHERE alive"
@@ -248,9 +248,10 @@ def _versions(types: Sequence[str], select: Select) -> Iterator[VersionCount]:
     """
     sql = _VERSIONS.format(runs=_OPEN_OF_TYPES if types else _OPEN)
     user_types = json.dumps([name for name in types if name not in BUILT_IN_TYPES])
-    for workflow_type, *columns in select(sql, {"types": user_types}):
-        if workflow_type not in BUILT_IN_TYPES:
-            yield VersionCount(workflow_type, *columns)
+    rows = select(sql, {"types": user_types})
+    loaded = [VersionCount(*row) for row in rows if row[0] not in BUILT_IN_TYPES]
+    yield from loaded
+    yield from _idle_actors(types, loaded, select)
     # Dormant runs are only on disk. They have no owner, and their totals are stored separately.
     for data, count, oldest_ns in select(_DORMANT, {}):
         label = records.decode(data)
@@ -260,17 +261,29 @@ def _versions(types: Sequence[str], select: Select) -> Iterator[VersionCount]:
             yield VersionCount(
                 label.workflow_type, label.version, NodeId(0), count, parked=0, oldest_ns=oldest_ns
             )
-    # An idle actor is only on disk too, but its next message or reminder needs the code.
-    for name, status, version, _ in list(select(_SIZES, {})):
-        is_wanted = name not in BUILT_IN_TYPES and (not types or name in types)
-        if is_wanted and (status, version) == (RunStatus.RUNNING.value, ACTOR_VERSION):
-            ((count, oldest_ns),) = select(_IDLE_ACTORS, {"type": name})
-            if count:
-                yield VersionCount(name, version, NodeId(0), count, parked=0, oldest_ns=oldest_ns)
     for node, workflows in select(_CODE, {}):
         for name, version in records.decode_plain(workflows):
             if not types or name in types:
                 yield VersionCount(name, version, node)
+
+
+def _idle_actors(
+    types: Sequence[str], loaded: Sequence[VersionCount], select: Select
+) -> Iterator[VersionCount]:
+    """An idle actor is only on disk, but its next message or reminder needs the code. There can be
+    millions, so their number is derived from the stored sizes.
+    """
+    actors = SelectRuns(Criteria(tuple(types), actors=True), 0, REQUEST_NUMBER_MAX)
+    idle = Counter[str]()
+    for name, _, count in select_runs(actors, 0, select).counts:
+        idle[name] += count
+    for each in loaded:
+        if each.version == ACTOR_VERSION:
+            idle[each.workflow_type] -= each.runs
+    for name, count in idle.items():
+        if count > 0 and name not in BUILT_IN_TYPES:
+            oldest_ns = min((row[0] for row in select(_OLDEST_ACTOR, {"type": name})), default=0)
+            yield VersionCount(name, ACTOR_VERSION, NodeId(0), count, 0, oldest_ns)
 
 
 class _Cells:
