@@ -1,6 +1,6 @@
 """Tools for writing integrations, such as the modules of ``flowactor.ext``."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from datetime import datetime, timedelta
 from re import Pattern
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -79,6 +79,7 @@ __all__ = [
     "adapt_calls",
     "advise_retry",
     "apply_delta",
+    "as_async_body",
     "as_job",
     "base_number",
     "checkpoint_scope",
@@ -169,6 +170,20 @@ def is_importing_main() -> bool:
     from flowactor.steps.worker import IMPORTING_MAIN
 
     return IMPORTING_MAIN.is_set()
+
+
+async def as_async_body(body: Awaitable[T]) -> T:
+    """Await the coroutine that a plain step runs in ``shared_asyncio_loop``, and treat it like the
+    body of an async step.
+
+    It is cancelled when the attempt is stopped. If it raises, the asyncio tasks that it has created
+    and awaited end first.
+    """
+    step = current_step()
+    if step is None or step.tasks is None:
+        return await body
+    async with step.tasks.block():
+        return await body
 
 
 def should_finish() -> bool:

@@ -153,7 +153,7 @@ class BodyRunner(Protocol):
     """
 
     cancels: bool
-    """Whether every body can be told to end."""
+    """Whether a body can be told to end."""
 
     def begin(self, job: Job) -> None:
         """Run the body soon, if ``job.take`` allows it. When it has ended, ``job.settle`` is called
@@ -161,7 +161,7 @@ class BodyRunner(Protocol):
         """
 
     def cancel(self, job: Job, taker: Any) -> None:
-        """Cancel the body, which ``taker`` runs, as far as that is possible."""
+        """Cancel the body, which ``taker`` runs."""
 
 
 class BegunJob:
@@ -263,8 +263,10 @@ def _cancel(job: Job, runner: BodyRunner) -> None:
     if job.outcome.done:
         return
     taker = job.give_up()
-    if taker is not None:
+    if taker is not None and runner.cancels:
         runner.cancel(job, taker)
+    elif taker is not None and job.info.tasks is not None:
+        job.info.tasks.stop()  # the thread of an async task only waits for its coroutine
 
 
 async def _wait_for_cleanup(job: Job, runner: BodyRunner) -> Outcome | None:

@@ -58,12 +58,7 @@ class WorkerThreads:
         PACER.start(PacedBody(launch, refuse, job.set_waiting, add_wait))
 
     def cancel(self, job: Job, taker: object) -> None:
-        """See ``BodyRunner``. Nothing can end a thread, but the coroutine of an async task can be
-        cancelled.
-        """
-        del taker
-        if job.info.tasks is not None:
-            job.info.tasks.stop()
+        """See ``BodyRunner``. Nothing can end a thread."""
 
     def _launch(self, job: Job, context: Context, paced: PacedBody) -> None:
         body = partial(context.run, self._live, job, paced)

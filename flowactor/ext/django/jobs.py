@@ -13,12 +13,13 @@ A *misfit* means that a job's arguments do not match the task's parameters. Ther
 ``portable`` checks that a value is JSON, and returns an equal value that any process can read.
 """
 
+import asyncio
 import socket
 import traceback
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Annotated, Any, Final, NoReturn
 
@@ -31,7 +32,7 @@ import flowactor as fa
 from flowactor._support.import_decimals import use_decimals_of
 from flowactor.ext import outbox
 from flowactor.ext.django import conf
-from flowactor.ext.django.async_tasks import in_shared_loop
+from flowactor.ext.django.async_tasks import call_task
 from flowactor.ext.django.framework import (
     Task,
     TaskContext,
@@ -49,6 +50,7 @@ from flowactor.ext.django.task_arguments import (
     misfit,
     noting_misfit,
 )
+from flowactor.ext.django.task_copies import copy_of_task
 from flowactor.ext.django.task_options import TaskOptions
 from flowactor.ext.django.task_signals import signals_named
 from flowactor.ext.django.task_values import ReturnValue, portable, portable_time
@@ -202,21 +204,16 @@ def project_time(time: datetime) -> datetime:
 
 
 def _as_enqueued(job: Job) -> "Task[..., Any]":
-    """Return a copy of the task with the options that it had when it was enqueued.
-
-    The copy bypasses the constructor, because ``Task.using`` would refuse a queue or a backend that
-    has since been removed from the settings.
-    """
+    """Return a copy of the task with the options that it had when it was enqueued."""
     declared = find_task(job.task)
     backend = job.backend if job.backend in settings.TASKS else declared.backend
-    values = {each.name: getattr(declared, each.name) for each in fields(declared)}
-    values.update(
-        priority=job.priority, queue_name=job.queue, run_after=job.run_after, backend=backend
+    return copy_of_task(
+        declared,
+        priority=job.priority,
+        queue_name=job.queue,
+        run_after=job.run_after,
+        backend=backend,
     )
-    task = object.__new__(type(declared))
-    for name, value in values.items():
-        object.__setattr__(task, name, value)
-    return task
 
 
 def result_of(job: Job, result_id: str, progress: JobProgress) -> "TaskResult[..., Any]":
@@ -255,7 +252,6 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         task = callable_task(job, checks_arguments=checks_arguments)
     except LookupError as error:
         _wait_for_code(error)
-    use_decimals_of(job.task.rpartition(".")[0])
     options = options_of(job, task, conf.load())
     now = timezone.now()
     # Django counts the attempts by the length of ``worker_ids``.
@@ -286,6 +282,8 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         encode_value(value, Any, f"result of task {job.task}")
         progress.value = value
     except BaseException as error:
+        if isinstance(error, asyncio.CancelledError) and info.tasks and info.tasks.is_stopped:
+            raise  # the node has stopped the attempt, and decides what follows
         # Behind a decorator, a misfit only shows when the task is called.
         is_checked = checks_arguments and not has_returned
         if is_checked and is_refusal_of_arguments(error, task, job.args, job.kwargs):
@@ -307,10 +305,10 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
 
 
 def _call(task: "Task[..., Any]", job: Job, running: "TaskResult[..., Any]") -> object:
+    use_decimals_of(job.task.rpartition(".")[0])
     context = [TaskContext(task_result=running)] if task.takes_context else []
-    with in_shared_loop(task):
-        # The task gets copies, because it may change them, and its result needs valid JSON.
-        return task.call(*context, *deepcopy(job.args), **deepcopy(job.kwargs))
+    # The task gets copies, because it may change them, and its result needs valid JSON.
+    return call_task(task, *context, *deepcopy(job.args), **deepcopy(job.kwargs))
 
 
 def _is_repeated(error: BaseException, options: TaskOptions, *, has_returned: bool) -> bool:
