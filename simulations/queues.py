@@ -209,6 +209,7 @@ def app_path(scenario: Scenario) -> str:
         "ward": misbehaving_code.__name__,
         "studio": workers.__name__,
         "vault": secrecy.__name__,
+        "scheduled_vault": secrecy.__name__,
     }.get(name.partition("(")[0])
     return f"{module}:{name}" if module else f"{workflows.__name__}:app"
 

@@ -375,6 +375,16 @@ vault: Final = fa.App(
 )
 
 
+_DECLARED: Final = fa.call(MarkedChild.run, marker("declared argument"), "declared argument")
+scheduled_vault: Final = fa.App(
+    [known.cls for known in vault.definitions],
+    name="scheduled_vault",
+    queues=vault.queues,
+    schedules=[fa.Schedule("declared", _DECLARED, every=1)],
+)
+"""Other workloads use ``vault``, because they would not expect the runs of this schedule."""
+
+
 def check_secrecy(world: World) -> None:
     """Every run has received its values intact, and none is left waiting."""
     for name in world.unfinished:
@@ -411,7 +421,7 @@ def only_secrecy(
 ) -> Scenario:
     """This workload alone and without faults, so that every kind of value is certain to occur."""
     return Scenario(
-        app=vault,
+        app=scheduled_vault,
         nodes=nodes,
         seed=seed,
         acts=tuple(secrecy_acts(1.0, 3.0, is_long=sealing.compress)),

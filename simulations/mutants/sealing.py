@@ -7,6 +7,7 @@ from attrs import evolve
 
 from flowactor.cluster.api import direct
 from flowactor.cluster.attempts.step_reports import StepReports
+from flowactor.cluster.runs.sealed_schedules import SealedSchedules
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.user_code import hosted_run
 from flowactor.cluster.user_code.hosted_run import HostedRun
@@ -45,6 +46,12 @@ async def fork_is_plain(original: Original, context: RequestContext, body: Any) 
 def direct_write_is_plain(original: Original, context: RequestContext, body: Any) -> Any:
     """The fast path for variables does not encrypt."""
     return body
+
+
+@_leak(SealedSchedules._stored)
+def declared_schedule_is_plain(original: Original, schedules: Any, arguments: bytes) -> bytes:
+    """A node reports the schedules of its app as they are."""
+    return arguments
 
 
 def _as_is(advance: Any) -> tuple[Any, bytes]:

@@ -33,7 +33,7 @@ KINDS = OVERWRITTEN | {
     *("actor message", "actor attribute", "map value", "log value", "actor error"),
     *("reminder argument", "queued argument", "debounced argument", "scheduled argument"),
     *("result kept by a fork", "inherited checkpoint", "error before a fork"),
-    "result during a pause",
+    *("result during a pause", "declared argument"),
 }
 
 

@@ -54,6 +54,7 @@ from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.queues.scheduled_times import time_in_id
 from flowactor.machine.queues.watch import ADMITTED
+from flowactor.machine.values.sealed_records import opened
 from flowactor.protocol.findings import Cause, FailingRuns, Finding
 from flowactor.protocol.group_health import named
 from flowactor.protocol.outboxes import VARIABLE, OutboxView, outboxes_in
@@ -81,7 +82,7 @@ def findings_of(machine: Machine, now_ns: int, sealer: Sealer | None = None) -> 
         _failing_schedules(machine, sealer),
         _blocked_schedules(machine, sealer),
         _undeclared_schedules(machine, sealer),
-        _ignored_declarations(machine),
+        _ignored_declarations(machine, sealer),
         _stalled_queues(machine, now_ns),
         _failed_messages(machine),
     )
@@ -218,7 +219,7 @@ def _failed_messages(machine: Machine) -> Iterator[Finding]:
         yield Finding(Cause.FAILED_MESSAGES, actor_type, count)
 
 
-def _ignored_declarations(machine: Machine) -> Iterator[Finding]:
+def _ignored_declarations(machine: Machine, sealer: Sealer) -> Iterator[Finding]:
     """The queues and schedules that a node declares with other settings, but the same release."""
     apps = machine.declarations.voters_apps()
     ignored = {}
@@ -230,8 +231,9 @@ def _ignored_declarations(machine: Machine) -> Iterator[Finding]:
         # A schedule with a ``revision`` follows deploys without a new release. ``elsewhere`` is
         # true if another group has the actor.
         if is_edited and not (declared.revision or machine.elsewhere(declared.actor)):
-            with suppress(InvalidInput):  # a newer version has written it
-                if not declares_the_same(in_force, declared):
+            # A newer version may have written it, or this node may lack its key.
+            with suppress(InvalidInput, UnsealError):
+                if not declares_the_same(*opened((in_force, declared), sealer)):
                     ignored[declared.actor] = in_force.release
     for actor, release in sorted(ignored.items()):
         kind, name = actor_of(actor)
@@ -311,7 +313,9 @@ def _active_schedule(machine: Machine, actor: str, sealer: Sealer) -> Schedule |
     """A schedule, unless it is paused. Other groups know only its declaration."""
     if machine.elsewhere(actor):
         declaration = machine.declarations.known.get(actor)
-        return None if declaration is None else schedule_of(declaration)
+        with suppress(UnsealError):  # the status reports the missing key
+            return None if declaration is None else schedule_of(opened(declaration, sealer))
+        return None
     rows = machine.actors.rows
     run = machine.find(actor, "")
     if run is None or _read(rows, run.run_id, ATTRIBUTE + b"paused", bool):

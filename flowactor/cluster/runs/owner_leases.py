@@ -39,11 +39,13 @@ from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.catching_up import CatchUp
+from flowactor.cluster.runs.sealed_schedules import SealedSchedules
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads.forms import with_payloads
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
+from flowactor.errors import UnsealError
 from flowactor.identity import GroupId, NodeId
 from flowactor.levels import (
     APP_ROLLBACKS,
@@ -53,6 +55,7 @@ from flowactor.levels import (
     KEYED_ACTORS,
     RETENTION,
     REVISED_SCHEDULES,
+    SEALED_SCHEDULES,
     SEALED_VALUES,
     SUSPECTS,
 )
@@ -67,6 +70,7 @@ from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import AnnounceNode, ReassignRuns
 from flowactor.machine.queues.declarations import Declare, DeclareApp
 from flowactor.machine.retention.attributes import DeclareRetention
+from flowactor.machine.values.sealed_records import opened
 from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import DeclarationIgnored, LevelNotRaised, Observer
 from flowactor.placement.state import Topology
@@ -81,6 +85,7 @@ impossible ids instead.
 _RETENTION_KEY: Final = NodeId(-1)
 _DECLARATIONS_KEY: Final = NodeId(-2)
 _HANDLER_KEY: Final = NodeId(-3)
+_RESEAL_KEY: Final = NodeId(-4)
 
 
 @frozen
@@ -147,9 +152,10 @@ class OwnerLeases:
         self._keep: Final = app.keep
         self._app_handler: Final = app.handler
         self._declarations: Final = declarations
-        # The app's queues and schedules in four forms, for successively lower levels.
+        # The app's queues and schedules in five forms, for successively lower levels.
         # ``_undeclared`` chooses among them.
         self._app: Final = DeclareApp(node, incarnation, release, declarations)
+        self._sealed: Final = SealedSchedules(group.sealer, self._app)
         unrevised = tuple(evolve(each, revision="") for each in declarations)
         self._unrevised_app: Final = evolve(self._app, declarations=unrevised)
         # Older code would drop the settings that it does not know, and never learn them again.
@@ -205,6 +211,10 @@ class OwnerLeases:
         if self._group.is_leader:
             if self._can_raise_level:
                 self._propose(_LEVEL_KEY, encode(RaiseLevel(self._level().number, self._version)))
+            if self._must_reseal and (
+                reseal := self._sealed.reseal(self._group.machine.declarations)
+            ):
+                self._propose(_RESEAL_KEY, encode(reseal))
             for peer in self._silent_peers():
                 self._propose(peer, encode(ReassignRuns(peer, self._group.status.term)))
 
@@ -239,7 +249,12 @@ class OwnerLeases:
         """Warn about each queue or schedule of this app whose declaration has not taken effect."""
         machine = self._group.machine
         for ours in self._declarations:
-            in_force = machine.declarations.known.get(ours.actor, ours)
+            try:
+                in_force = opened(
+                    machine.declarations.known.get(ours.actor, ours), self._group.sealer
+                )
+            except UnsealError:  # the status reports the missing key
+                continue
             is_pending = in_force.release < ours.release  # until this node is a voter
             # A schedule with a ``revision`` follows deploys without a new release.
             if ours.revision and machine.level >= REVISED_SCHEDULES:
@@ -327,7 +342,16 @@ class OwnerLeases:
             or self._undeclared
         ):
             return True
-        return self._group.is_leader and (self._can_raise_level or bool(self._silent_peers()))
+        return self._group.is_leader and (
+            self._can_raise_level or self._must_reseal or bool(self._silent_peers())
+        )
+
+    @property
+    def _must_reseal(self) -> bool:
+        """True if a schedule in force is not stored with the key that this node uses."""
+        machine = self._group.machine
+        is_able = machine.level >= SEALED_SCHEDULES and not self._group.sealer.lacks_key
+        return is_able and bool(self._sealed.outdated(machine.declarations))
 
     @property
     def _must_declare(self) -> bool:
@@ -360,7 +384,9 @@ class OwnerLeases:
         if machine.level >= APP_ROLLBACKS:
             known = machine.declarations.apps.get(self._node)
             # Use the most complete form that all nodes at this level can read.
-            if machine.level >= REVISED_SCHEDULES:
+            if machine.level >= SEALED_SCHEDULES:
+                app = self._sealed.app
+            elif machine.level >= REVISED_SCHEDULES:
                 app = self._app
             elif machine.level >= KEY_LIMITS:
                 app = self._unrevised_app
