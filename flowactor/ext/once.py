@@ -16,6 +16,9 @@ The key is the hash of the step's ``original_key``, which survives a fork.
 The stored result begins with a digest of the function's arguments and the number of the attempt. A
 later attempt of the same run always gets the result. Any other caller with the same key, such as a
 fork or a run that was restored from a backup, gets it only for the same arguments.
+
+If the node has keys, all of that is encrypted (``codec.row_keys``). Only the existence of the row
+decides whether the function is called, so a row that cannot be read never lets it run again.
 """
 
 import hashlib
@@ -32,12 +35,15 @@ from attrs import frozen
 
 import flowactor as fa
 from flowactor._support.lazy_annotations import read_signature
-from flowactor.extending import decode_value, encode_value, result_key
+from flowactor.ext import system
+from flowactor.extending import RowKeys, advise_retry, decode_value, encode_value, result_key
 
 _USED: Final[weakref.WeakValueDictionary[int, fa.StepInfo]] = weakref.WeakValueDictionary()
 """The attempts that have made their transactional call, by the ``id`` of their ``StepInfo``."""
 _HEADER: Final = struct.Struct(">32sQ")
 """The header of a stored result: the digest of the arguments, and the number of the attempt."""
+_KEY_WAIT_SECONDS: Final = 5
+"""The pause between attempts that wait for the key of their row."""
 
 
 class Once:
@@ -122,6 +128,10 @@ class OnceCall:
     # The digest of the arguments, not their encoding.
     _arguments: bytes
 
+    @property
+    def _keys(self) -> RowKeys:
+        return self._info.row_keys or RowKeys()
+
     def dump(self, result: object) -> bytes:
         """Encode the function's result. If that fails, the transaction must be rolled back."""
         try:
@@ -131,7 +141,8 @@ class OnceCall:
                 f"the result of {self._once.name} cannot be stored, so its transaction is rolled"
                 f" back: {error}"
             ) from error
-        return _HEADER.pack(self._arguments, self._info.attempt) + value
+        data = _HEADER.pack(self._arguments, self._info.attempt) + value
+        return self._keys.seal(data, self.key, system.random_bytes)
 
     def callback_error(self, error: Exception) -> fa.NonRetryableError:
         """The error to raise if a callback has failed after the commit. A retry would return the
@@ -150,6 +161,8 @@ class OnceCall:
         Raises:
             NonRetryableError: the result belongs to other arguments, in a fork or after a restore
                 from a backup. A retry is the same call even if it passes, say, the current time.
+                It is also raised if the row is damaged.
+            KeyMissing: the node lacks the row's key. The step is retried until it has the key.
         """
         if data is None:
             raise fa.NonRetryableError(
@@ -158,6 +171,7 @@ class OnceCall:
                 f" delete the bookkeeping row with the key {self.key}, and fork the run"
             )
         info = self._info
+        data = self._opened(bytes(data))
         (arguments, attempt) = _HEADER.unpack_from(data)
         # ``original_run_id`` is set in a fork that resumes the step.
         is_retry = not info.original_run_id and info.attempt > attempt
@@ -168,4 +182,21 @@ class OnceCall:
                 " To replace them, undo them and delete the bookkeeping row with the key"
                 f" {self.key}. Then fork the run"
             )
-        return decode_value(bytes(data[_HEADER.size :]), self._once.result_type)
+        return decode_value(data[_HEADER.size :], self._once.result_type)
+
+    def _opened(self, data: bytes) -> bytes:
+        problem = (
+            f"step {self.step} has already committed {self._once.name}, so it was not called again."
+            f" But its result, in the bookkeeping row with the key {self.key}, cannot be read"
+        )
+        try:
+            return self._keys.open(data, self.key)
+        except fa.KeyMissing as cause:
+            error = fa.KeyMissing(f"{problem}: {cause}", cause.key_id)
+            advise_retry(error, is_counted=False, delay=_KEY_WAIT_SECONDS)
+            raise error from None
+        except fa.UnsealError as cause:
+            raise fa.NonRetryableError(
+                f"{problem}: {cause}. Restore the row from a backup of your database, and retry"
+                " the run"
+            ) from None

@@ -19,12 +19,14 @@ from typing import Final
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
+from flowactor.codec.row_keys import RowKeys
 from flowactor.levels import (
     ATTEMPT_DETAILS,
     AWAITED_CLEANUP,
     AWAITED_TASKS,
     FAIR_PROCESSES,
     SAGAS_AWAIT_STEPS,
+    SEALED_ROWS,
     STEP_MODULES,
 )
 from flowactor.machine.failures import Failure, Frame
@@ -245,6 +247,7 @@ class Begin:
         is_repeatable: for Python workers. A step with ``in_process`` is not at-most-once. An older
             node does not say so, and the worker then treats the step with the same care.
         cancel_timeout_ms: for Python workers; see ``StepCall`` and ``TasksEnding``.
+        row_keys: for Python workers; see ``StepInfo``.
     """
 
     number: int
@@ -279,6 +282,7 @@ class Begin:
     priority: int = since(FAIR_PROCESSES, default=0)
     is_repeatable: bool = since(FAIR_PROCESSES, default=False)
     cancel_timeout_ms: int = since(AWAITED_TASKS, default=0)
+    row_keys: RowKeys | None = since(SEALED_ROWS, default=None)
 
 
 @record(1302)

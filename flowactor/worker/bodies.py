@@ -412,6 +412,7 @@ class Bodies:
             reporter=reports,
             is_last_attempt=begin.is_last_attempt,
             task=begin.task,
+            row_keys=begin.row_keys,
             place=QueuePlace(begin.queue, priority=begin.priority) if begin.queue else None,
             is_at_most_once=not begin.is_repeatable if call.in_process else call.at_most_once,
             around=None if trace is None else partial(below, trace),

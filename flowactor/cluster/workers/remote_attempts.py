@@ -55,6 +55,7 @@ from flowactor.levels import (
     AWAITED_TASKS,
     FAIR_PROCESSES,
     SAGAS_AWAIT_STEPS,
+    SEALED_ROWS,
     STEP_CHECKPOINTS,
     STEP_MODULES,
     TASKS,
@@ -406,6 +407,7 @@ class RemoteAttempt:
             is_last_attempt=info.is_last_attempt,
             task=info.task,
             reports_end=self._reports_end(taker),
+            row_keys=info.row_keys if taker.level >= SEALED_ROWS else None,
             module=_module_of(call) if taker.level >= STEP_MODULES else "",
         )
 

@@ -43,7 +43,7 @@ within that margin as duplicates.
 ``tests/ext/outbox/model.py`` runs the relay through crashes and restores.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from attrs import asdict, evolve, field, frozen
@@ -72,7 +72,7 @@ class JournalEntry:
     """A delivered row. The fields from ``key`` to ``attempted`` are copied from that row.
 
     Attributes:
-        data: the serialized call or message.
+        data: the serialized call or message. It may be encrypted, and is requeued as it is.
         number: the sequence number of a message, or 0 if the row is a start.
         origin: shared by a cluster and all that were restored from it. They also share the counter.
         first: the counter before the row's first delivery; 0 if that is unknown.
@@ -116,9 +116,12 @@ class BatchSpan:
     ended: float
 
 
-def record(tables: Tables, rows: Sequence[Row], span: BatchSpan) -> None:
+def record(
+    tables: Tables, rows: Sequence[Row], span: BatchSpan, seal: Callable[[bytes], bytes]
+) -> None:
     """Add delivered rows to the journal, before they are deleted from the outbox. A row that is
     already in the journal keeps its ``first``, because another backup may have that delivery.
+    ``seal`` returns the stored form of a payload.
     """
     is_listed: Condition = ("key", "in", [row.key for row in rows])
     if not span.last:
@@ -138,17 +141,18 @@ def record(tables: Tables, rows: Sequence[Row], span: BatchSpan) -> None:
     insert_all(
         tables,
         "journal",
-        [asdict(_entry(row, attempts[row.key], span), recurse=False) for row in new],
+        [
+            asdict(_entry(row, seal(row.payload), attempts[row.key], span), recurse=False)
+            for row in new
+        ],
     )
 
 
-def _entry(row: Row, attempted: float, span: BatchSpan) -> JournalEntry:
+def _entry(row: Row, data: bytes, attempted: float, span: BatchSpan) -> JournalEntry:
     if isinstance(row, Start):
-        data = row.call
         number = 0
         not_before = row.not_before
     else:
-        data = row.message
         number = row.number
         not_before = 0.0
     # If an earlier batch has attempted the row, it may have arrived at any lower counter.

@@ -44,6 +44,7 @@ from flowactor.ext.outbox import (
     counting,
     delivery,
     journal,
+    needed_keys,
     pruning,
     readers,
     reading,
@@ -51,6 +52,7 @@ from flowactor.ext.outbox import (
     stopping,
     waking,
 )
+from flowactor.ext.outbox.encryption import Encryption
 from flowactor.ext.outbox.lease import LEASE_SECONDS, Lease, Watch, claimed
 from flowactor.ext.outbox.ordering import DeliveryBatch
 from flowactor.ext.outbox.rows import seconds_of
@@ -239,6 +241,7 @@ class Round:
         self._use: Final = blocking.outlasting_lost_relays(retrying(use_tables))
         self._keep: Final = keep
         self._route: Final = route
+        self._encryption: Final = Encryption.of_step()
         self._variable: Final = self._impatient.variable(f"flowactor.outbox/{name}", dict[str, Any])
         self._lease: Lease | None = None  # None with the tables of version 0.3.0
         # The busy ids and lines that the next batch leaves out, or None for an ordinary batch.
@@ -265,6 +268,7 @@ class Round:
         origin, cluster, restores = await lineage(self._client)
         if has_lease:
             await self._note_route(Lease(origin, cluster, system.now()))
+            await self._note_needed_keys(cluster)
         lease_expires_at = anyio.current_time() + LEASE_SECONDS
         try:
             while has_lease:
@@ -340,6 +344,12 @@ class Round:
         if self._counter and delivery.is_repeatable_for(batch, self._keep):
             return self._counter
         return await self._advance()
+
+    async def _note_needed_keys(self, cluster: str) -> None:
+        """This needs no lease, because any cluster may have encrypted the rows of ``once``."""
+        if self._encryption.is_allowed and self._encryption.sealer.keys is not None:
+            with suppress(fa.Unavailable):  # the group with a variable is stopped
+                await needed_keys.update(self._impatient, self._use, self._name, cluster)
 
     # -- the lease --------------------------------------------------------------------------------
 
@@ -566,6 +576,7 @@ class Round:
             has_messages=bool(lease),
             overtaken=overtaken,
             unordered=self._unordered,
+            encryption=self._encryption,
         )
         rows, is_full = await self._use(read)
         self._overtaken = None
@@ -590,8 +601,9 @@ class Round:
             self._check_lease(tables)
             if lease and delivered:
                 span = journal.BatchSpan(lease.origin, first, began, last, system.now())
-                journal.record(tables, delivered, span)
+                journal.record(tables, delivered, span, self._encryption.seal)
             delivery.settle(tables, outcomes, began, system.now())
+            self._encryption.seal_refused(tables, delivery.refused_ids(outcomes))
 
         # ``mark_attempted`` and ``settle`` read the variables below. ``first`` and ``last`` are the
         # counters before and after sending. If ``last`` is unavailable, it is 0 until ``_confirm``

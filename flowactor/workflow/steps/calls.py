@@ -20,6 +20,7 @@ from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import STEP_INFO
 from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
 from flowactor.codec.payloads.json_like import MissingCode
+from flowactor.codec.row_keys import RowKeys
 from flowactor.errors import ConfigurationError, InvalidInput, RetryAfter, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, describe_key
 from flowactor.levels import COMPACT_VALUES, FAITHFUL_FORKS, REUSED_CALLS, UNKNOWN_OUTCOMES
@@ -257,6 +258,7 @@ class StepInfo:
     ``is_at_most_once`` means that the step is not repeated after an interruption. ``place`` is set
     only for a step with ``process=True``, and tells the pool when it is the step's turn. ``tasks``
     ends the asyncio tasks that an async body leaves behind when it fails or is stopped.
+    ``row_keys`` encrypt what the step stores in a database. It is None if the node has no keys.
     """
 
     workflow_id: str
@@ -284,6 +286,7 @@ class StepInfo:
     place: QueuePlace | None = field(default=None, repr=False, eq=False, kw_only=True)
     is_at_most_once: bool = field(default=False, repr=False, eq=False, kw_only=True)
     tasks: "AttemptTasks | None" = field(default=None, repr=False, eq=False, kw_only=True)
+    row_keys: RowKeys | None = field(default=None, repr=False, eq=False, kw_only=True)
 
     @property
     def original_key(self) -> str:
