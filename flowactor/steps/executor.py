@@ -38,7 +38,9 @@ from flowactor.machine.failures import Failure
 from flowactor.observability.events import Observer
 from flowactor.ports import Clock
 from flowactor.steps.block_watch import BlockWatch
-from flowactor.steps.django_connections import close_spare_connections, limit_connections
+from flowactor.steps.connection_users import add_user
+from flowactor.steps.django_connections import close_spare_connections, with_own_connections
+from flowactor.steps.engine_share import share_engines
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.host_loop import host_loop
 from flowactor.steps.inline import InlineSteps
@@ -139,18 +141,19 @@ class IsolatedSteps:
         return Disturbances(self._canary.has_hit_programs, self._stop.is_stopping)
 
     def _runner_for(self, job: Job) -> BodyRunner:
-        """Choose the job's runner. Also wake the watchdogs, and register the job for the limit on
-        Django's connections.
+        """Choose the job's runner. Also wake the watchdogs, and register the job for the shares of
+        database connections.
         """
         call = job.call
         if call.in_process and call.on not in self._executors:
             return self._processes
         # ``stir`` wakes a watchdog thread, which rests while there is no work.
         GIL_WATCH.stir()
-        limit_connections(job)
+        add_user(job)
+        share_engines()
         declared = call.signature and call.signature.function  # without the engine's wrappers
         if (own_hooks := getattr(declared, _SIDE_LOOP, None)) is not None:
-            job.call = evolve(call, around=own_hooks)
+            job.call = with_own_connections(evolve(call, around=own_hooks))
             return self._side_loop()
         self._canary.note_job(job)
         if call.on and self.is_on_executor(call):
@@ -159,6 +162,7 @@ class IsolatedSteps:
             self._processes.note_thread(call, job.info)
             return self._threads
         self._watch.stir()
+        job.call = with_own_connections(call)
         return self._loops[call.loop or self._default_loop]()
 
 

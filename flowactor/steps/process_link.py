@@ -40,6 +40,7 @@ from flowactor.concurrency import single_error
 from flowactor.errors import Overloaded, Refused, Unavailable
 from flowactor.limits import EXIT_SECONDS, STEP_GRACE_SECONDS, WORKER_IDLE_SECONDS
 from flowactor.machine.failures import Failure
+from flowactor.steps.django_connections import share_for_children
 from flowactor.steps.interpreter_path import choose_interpreter
 from flowactor.steps.jobs import Job
 from flowactor.steps.process_jobs import framed, take_tickets, write_tickets
@@ -288,7 +289,8 @@ class ProcessLink:
         """Start the guard with this interpreter's flags and import path, and return its process."""
         interpreter = choose_interpreter()
         data = preparation()
-        self._unsent[:0] = pickle.dumps((data, self._recycling))
+        share = share_for_children()
+        self._unsent[:0] = pickle.dumps((data, self._recycling, share))
         tracker = await trio.to_thread.run_sync(resource_tracker.getfd)
         assert tracker is not None, "it was started"
         if tracker_id := resource_tracker._resource_tracker._pid:  # type: ignore[attr-defined]  # noqa: SLF001
@@ -300,7 +302,7 @@ class ProcessLink:
         return await trio.lowlevel.open_process(
             [interpreter, *flags, _GUARD, lifeline, PROTOCOL, *others, *paths],
             stdin=subprocess.DEVNULL,
-            pass_fds=descriptors,
+            pass_fds=(*descriptors, share),
             start_new_session=True,
         )
 
@@ -399,6 +401,9 @@ class ProcessLink:
         job = entry.item
         if kind is ReportKind.OUTCOME:
             self._note_end(pickle.loads(payload))  # noqa: S301  # from our own worker
+            return
+        if kind is ReportKind.WAITING:
+            job.set_waiting(any(payload))
             return
         if kind is ReportKind.READY:
             job.begun = trio.current_time()

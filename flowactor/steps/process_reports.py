@@ -35,6 +35,8 @@ class ReportKind(IntEnum):
     """The function is imported, and its body begins."""
     OUTCOME = 5
     """A pickled ``Ending``."""
+    WAITING = 6
+    """One byte: 1 when the body begins to wait for a database connection, and 0 afterwards."""
 
 
 class ReportWriter:

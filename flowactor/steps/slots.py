@@ -3,6 +3,9 @@
 ``Slots`` is a fair semaphore for bodies. During a drain, it admits no more bodies and waits for
 those that are running. It does not wait for an abandoned body.
 
+flowactor's own steps, such as the relay of an outbox, take no slot. So users' steps cannot keep
+them from running, nor can they keep a user's step from running on a node with one slot.
+
 ``SharedSlots`` overrides ``_claim``, ``_returned``, ``_changed`` and ``_wait`` to share the limit
 between processes. So ``_free`` must change only in the first two.
 """
@@ -34,11 +37,12 @@ class Slots:
         self.total: Final = total
         self._free = total
         self._abandoned = 0  # how many of the taken slots belong to abandoned bodies
+        self._housekeeping: Final[set[TakenSlots]] = set()  # the bodies that a drain also awaits
         self._waiting: Final[deque[_Waiter]] = deque()
         # None until ``close`` is called. It is set once only abandoned bodies hold slots.
         self._drained: trio.Event | None = None
         self.admits_housekeeping = False
-        """True while flowactor's own steps may begin without a slot, although the node drains."""
+        """True while flowactor's own steps may begin, although the node drains."""
         self.on_drain: Callable[[], None] = lambda: None
         """Called when the node or worker begins to drain."""
 
@@ -77,6 +81,15 @@ class Slots:
         if self._waiting or self._drained is not None or not self._claim(count):
             return None
         return TakenSlots(self, count)
+
+    def admit_housekeeping(self) -> "TakenSlots | None":
+        """Let one of flowactor's own steps begin without a slot. None if a drain forbids that."""
+        taken = TakenSlots(self, 0)
+        if not self.is_draining:
+            self._housekeeping.add(taken)
+        elif not self.admits_housekeeping:
+            return None
+        return taken
 
     def _claim(self, count: int) -> bool:
         if self._free < count:
@@ -119,6 +132,7 @@ class Slots:
 
     def _returned(self, taken: "TakenSlots") -> None:
         self._free += taken.count
+        self._housekeeping.discard(taken)
         if taken.is_abandoned:
             self._abandoned -= taken.count
         self._changed()
@@ -126,12 +140,13 @@ class Slots:
     def _left(self, taken: "TakenSlots") -> None:
         """Count the slots of a body that has just been abandoned."""
         self._abandoned += taken.count
+        self._housekeeping.discard(taken)
         self._changed()
 
     def _changed(self) -> None:
         """Wake the waiters that now fit, in order. While draining, check for completion instead."""
         if self._drained is not None:
-            if self.taken == self._abandoned:
+            if self.taken == self._abandoned and not self._housekeeping:
                 self._drained.set()
             return
         while self._waiting:

@@ -35,10 +35,12 @@ from flowactor.concurrency.gil.system import monotonic
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError
 from flowactor.machine.failures import Failure
+from flowactor.steps.connection_users import add_user
 from flowactor.steps.django_connections import (
     close_spare_connections,
     invoke_like_a_request,
-    limit_connections,
+    join_share,
+    with_own_connections,
 )
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.outcomes import Outcome, failure_of
@@ -209,7 +211,8 @@ def serve(
     with open(jobs_descriptor, "rb") as jobs, suppress(EOFError, BrokenPipeError):
         descendants = _Descendants(notify_guard)
         with logs.importing(), descendants.importing():
-            data, recycling = pickle.load(jobs)  # noqa: S301  # from the node
+            data, recycling, share = pickle.load(jobs)  # noqa: S301  # from the node
+            join_share(share)
             _prepare(data)
         collector = GrowthCollector()
         measure_at = 0.0
@@ -345,8 +348,8 @@ def _perform(
     reports.write(ReportKind.READY)
     reporter = PipeReporter(reports, job.last_details or b"")
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
-    attempt = _ConnectionUser(info)  # the budget of connections holds it only weakly
-    limit_connections(attempt)
+    attempt = _ConnectionUser(info, reports)  # the budget of connections holds it only weakly
+    add_user(attempt)
     began, cpu_began, forks = monotonic(), _cpu_seconds(), FORKS.events
     try:
         with logs.forwarding_run_logs():
@@ -368,10 +371,15 @@ class _ConnectionUser:
     """An attempt, as the budget of Django's connections sees it."""
 
     info: StepInfo
+    _reports: ReportWriter
     is_given_up: bool = False
+    _is_waiting: bool = False
 
     def set_waiting(self, is_waiting: bool) -> None:
-        """The time limit keeps running, because a body can only wait for its own threads."""
+        """Tell the node, which keeps the clock of the time limit."""
+        if is_waiting != self._is_waiting and not self.is_given_up:
+            self._is_waiting = is_waiting
+            self._reports.write(ReportKind.WAITING, bytes([is_waiting]))
 
 
 def _call_reviewed(
@@ -445,6 +453,7 @@ def call_body(
             if loop is None:
                 result = invoke_like_a_request(call)
             else:
+                call = with_own_connections(call)
                 result = run_trio(call.invoke) if loop == "trio" else asyncio.run(call.invoke())
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
         # The empty tuple means that no error ends the worker, not even ``SystemExit``.

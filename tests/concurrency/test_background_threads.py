@@ -223,7 +223,7 @@ def test_the_thread_of_an_executor_recovers(tmp_path, fail_once, method):
 def test_the_watch_of_spare_connections_closes_the_others(monkeypatch):
     """A driver's error must not leave the remaining sessions open."""
     monkeypatch.setattr(spare_connections, "CONNECTIONS_IDLE_SECONDS", 0.01)
-    sessions = [mock.Mock(expires=0, idle_since=0) for _ in range(2)]
+    sessions = [mock.Mock(has_expired=True, idle_since=0) for _ in range(2)]
     sessions[0].driver.close.side_effect = Bug
     spares = spare_connections.Spares()
     for each in sessions:

@@ -80,3 +80,20 @@ async def test_draining_waits_for_bodies_that_run(nursery):
     await trio.testing.wait_all_tasks_blocked()
     assert slots.taken == 0
     nursery.cancel_scope.cancel()
+
+
+async def test_housekeeping_takes_no_slot_but_a_drain_waits_for_it(nursery):
+    """During the drain, no more of it begins unless that is allowed."""
+    slots, drained = Slots(1), trio.Event()
+    relay = slots.admit_housekeeping()
+    (await slots.acquire(1)).release()
+
+    async def drain():
+        await slots.drain()
+        drained.set()
+
+    nursery.start_soon(drain)
+    await trio.testing.wait_all_tasks_blocked()
+    assert (slots.admit_housekeeping(), drained.is_set()) == (None, False)
+    relay.release()
+    await drained.wait()

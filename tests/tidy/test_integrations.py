@@ -22,6 +22,7 @@ ENTRY_POINTS = {"flowactor.cli.main"}
 """The function behind the ``flowactor`` command, which ``manage.py flowactor`` calls."""
 STANDALONE = (
     "flowactor.ext.",
+    "flowactor._support.database_facts.",
     "flowactor._support.fork_safety.",
     "flowactor._support.import_decimals.",
     "flowactor._support.lasting_settings.",

@@ -319,10 +319,10 @@ class StepRunner:
         self, call: StepCall, due: Callable[[], DueAttempt | None]
     ) -> tuple[RunState, PendingStep, TakenSlots] | None:
         """Wait for slots, and return them with the attempt. Return None if it is no longer due."""
-        if self._slots.admits_housekeeping and (attempt := due()) is not None:
-            run, _ = attempt
-            if run.workflow_type in self.housekeeping:
-                return (*attempt, TakenSlots(self._slots, 0))
+        attempt = due()
+        is_housekeeping = attempt is not None and attempt[0].workflow_type in self.housekeeping
+        if attempt and is_housekeeping and (no_slots := self._slots.admit_housekeeping()):
+            return (*attempt, no_slots)
         taken = await self._slots.acquire(call.slots)
         while not self.large_values.has_room_for_results:
             taken.release()
@@ -359,6 +359,7 @@ class StepRunner:
             non_retryable=pending.rule.non_retryable if level >= TRACEBACKS else (),
             level=level,
             workflow_type=run.workflow_type,
+            is_housekeeping=run.workflow_type in self.housekeeping,
             reporter=reports,
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,

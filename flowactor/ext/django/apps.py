@@ -62,7 +62,7 @@ def _check_pools(config: conf.Config) -> Iterator[checks.CheckMessage]:
                     f" pool of the database {alias!r} holds only {size} connections, so fewer"
                     " tasks can use it at once. The others wait for a connection.",
                     hint=f"Lower 'concurrency', or raise the pool's 'max_size' to {tasks + 1}, plus"
-                    " the number of other steps that run at once. The outbox uses one connection.",
+                    " the number of other steps that run at once. One connection is left to views.",
                     id="flowactor.W001",
                 )
 

@@ -120,6 +120,11 @@ def _address(engine: sql.Engine) -> object:
     return engine.pool if is_private else os.path.realpath(path)
 
 
+def is_private(engine: sql.Engine) -> bool:
+    """True if only the connections in the engine's pool can reach its database."""
+    return _address(engine) is engine.pool
+
+
 def on_new_connection(
     engine: sql.Engine,
     function: Callable[[sql.Connection], Any],

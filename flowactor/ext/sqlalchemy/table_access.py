@@ -10,10 +10,12 @@ from typing import Any, Final, TypeVar
 import anyio.to_thread
 import sqlalchemy as sql
 
+from flowactor._support.database_facts import pool_capacity
 from flowactor._support.silent_sockets import DriverSocket
 from flowactor.ext import databases, outbox, time_limits
 from flowactor.ext.sqlalchemy import engines, tables
 from flowactor.ext.sqlalchemy.connection_guard import ConnectionGuard
+from flowactor.ext.sqlalchemy.session_errors import renew_after_errors
 
 R = TypeVar("R")
 
@@ -29,11 +31,16 @@ class TableAccess:
         self._sync_engine: Final[sql.Engine] = getattr(engine, "sync_engine", engine)
         self._definitions: Final = definitions
         _prepare_time_limits(self._sync_engine.dialect)
+        renew_after_errors(self._sync_engine)
 
     async def use(self, function: Callable[[outbox.Tables], R], /) -> R:
-        """Implements ``outbox.UseTables``, for both kinds of engine."""
+        """Implements ``outbox.UseTables``, for both kinds of engine. This waits neither for a
+        connection nor for a thread that users' work has taken.
+        """
+        if _is_better_bypassed(self._sync_engine):
+            return await in_own_thread(self.call_on_new_connection, function)
         if self._engine is self._sync_engine:
-            return await anyio.to_thread.run_sync(self.call, function)
+            return await in_own_thread(self.call, function)
         with connecting_in_time():
             async with self._engine.connect() as connection:
                 result: R = await connection.run_sync(self._transact, function)
@@ -77,6 +84,18 @@ class TableAccess:
                 connection.close()  # the pool sends a rollback, which needs the time limit too
 
 
+def _is_better_bypassed(engine: Any) -> bool:
+    """True if the engine's pool is exhausted, and a new connection would reach the same data."""
+    capacity = pool_capacity(engine.pool)
+    is_exhausted = capacity is not None and engine.pool.checkedout() >= capacity
+    return is_exhausted and not engines.is_private(engine)
+
+
+async def in_own_thread(function: Callable[..., R], *arguments: object) -> R:
+    """Call a function in a thread that does not count toward AnyIO's default limit."""
+    return await anyio.to_thread.run_sync(function, *arguments, limiter=anyio.CapacityLimiter(1))
+
+
 @contextmanager
 def connecting_in_time() -> Iterator[None]:
     """Limit the wait for the server when this block takes a connection from a pool."""
@@ -106,7 +125,9 @@ def _prepare_time_limits(dialect: sql.Dialect) -> None:
             connecting = sql.util.greenlet_spawn(connect, *arguments, **given)
             return sql.util.await_only(asyncio.wait_for(connecting, given.get("connect_timeout")))
 
-        dbapi_connection = time_limits.connect_in_time(open_connection, dialect.driver, parameters)
+        dbapi_connection = time_limits.connect_in_time(
+            open_connection, dialect.driver, parameters, arguments
+        )
         # SQLAlchemy then inspects the server, and calls the application's listeners.
         driver = dialect.get_driver_connection(dbapi_connection)
         set_up.enter_context(DriverSocket(driver, time_limits.ANSWER_SECONDS))

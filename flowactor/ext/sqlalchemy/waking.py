@@ -9,12 +9,11 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
 import anyio
-import anyio.to_thread
 import sqlalchemy as sql
 
 from flowactor.ext import time_limits
 from flowactor.ext.outbox import waking
-from flowactor.ext.sqlalchemy.table_access import connecting_in_time
+from flowactor.ext.sqlalchemy.table_access import connecting_in_time, in_own_thread
 
 _HAS_ROWS: Final = "flowactor_has_rows"
 
@@ -50,9 +49,7 @@ async def listen(engine: Any) -> AsyncIterator[waking.Wait]:
     if sync_engine.dialect.driver not in ("psycopg", "psycopg2", "asyncpg"):
         yield anyio.sleep_forever
         return
-    run_blocking: Any = (
-        anyio.to_thread.run_sync if sync_engine is engine else sql.util.greenlet_spawn
-    )
+    run_blocking: Any = in_own_thread if sync_engine is engine else sql.util.greenlet_spawn
     pool = sync_engine.pool.recreate()
     subscribed = None
     # Holds the pooled connection as soon as it exists, so that it is closed even if its setup

@@ -7,21 +7,24 @@ around each attempt of a step:
 1. ``surroundings`` gives the attempt the prefix of links, and the cache clients of an earlier one.
 2. ``budget`` makes it wait before it connects to a database that has no room.
 3. ``spares`` hands it the PostgreSQL session of an earlier attempt, after a reset.
-4. ``cleanup`` gives up its database connections when it ends.
+4. ``helper_threads`` keeps track of the connections that it opens in other threads.
+5. ``cleanup`` gives up its database connections when it ends.
 
-This works for the plain steps of any app, so nothing here imports Django. For an app from
-``make_app``, the hook in ``ext.django.hook`` also applies it to async steps and to executors.
+This works for the steps of any app, so nothing here imports Django before the program has done so.
+For an app from ``make_app``, the hook in ``ext.django.hook`` also gives async steps their
+``surroundings``.
 """
 
 from flowactor.steps.django_connections.budget import (
     close_spare_connections,
     connection_waits,
-    limit_connections,
 )
 from flowactor.steps.django_connections.cleanup import (
     invoke_like_a_request,
     leave_django_connections,
+    with_own_connections,
 )
+from flowactor.steps.django_connections.node_share import join_share, share_for_children
 from flowactor.steps.django_connections.surroundings import django_surroundings
 
 __all__ = [
@@ -29,6 +32,8 @@ __all__ = [
     "connection_waits",
     "django_surroundings",
     "invoke_like_a_request",
+    "join_share",
     "leave_django_connections",
-    "limit_connections",
+    "share_for_children",
+    "with_own_connections",
 ]

@@ -1,18 +1,37 @@
-"""Keeps a plain step from inheriting anything through a connection of Django's ORM.
+"""Keeps a step from inheriting anything through a connection of Django's ORM.
 
 Django keeps a connection for each thread, and the threads of steps are reused. So a step gives up
-its connections when it ends.
+its connections when it ends: those of its own thread, and those of its ``helper_threads``.
 """
 
 import sys
-from collections.abc import Collection
-from contextlib import suppress
-from typing import Any
+import threading
+from collections.abc import AsyncIterator, Collection
+from contextlib import (
+    AbstractAsyncContextManager,
+    asynccontextmanager,
+    suppress,
+)
+from typing import Any, Final
 
-from flowactor.steps.django_connections.budget import pass_on
+import trio
+from attrs import evolve
+
+from flowactor.steps.connection_users import is_in_asyncio
+from flowactor.steps.django_connections.budget import limit_connections, pass_on
+from flowactor.steps.django_connections.helper_threads import (
+    AttemptConnections,
+    separate_connections,
+)
+from flowactor.steps.django_connections.session_errors import note_error
 from flowactor.steps.django_connections.spares import reset_for_the_pool
 from flowactor.steps.django_connections.surroundings import django_surroundings
+from flowactor.steps.django_connections.thread_pools import follow_attempts_into_pools
 from flowactor.workflow import StepCall
+from flowactor.workflow.steps.calls import current_step
+
+_PREPARING: Final = threading.Lock()
+_IS_PREPARED: Final = threading.Event()
 
 
 def invoke_like_a_request(call: StepCall) -> bytes:
@@ -24,11 +43,76 @@ def invoke_like_a_request(call: StepCall) -> bytes:
             leave_django_connections()  # the step itself may have set up Django
     # A transaction that is already open belongs to the caller, such as a test, and must survive.
     foreign = [each for each in _used_connections() if each.in_atomic_block]
+    attempt = _begin_attempt(threading.current_thread())
     try:
-        with django_surroundings():
+        with django_surroundings(), attempt.entered():
             return call.invoke_plainly()
     finally:
         leave_django_connections(foreign)
+        attempt.end()
+
+
+def with_own_connections(call: StepCall) -> StepCall:
+    """Return the call of an async step. If the program uses Django, it gets its own connections."""
+    if _orm() is None:
+        return call
+    return evolve(call, around=(_around_async_step, *call.around))
+
+
+def _around_async_step(_call: object) -> AbstractAsyncContextManager[None]:
+    return _in_asyncio() if is_in_asyncio() else _in_trio()
+
+
+@asynccontextmanager
+async def _in_asyncio() -> AsyncIterator[None]:
+    """Also give the step its own thread for ORM calls, as an async view has. Otherwise all steps
+    would share one thread. The thread is created by the first call.
+    """
+    asgiref = sys.modules["asgiref.sync"]
+    attempt = _begin_attempt(None)
+    async with asgiref.ThreadSensitiveContext():
+        try:
+            with attempt.entered():
+                yield
+        finally:
+            try:
+                if attempt.leave_event_loop():
+                    await asgiref.sync_to_async(attempt.end)()
+            finally:
+                attempt.end_soon()  # also if a cancellation has cut the wait short
+
+
+@asynccontextmanager
+async def _in_trio() -> AsyncIterator[None]:
+    attempt = _begin_attempt(None)
+    try:
+        with attempt.entered():
+            yield
+    finally:
+        try:
+            if attempt.leave_event_loop():
+                # The threads of the default limiter may all be waiting for these connections.
+                with trio.CancelScope(shield=True):
+                    await trio.to_thread.run_sync(attempt.end, limiter=trio.CapacityLimiter(1))
+        finally:
+            attempt.end_soon()
+
+
+def _begin_attempt(own_thread: threading.Thread | None) -> AttemptConnections:
+    if (db := _orm()) is not None and not _IS_PREPARED.is_set():
+        with _PREPARING:
+            if not _IS_PREPARED.is_set():
+                limit_connections()
+                separate_connections(db.connections)
+                follow_attempts_into_pools()
+                _IS_PREPARED.set()
+    return AttemptConnections(current_step(), _release_in_helper, own_thread)
+
+
+def _release_in_helper(connection: Any) -> None:
+    # Django's test runner cannot drop a database that has spare connections.
+    test_state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    _release(connection, may_reuse=not hasattr(test_state, "saved_data"))
 
 
 def leave_django_connections(foreign: Collection[object] = (), *, may_reuse: bool = True) -> None:
@@ -44,23 +128,31 @@ def leave_django_connections(foreign: Collection[object] = (), *, may_reuse: boo
 
 
 def _give_up(connection: Any, *, may_reuse: bool) -> None:
-    """Close a connection or pass it on. Also forget Django's object for it, which may hold the
-    step's tenant or its ``atomic`` block.
+    """Release a connection. Also forget Django's object for it, which may hold the step's tenant or
+    its ``atomic`` block.
     """
-    db = sys.modules["django.db"]
+    _release(connection, may_reuse=may_reuse)
+    if connection.connection is None or connection.closed_in_transaction:
+        del sys.modules["django.db"].connections[connection.alias]
+
+
+def _release(connection: Any, *, may_reuse: bool) -> None:
+    """Close a connection, or pass its session on."""
     connection.queries_log.clear()
-    with suppress(db.Error):  # the connection is gone either way, and the step has ended
+    if connection.connection is None:
+        return
+    note_error(connection, sys.exception())  # the step may have used the driver directly
+    with suppress(sys.modules["django.db"].Error):  # it is gone either way, and the step has ended
         try:
-            if connection.connection is not None and getattr(connection, "pool", None):
+            if getattr(connection, "pool", None):
                 reset_for_the_pool(connection)
             elif may_reuse:
                 # If this keeps the session, it detaches it, so ``close`` leaves it open.
                 pass_on(connection)
         finally:
             connection.close()
-    if connection.connection is None or connection.closed_in_transaction:
-        del db.connections[connection.alias]
-    elif connection.in_atomic_block:  # Django never closes an in-memory database
+    is_open = connection.connection is not None and not connection.closed_in_transaction
+    if is_open and connection.in_atomic_block:  # Django never closes an in-memory database
         connection.in_atomic_block = False
         connection.savepoint_ids = []
         connection.atomic_blocks = []
@@ -68,12 +160,17 @@ def _give_up(connection: Any, *, may_reuse: bool) -> None:
         connection.set_autocommit(connection.settings_dict["AUTOCOMMIT"])
 
 
-def _used_connections() -> list[Any]:
-    """Return this thread's connection objects, without importing or configuring Django."""
+def _orm() -> Any:
+    """Return ``django.db`` if the program has imported it and configured Django, or else None."""
     db = sys.modules.get("django.db")
     if db is None or not hasattr(db, "close_old_connections"):  # it may be importing right now
-        return []
-    if not sys.modules["django.conf"].settings.configured:
+        return None
+    return db if sys.modules["django.conf"].settings.configured else None
+
+
+def _used_connections() -> list[Any]:
+    """Return this thread's connection objects, without importing or configuring Django."""
+    if (db := _orm()) is None:
         return []
     is_old = sys.modules["django"].VERSION < (4, 1)
     return list(db.connections.all() if is_old else db.connections.all(initialized_only=True))

@@ -8,7 +8,7 @@ inside it. Only psycopg 3 has ``pgconn``. A *spare* is an idle ``Session`` that 
 Only the driver's connection is passed on. Each attempt gets a new object of Django, which sets the
 time zone and the role and sends ``connection_created`` as usual. So nothing that is stored on that
 object, such as a tenant, can leak. The session is reset when its step ends, which releases its
-locks at once. If in doubt, it is closed.
+locks at once. If in doubt, it is closed, and so it is after an error (``session_errors``).
 
 **Connections that are never passed on.** Behind a pooler, a reset could reach the session of
 another client. MySQL has no statement that resets a session, and neither mysqlclient nor PyMySQL
@@ -29,6 +29,7 @@ from flowactor._support.silent_sockets import DriverSocket
 from flowactor._support.timed_queue import sleep
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_IDLE_SECONDS, CONNECTIONS_MIN
+from flowactor.steps.django_connections.session_errors import has_failed, last_failure
 
 _RESET_SETTINGS: Final = "RESET ALL; RESET ROLE"
 _RESET_SESSION: Final = (
@@ -57,7 +58,6 @@ class Session:
 
     Attributes:
         settings: the parameters that it was opened with. It is reused only for equal ones.
-        expires: the monotonic time at which it reaches ``CONN_MAX_AGE``.
         idle_since: when it was last reset. None while its first step is using it.
     """
 
@@ -66,7 +66,9 @@ class Session:
         self.driver: Final = driver
         self.settings: Final = settings
         self.isolation_level: Final = getattr(connection, "isolation_level", None)
-        self.expires: Final[float] = math.inf if age is None else monotonic() + age
+        self._alias: Final[str] = connection.alias
+        self._opened_at: Final = monotonic()
+        self._max_age: Final[float] = math.inf if age is None else age
         self.idle_since: float | None = None
         self._state: Final = {
             x: copy(getattr(driver, x)) for x in _DRIVER_STATE if hasattr(driver, x)
@@ -77,6 +79,12 @@ class Session:
         self._date_style: Final = driver.info.parameter_status("DateStyle") if is_psycopg2 else None
         self._restore()  # gives the first step a copy of the adapters, so the originals stay intact
 
+    @property
+    def has_expired(self) -> bool:
+        """True if it has reached ``CONN_MAX_AGE``, or is older than its database's last error."""
+        is_suspect = self._opened_at <= last_failure(self._alias)
+        return is_suspect or monotonic() >= self._opened_at + self._max_age
+
     def reset(self, connection: Any) -> bool:
         """Undo all that a step has done with the connection. False if that is impossible."""
         driver = self.driver
@@ -84,7 +92,7 @@ class Session:
         # collector could close an unfinished iterator's cursor during another step. If Django
         # ever drops that private attribute, no session is reused.
         is_in_use = connection.in_atomic_block or getattr(connection, "_named_cursor_idx", True)
-        if is_in_use or driver is not connection.connection or monotonic() >= self.expires:
+        if is_in_use or driver is not connection.connection or self.has_expired:
             return False
         with suppress(connection.Database.Error), DriverSocket(driver, _ANSWER_SECONDS):
             # A session that has been idle before has already passed the check for a pooler.
@@ -115,23 +123,35 @@ class Session:
         This is checked in advance, because a step that fails on a dead connection may have no
         retries.
         """
-        now = monotonic()
+        if self.has_expired:
+            return False
         with suppress(self.driver.Error):
-            if now > (self.idle_since or 0) + _UNCHECKED_SECONDS:
+            if monotonic() > (self.idle_since or 0) + _UNCHECKED_SECONDS:
                 with DriverSocket(self.driver, _ANSWER_SECONDS):
-                    return now < self.expires and _execute(self.driver, "SELECT")
+                    return _execute(self.driver, "SELECT")
             # Save a round trip after recent use: the socket is readable if the server has closed
             # it.
             poll = select.poll()
             poll.register(self.driver.fileno(), select.POLLIN)
-            return now < self.expires and not poll.poll(0)
+            return not poll.poll(0)
         return False
 
 
 class Spares:
-    """The idle sessions of one database. The one that was used last is taken first."""
+    """The idle sessions of one database. The one that was used last is taken first.
 
-    def __init__(self) -> None:
+    Args:
+        are_in_the_way: returns whether another process of the node is waiting for their room.
+        on_close: called when sessions have been closed.
+    """
+
+    def __init__(
+        self,
+        are_in_the_way: Callable[[], bool] = lambda: False,
+        on_close: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._are_in_the_way: Final = are_in_the_way
+        self._on_close: Final = on_close
         self.idle: Final[list[Session]] = []
         self._lock: Final = Lock()
         self._is_watched = False  # a thread is running ``_watch``
@@ -192,19 +212,23 @@ class Spares:
         with self._lock:
             while self.idle:
                 self.idle.pop().driver.close()
+        self._on_close()
 
     def _watch(self) -> None:
-        """Close the sessions that are too old, and those that a burst has left behind."""
+        """Close the sessions that have expired, that a burst has left behind, or are in the way."""
         while True:
             sleep(CONNECTIONS_IDLE_SECONDS)
+            are_in_the_way = self._are_in_the_way()
             with self._lock:
                 now = monotonic()
                 for each in list(self.idle):
                     is_unused = now > (each.idle_since or 0) + CONNECTIONS_IDLE_SECONDS
-                    if now >= each.expires or (is_unused and len(self.idle) > CONNECTIONS_MIN):
+                    is_surplus = is_unused and len(self.idle) > CONNECTIONS_MIN
+                    if each.has_expired or is_surplus or are_in_the_way:
                         self.idle.remove(each)
                         with suppress(Exception):  # the others must still be closed
                             each.driver.close()
+                self._on_close()
                 if not self.idle:
                     self._is_watched = False
                     return
@@ -213,6 +237,11 @@ class Spares:
 def reset_for_the_pool(connection: Any) -> None:
     """Reset a connection before it returns to Django's pool, which would pass its state on."""
     driver = connection.connection
+    if has_failed(connection):
+        driver.close()
+        if drain := getattr(connection.pool, "drain", None):  # since psycopg_pool 3.3
+            drain()
+        return
     options = connection.settings_dict["OPTIONS"]
     # Django sets these only when the pool opens a connection.
     initial = {"TimeZone": connection.timezone_name, "role": options.get("assume_role")}

@@ -259,6 +259,7 @@ class StepInfo:
     only for a step with ``process=True``, and tells the pool when it is the step's turn. ``tasks``
     ends the asyncio tasks that an async body leaves behind when it fails or is stopped.
     ``row_keys`` encrypt what the step stores in a database. It is None if the node has no keys.
+    ``is_housekeeping`` marks flowactor's own steps, such as the relay of an outbox.
     """
 
     workflow_id: str
@@ -287,6 +288,7 @@ class StepInfo:
     is_at_most_once: bool = field(default=False, repr=False, eq=False, kw_only=True)
     tasks: "AttemptTasks | None" = field(default=None, repr=False, eq=False, kw_only=True)
     row_keys: RowKeys | None = field(default=None, repr=False, eq=False, kw_only=True)
+    is_housekeeping: bool = field(default=False, repr=False, eq=False, kw_only=True)
 
     @property
     def original_key(self) -> str:

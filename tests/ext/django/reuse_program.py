@@ -35,7 +35,12 @@ if IS_MYSQL:
     SESSION = "SELECT CONNECTION_ID()"
     LOOKS = ["SELECT @tenant, @@sql_mode, DATABASE(), @@autocommit, GET_LOCK('lock', 5)"]
 else:
-    SETUP += ["CREATE SEQUENCE numbers"]
+    SETUP += [
+        "CREATE SEQUENCE numbers",
+        # It catches its error, after which the session would not be reused.
+        """CREATE FUNCTION last_number() RETURNS bigint LANGUAGE plpgsql AS
+            'BEGIN RETURN lastval(); EXCEPTION WHEN OTHERS THEN RETURN NULL; END'""",
+    ]
     if DRIVER == "psycopg2":  # it overrides this style when it connects
         SETUP += [f"ALTER DATABASE {DATABASE['NAME']} SET datestyle = 'SQL, DMY'"]
     CHANGES = [
@@ -49,11 +54,11 @@ else:
     SESSION = "SELECT pg_backend_pid()"
     LOOKS = [
         "SELECT current_user, session_user, nullif(current_setting('app.tenant', true), '')",
-        "SELECT name, setting FROM pg_settings ORDER BY name",
+        "SELECT name, setting FROM pg_settings WHERE name !~ '^plpgsql' ORDER BY name",
         "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()",
         "SELECT count(*) FROM pg_prepared_statements WHERE from_sql",
         *("SELECT name FROM pg_cursors WHERE name <> ''", "SELECT pg_listening_channels()"),
-        *("SELECT lastval()", "SELECT 1::int, 'é', date '2024-03-04'"),
+        *("SELECT last_number()", "SELECT 1::int, 'é', date '2024-03-04'"),
     ]
 LOOKS += ["SELECT count(*) FROM entries"]
 

@@ -31,6 +31,17 @@ def disconnect():
     connections["postgres"].close_pool()
 
 
+def forget_outboxes():
+    """The next cluster would have to take them over."""
+    from flowactor.ext.django import models  # Django is set up only after this module's import
+
+    for alias in ("default", "mysql", "postgres"):
+        for model in (models.Start, models.Message, models.Journal, models.Lease):
+            model.objects.using(alias).all().delete()
+        connections[alias].commit()
+    disconnect()
+
+
 def watch_statements(tick):
     """For ``killing.is_killed``."""
 

@@ -24,6 +24,7 @@ from tests.ext import freezing, lost_machines
 from tests.ext.conftest import pgbouncer
 from tests.ext.django import setups
 from tests.ext.django.attempts import attempt
+from tests.ext.django.setups import forget_outboxes
 from tests.ext.django.shop.models import Entry
 from tests.ext.lost_machines import STRIDES, until
 
@@ -86,15 +87,6 @@ class Site:
     def waiting(self):
         with self.through(self.port):
             return sum(x.objects.using(self.alias).count() for x in (models.Start, models.Message))
-
-
-def forget_outboxes():
-    """The next cluster would have to take them over."""
-    for alias in ("default", "mysql", "postgres"):
-        for model in (models.Start, models.Message, models.Journal, models.Lease):
-            model.objects.using(alias).all().delete()
-        connections[alias].commit()
-    setups.disconnect()
 
 
 @pytest.fixture

@@ -3,15 +3,17 @@
 import json
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
+import psycopg
 import pytest
 from django.db import connections, transaction
 
 import flowactor as fa
 from flowactor.steps.django_connections import spares
 from tests.ext.django.conftest import until
-from tests.ext.django.setups import PGBOUNCER
+from tests.ext.django.setups import PGBOUNCER, POOL
 
 pytestmark = pytest.mark.processes
 
@@ -60,7 +62,7 @@ def connect(alias: str = "postgres", is_careless: bool = False) -> bool:
 def node(databases, tmp_path):
     DRIVERS.clear()
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
-    with fa.sync.Node(fa.App([connect]), config) as node:
+    with fa.sync.Node(fa.App([connect, execute]), config) as node:
         yield node
 
 
@@ -100,3 +102,36 @@ def test_an_open_atomic_block_ends_with_its_step_on_sqlite(node, configure, name
     assert not any(node.client.execute(connect.run, "legacy", True) for _ in range(5))
     for each in DRIVERS:
         each.close()
+
+
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+def execute(statement: str, is_raw: bool = False) -> None:
+    connection = connections["postgres"]
+    with transaction.atomic("postgres"):
+        DRIVERS.append(connection.connection)
+        (connection.connection if is_raw else connection).cursor().execute(statement)
+
+
+@pytest.mark.parametrize("is_raw", [False, True])
+@pytest.mark.parametrize("changes", [{}, POOL], ids=["spares", "pool"])
+def test_a_session_that_was_opened_read_only_is_not_reused(node, configure, changes, is_raw):
+    """After a failover, it may lead to the old server, which answers every health check."""
+    configure("postgres", changes)
+    with closing(psycopg.connect(**connections["postgres"].get_connection_params())) as admin:
+        admin.autocommit = True
+        admin.execute("ALTER DATABASE django SET default_transaction_read_only = on")
+        try:
+            node.client.execute(execute.run, "SELECT 1")
+        finally:
+            admin.execute("ALTER DATABASE django RESET default_transaction_read_only")
+    with pytest.raises(fa.WorkflowFailed, match="read-only"):
+        node.client.execute(execute.run, "CREATE TEMP TABLE written ()", is_raw)
+    node.client.execute(execute.run, "CREATE TEMP TABLE written ()")
+
+
+def test_a_session_is_reused_after_an_error_of_the_data(node):
+    """A new connection would get that error too."""
+    for _ in range(2):
+        with pytest.raises(fa.WorkflowFailed, match="division by zero"):
+            node.client.execute(execute.run, "SELECT 1 / 0")
+    assert len(set(DRIVERS)) == 1

@@ -1,0 +1,175 @@
+"""Steps get only a share of an engine's pool, and leave the rest to the site and the relay."""
+
+import asyncio
+import threading
+from contextlib import ExitStack, contextmanager
+
+import pytest
+import sqlalchemy as sql
+from sqlalchemy.ext.asyncio import create_async_engine
+
+import flowactor as fa
+from flowactor.ext.sqlalchemy import Database
+from flowactor.steps import backlog
+from flowactor.steps.engine_share import engine_waits
+from tests.ext.lost_machines import until
+
+pytestmark = pytest.mark.processes
+
+ONCE = fa.RetryPolicy(maximum_attempts=1)
+SMALL = {"pool_size": 3, "max_overflow": 2, "pool_timeout": 0.2}
+ENGINES, HOLDING, MAY_END = [], [], threading.Event()
+
+
+@fa.step(retry=ONCE)
+def hold() -> None:
+    with ENGINES[0].connect():
+        HOLDING.append(None)
+        MAY_END.wait(120)
+
+
+@fa.step(retry=ONCE, loop="asyncio")
+async def hold_async() -> None:
+    async with ENGINES[0].connect():
+        HOLDING.append(None)
+        await asyncio.to_thread(MAY_END.wait, 120)
+
+
+@fa.step(loop="asyncio")
+async def dispose_async() -> None:
+    await ENGINES[0].dispose()
+
+
+@fa.step(retry=ONCE, start_to_close=1)
+def hurried() -> None:
+    ENGINES[0].connect().close()
+
+
+@fa.step(retry=ONCE)
+def nested() -> None:
+    with ENGINES[0].connect():
+        HOLDING.append(None)
+        MAY_END.wait(120)
+        ENGINES[0].connect().close()
+
+
+@fa.step(retry=ONCE)
+def careless(how: str) -> None:
+    connection = ENGINES[0].connect()
+    HOLDING.append(connection)
+    if how != "keep":
+        getattr(connection, how)()
+
+
+@fa.step(retry=ONCE)
+def execute(statement: str) -> None:
+    with ENGINES[0].begin() as connection:
+        connection.exec_driver_sql(statement)
+
+
+@fa.workflow
+async def greet() -> str:
+    return "hello"
+
+
+@contextmanager
+def node_with(engine, folder, *more, schedules=()):
+    ENGINES[:], HOLDING[:] = [engine], []
+    MAY_END.clear()
+    steps = [hold, hold_async, dispose_async, hurried, nested, careless, execute, greet, *more]
+    config = fa.NodeConfig(data=folder / "node", listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App(steps, schedules=schedules), config) as node:
+        try:
+            yield node.client
+        finally:
+            MAY_END.set()
+            if isinstance(engine, sql.Engine):
+                engine.dispose()
+            else:
+                node.client.execute(dispose_async.run)
+
+
+@pytest.fixture
+def engine(tmp_path):
+    return sql.create_engine(f"sqlite:///{tmp_path}/shop.db", **SMALL)
+
+
+def test_steps_leave_a_part_of_the_pool_to_the_site(engine, tmp_path, monkeypatch):
+    """The others wait for longer than the pool and their own timeout allow, and still succeed."""
+    monkeypatch.setattr(backlog, "OVERLOAD_SECONDS", 0.5)
+    with node_with(engine, tmp_path) as client:
+        runs = [client.start(hold.run) for _ in range(9)]
+        until(lambda: len(engine_waits()) == 5)
+        runs.append(client.start(hurried.run))
+        until(lambda: len(waits := engine_waits()) == 6 and min(waits) > 1.2)
+        (problem,) = until(lambda: client.status().problems)
+        assert problem.summary.endswith("6 steps are waiting for a database connection")
+        assert len(HOLDING) == 4
+        engine.connect().close()
+        MAY_END.set()
+        assert [each.result(60) for each in runs] == [None] * 10
+
+
+def test_async_steps_wait_without_blocking_their_loop(postgres, tmp_path):
+    """A step that is cancelled meanwhile never connects."""
+    with node_with(create_async_engine(postgres.url, **SMALL), tmp_path) as client:
+        runs = [client.start(hold_async.run) for _ in range(8)]
+        until(lambda: len(engine_waits()) == 4 and len(HOLDING) == 4)
+        cancelled = client.start(hold_async.run)
+        until(lambda: len(engine_waits()) == 5)
+        cancelled.cancel()
+        until(lambda: len(engine_waits()) == 4 and min(engine_waits()) > 0.4)
+        MAY_END.set()
+        assert [each.result(60) for each in runs] == [None] * 8
+    assert len(HOLDING) == 8
+
+
+def test_steps_that_need_a_second_connection_do_not_deadlock(engine, tmp_path):
+    """Together they hold the whole share when each of them asks for another."""
+    with node_with(engine, tmp_path) as client:
+        runs = [client.start(nested.run) for _ in range(8)]
+        until(lambda: len(HOLDING) == 4)
+        MAY_END.set()
+        assert [each.result(60) for each in runs] == [None] * 8
+
+
+@pytest.mark.parametrize("how", ["keep", "detach", "invalidate"])
+def test_a_connection_that_is_never_returned_does_not_use_up_the_share(engine, tmp_path, how):
+    """The fifth step gets the last connection of the pool."""
+    with node_with(engine, tmp_path) as client:
+        for _ in range(5):
+            client.start(careless.run, how).result(60)
+        for each in HOLDING:
+            each.close()
+
+
+def test_the_relay_works_while_a_step_has_the_only_connection(postgres, tmp_path):
+    """It opens one outside the pool."""
+    engine = sql.create_engine(postgres.url, pool_size=1, max_overflow=0, pool_timeout=300)
+    db = Database(engine, metadata := sql.MetaData())
+    metadata.create_all(engine)
+    with engine.begin() as connection:
+        db.start(connection, fa.call(greet), id="greeting")
+    with node_with(engine, tmp_path, db.relay) as client:
+        holder = client.start(hold.run)
+        until(lambda: HOLDING)
+        client.start(db.relay.run).result(60)
+        assert client.get_handle("greeting").result(60) == "hello"
+        MAY_END.set()
+        holder.result(60)
+
+
+def test_connections_that_were_opened_read_only_are_replaced(postgres, tmp_path):
+    """After a failover, they may all lead to the old server, and one error is enough to tell."""
+    engine = sql.create_engine(postgres.url, pool_pre_ping=True)
+    Database(engine, sql.MetaData())
+    with ExitStack() as stack:
+        for _ in range(3):
+            connection = stack.enter_context(engine.connect())
+            connection.exec_driver_sql("SET default_transaction_read_only = on")
+            connection.commit()
+    with node_with(engine, tmp_path) as client:
+        with pytest.raises(fa.WorkflowFailed, match="read-only"):
+            client.execute(execute.run, "CREATE TABLE first ()")
+        for number in range(3):
+            client.execute(execute.run, f"CREATE TABLE table_{number} ()")
