@@ -75,10 +75,12 @@ from flowactor.protocol.built_ins import ENGINE_STEPS
 from flowactor.protocol.validation import Serve
 from flowactor.steps import StepExecutor, TakenSlots
 from flowactor.steps.executor import IsolatedSteps
+from flowactor.steps.leftovers import has_leftovers, wait_for_leftovers
 from flowactor.steps.outcomes import Body
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure, error_texts
 from flowactor.workflow.engine.errors.tracebacks import attach
+from flowactor.workflow.steps.attempt_tasks import AttemptTasks
 from flowactor.workflow.steps.checkpoints import Checkpoints
 from flowactor.workflow.steps.stopped_wait import wait_for_stopped_steps
 
@@ -369,6 +371,7 @@ class StepRunner:
             task=self._group.machine.retention.task_of(run),
             is_last_attempt=0 < pending.rule.attempts_max <= attempt,
             is_at_most_once=_is_at_most_once(call, pending),
+            tasks=AttemptTasks(call.cancel_timeout),
         )
         if call.in_process:
             info = evolve(info, place=self._place_of(run, pending))
@@ -391,8 +394,8 @@ class StepRunner:
         if pending.command.cleanup_ns:
             reports.body_end = trio.Event()
         saga_body = None
-        if call.saga_timeout:
-            saga_body = self._saga_bodies.begin(run.run_id, name, call.saga_timeout)
+        if call.is_in_saga:
+            saga_body = self._saga_bodies.begin(run.run_id, name, call.cancel_timeout)
         if isinstance(taken, RemoteAttempt):  # its body cannot crash this process
             # A worker also reports the end when it gives up waiting, so it must wait longer.
             taken.cleanup_ns = pending.command.cleanup_ns * (2 if pending.command.is_task else 1)
@@ -473,6 +476,11 @@ class StepRunner:
                     seconds = call.heartbeat
             if outcome is None:
                 outcome = _timed_out(pending, info, timeout_kind, seconds)
+            # After a timeout, the asyncio tasks of the body may still be ending.
+            if isinstance(taken, RemoteAttempt):
+                await taken.end_after_timeout()
+            elif has_leftovers(info):
+                await wait_for_leftovers(info)
             if isinstance(outcome, Failure) and _is_at_most_once(call, pending):
                 outcome = final_failure(pending, outcome)
         finally:

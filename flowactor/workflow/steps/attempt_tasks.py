@@ -132,7 +132,7 @@ class _Block:
             for task, origin in self._origin.unfinished.copy().items()
             if not (task.done() or origin.is_shared)
             and _is_over(origin.creator)
-            and (task.cancelling() or any(map(_is_over, origin.awaiters.copy())))
+            and (task.cancelling() or any(map(_is_over, origin.awaiters)))
         }
 
     async def _end_leftovers(self, body: Task) -> None:

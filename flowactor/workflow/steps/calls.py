@@ -93,11 +93,6 @@ class StepCall:
     cancel_timeout: float = CANCEL_TIMEOUT_SECONDS
     is_in_saga: bool = False
 
-    @property
-    def saga_timeout(self) -> float:
-        """How many seconds a saga waits for the stopped body; 0 outside a saga."""
-        return self.cancel_timeout if self.is_in_saga else 0.0
-
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
         # List every field, in order. An omitted field would silently fall back to its default.

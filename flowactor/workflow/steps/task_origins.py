@@ -9,11 +9,11 @@ programs also add callbacks to the tasks that they merely start.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from functools import partial
+from collections.abc import Coroutine
+from contextvars import Context
 from typing import Any, Final
 
-from attrs import Factory, define
+from attrs import define
 
 Task = asyncio.Task[Any]
 
@@ -22,7 +22,11 @@ Task = asyncio.Task[Any]
 class Origin:
     """What is known about one task of an attempt.
 
+    While the task runs, this object stands in for its ``add_done_callback``. A step may create many
+    tasks, and further objects for each would keep the garbage collector busy.
+
     Attributes:
+        task: None once the task has ended.
         unfinished: the created tasks of the whole attempt that have not ended.
         creator: None for the attempt's body.
         awaiters: the tasks of the attempt that have awaited it, as with ``gather`` or ``wait``.
@@ -30,12 +34,28 @@ class Origin:
         is_shared: a task outside the attempt has awaited it.
     """
 
+    factory: "OriginFactory"
     unfinished: "dict[Task, Origin]"
     creator: "Origin | None" = None
-    awaiters: "set[Origin]" = Factory(set)
+    task: Task | None = None
+    awaiters: "tuple[Origin, ...]" = ()
     is_shielded: bool = False
     is_shared: bool = False
     has_ended: bool = False
+
+    def __call__(self, callback: Any, **options: Any) -> None:
+        """Add a callback to the task, and note who awaits the task with it."""
+        assert self.task is not None, "an ended task has its own method again"
+        type(self.task).add_done_callback(self.task, callback, **options)
+        if getattr(callback, "__module__", None) != asyncio.gather.__module__:
+            return
+        awaiter = self.factory.origin_of_caller()
+        if awaiter is not None and awaiter.unfinished is self.unfinished:
+            self.is_shielded |= callback.__qualname__.startswith("shield.")
+            if awaiter not in self.awaiters:
+                self.awaiters += (awaiter,)
+        elif asyncio.current_task(self.task.get_loop()) is not None:
+            self.is_shared = True
 
 
 class OriginFactory:
@@ -47,6 +67,7 @@ class OriginFactory:
         self._origins: Final[dict[Task | None, Origin]] = {}
         # An eager task runs inside the call that creates it, before it is in ``_origins``.
         self._starting: Origin | None = None
+        self._callback_context: Final = Context()  # saves a copy for each task
 
     def __getattr__(self, name: str) -> Any:
         """Let libraries recognize the wrapped factory, as AnyIO does with the eager one."""
@@ -54,7 +75,7 @@ class OriginFactory:
 
     def add_body(self, body: Task) -> Origin:
         """Start noting the tasks that this task creates."""
-        origin = self._origins[body] = Origin({})
+        origin = self._origins[body] = Origin(self, {})
         return origin
 
     def remove_body(self, body: Task, origin: Origin) -> None:
@@ -70,8 +91,8 @@ class OriginFactory:
     def __call__(
         self, loop: asyncio.AbstractEventLoop, body: Coroutine[Any, Any, Any], **options: Any
     ) -> Task:
-        creator = self._origin_of_caller()
-        origin = creator and Origin(creator.unfinished, creator)
+        creator = self.origin_of_caller()
+        origin = creator and Origin(self, creator.unfinished, creator)
         outer, self._starting = self._starting, origin
         try:
             if self._wrapped is None:
@@ -84,35 +105,23 @@ class OriginFactory:
             self._track(task, origin)
         return task
 
-    def _origin_of_caller(self) -> Origin | None:
+    def origin_of_caller(self) -> Origin | None:
+        """Return the origin of the running task, or None if it belongs to no attempt."""
         return self._origins.get(asyncio.current_task(self._loop), self._starting)
 
     def _track(self, task: Task, origin: Origin) -> None:
         origin.has_ended = task.done()
         if not origin.has_ended:
             self._origins[task] = origin.unfinished[task] = origin
-            task.add_done_callback(self._forget)
+            origin.task = task
+            task.add_done_callback(self._forget, context=self._callback_context)
             # The program's factory chooses the class of the task, so a subclass cannot do this.
-            noting = partial(self._note_callback, origin, task.add_done_callback)
-            task.add_done_callback = noting  # type: ignore[method-assign]
+            task.add_done_callback = origin  # type: ignore[method-assign]
 
     def _forget(self, task: Task) -> None:
         if origin := self._origins.pop(task, None):
-            origin.has_ended = True
+            origin.has_ended, origin.task = True, None
             del origin.unfinished[task], task.add_done_callback
-
-    def _note_callback(
-        self, origin: Origin, add: Callable[..., None], callback: Any, **options: Any
-    ) -> None:
-        add(callback, **options)
-        if getattr(callback, "__module__", None) != asyncio.gather.__module__:
-            return
-        awaiter = self._origin_of_caller()
-        if awaiter is not None and awaiter.unfinished is origin.unfinished:
-            origin.awaiters.add(awaiter)
-            origin.is_shielded |= callback.__qualname__.startswith("shield.")
-        elif asyncio.current_task(self._loop) is not None:
-            origin.is_shared = True
 
 
 def factory_of(loop: asyncio.AbstractEventLoop) -> OriginFactory:
