@@ -27,7 +27,7 @@ class Cause(enum.Enum):
     IGNORED = "ignored"  # "queue NAME" or "schedule NAME"; 1; the release that would apply it
     RELAY_PAUSED = "relay paused"  # an outbox; 1; no detail
     RELAY_DELETED = "relay deleted"  # the same
-    RELAY_BLOCKED = "relay blocked"  # an outbox; 1; the workflow id of the run that does not end
+    RELAY_BLOCKED = "relay blocked"  # an outbox; 1; the workflow id of its paused run
     FAILED_MESSAGES = "failed messages"  # an actor type; the messages
     QUEUE_PAUSED = "paused"  # a queue; its waiting runs; the note of the pause
     QUEUE_DEADLOCKED = "deadlocked"  # the same; the workflow id of a parent

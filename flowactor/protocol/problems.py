@@ -520,8 +520,8 @@ def _of_relay(found: Finding) -> Problem:
         why = "its schedule was deleted"
         advice = "Increase `release`, in `fa.App` or in the Django settings, and deploy."
     elif found.cause is Cause.RELAY_BLOCKED:
-        why = f"its run {found.detail} does not end"
-        advice = f"See `flowactor show {shlex.quote(found.detail)}`, and resume or terminate it."
+        why = f"its run {found.detail} is paused"
+        advice = f"Resume it with `flowactor resume {shlex.quote(found.detail)}`."
     summary = f"the outbox {found.name!r} delivers nothing, because its relay is stopped: {why}"
     return Problem("outbox_stalled", found.name, 1, summary, advice)
 

@@ -155,7 +155,8 @@ def controls(clicker):
 
 def promises(clicker):
     for name in ("typed", "rejected", "raw"):
-        clicker.client.start(Approval.run, id=name)
+        run = clicker.client.start(Approval.run, id=name)
+        next(event for event in run.events() if "promise" in event.kind)
         clicker.open(f"/run?id={name}")
         if name == "raw":
             clicker.tab.press(".promise summary")
@@ -170,6 +171,7 @@ def promises(clicker):
 def failed_messages(clicker):
     shelf = clicker.client.get_actor(Shelf, "a")
     shelf.signal(Shelf.crash)
+    shelf.update(Shelf.fill, 0)  # the signal has failed
     clicker.open("/run?id=Shelf/a")
     clicker.twice(".failed-message form > button", "redelivered")
     shelf.update(Shelf.fill, 0)  # the redelivered message has failed again

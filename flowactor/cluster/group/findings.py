@@ -68,8 +68,6 @@ _run_id_of: Final = itemgetter(0)
 _DETAIL_BYTES_MAX: Final = 400
 _PARKED_RUNS_MAX: Final = 1000
 """How many parked runs are checked for whether they block a schedule."""
-_RELAY_SKIPS_REPORTED: Final = 15
-"""A relay that has skipped this many times in a row is past the timeout of its step."""
 
 
 def findings_of(machine: Machine, now_ns: int, sealer: Sealer | None = None) -> tuple[Finding, ...]:
@@ -117,16 +115,16 @@ def relay_findings(
                 (b"changed_in", int),
             )
         )
-        latest = islice(_recent_events(rows, run.run_id), _RELAY_SKIPS_REPORTED)
         if paused:
             yield Finding(Cause.RELAY_PAUSED, name, 1)
         elif next_time is None and changed_in not in (None, -1):
             yield Finding(Cause.RELAY_DELETED, name, 1)
-        elif (
-            sum(event.detail.endswith("is still open") for event in latest) == _RELAY_SKIPS_REPORTED
-        ):
-            for open_run, row in _first_entries(rows, run.run_id, _prefix("running"), 1):
-                yield Finding(Cause.RELAY_BLOCKED, name, 1, _opened(sealer, row, str) or open_run)
+        else:
+            # The schedule waits for its open run. A pause of that run is known only in its group.
+            for open_run, row in _first_entries(rows, run.run_id, _prefix("running")):
+                if (hold := machine.hold_of(open_run)) and hold.paused:
+                    workflow_id = _opened(sealer, row, str) or open_run
+                    yield Finding(Cause.RELAY_BLOCKED, name, 1, workflow_id)
 
 
 def outboxes_of(machine: Machine, now_ns: int, sealer: Sealer | None) -> tuple[OutboxView, ...]:

@@ -137,7 +137,6 @@ def relay_of(
         # The ids of a schedule's runs begin with its name and "@".
         if fa.step_info().workflow_id.startswith(f"{name}@"):
             await stopping.with_limited_grace(partial(run_round, take_over, is_scheduled=True))
-            await counting.continue_if_stopped(without_waiting(fa.step_client()), name)
         elif counting.is_counting_run(name):
             client = fa.step_client()
             if await counting.continue_if_stopped(client, name):
@@ -165,6 +164,8 @@ def relay_of(
             raise
         if is_scheduled and should_finish():
             await stopping.start_next_round(impatient, name)
+        if is_scheduled:
+            await counting.continue_if_stopped(impatient, name)
         if report is not None:
             with suppress(fa.Unavailable):  # the group with the reports is stopped
                 await report_outbox(impatient, name, report, system.now())

@@ -24,9 +24,8 @@ def test_a_paused_relay_is_reported_with_its_backlog(small_shop, monkeypatch):
     db = small_shop.db
     client = small_shop.client(ship, schedules=[db.schedule])
     wait_until(client.schedules.list)
-    last_round = client.schedules.trigger("outbox")
     client.schedules.pause("outbox")
-    last_round.result()
+    client.schedules.trigger("outbox").result()  # like a round that the pause finds in progress
     wait_until(lambda: not client.schedules.describe("outbox").running)
     with Session(small_shop.engine) as session, session.begin():
         for number in range(3):
@@ -46,8 +45,8 @@ def test_a_paused_relay_is_reported_with_its_backlog(small_shop, monkeypatch):
     assert "its schedule was deleted" in problem.summary
 
 
-async def test_a_relay_whose_run_does_not_end_is_reported(tmp_path, autojump_clock):
-    """Somebody has paused the run, and the schedule waits for it."""
+async def test_a_relay_whose_run_is_paused_is_reported(tmp_path, autojump_clock):
+    """The schedule starts no other run meanwhile."""
 
     async def hanging(_):
         await trio.sleep_forever()
@@ -56,8 +55,7 @@ async def test_a_relay_whose_run_does_not_end_is_reported(tmp_path, autojump_clo
     async with cluster(tmp_path, fa.App([relay], schedules=[schedule]), 1) as group:
         client = group.client(1)
         await trio.sleep(10)
-        assert await client.select(type="outbox", status="running").pause() == 1
         assert (await client.status()).problems == ()
-        await trio.sleep(120)
+        assert await client.select(type="outbox", status="running").pause() == 1
         problems = (await client.status()).problems
         assert any("its relay is stopped: its run outbox@" in each.summary for each in problems)
