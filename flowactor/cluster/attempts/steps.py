@@ -52,11 +52,12 @@ from flowactor.cluster.system_clock import SystemClock
 from flowactor.cluster.user_code import UserCode
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.cluster.workers.remote_attempts import NotAdoptable, RemoteAttempt
+from flowactor.codec.row_keys import RowKeys
 from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut, UnsealError
 from flowactor.identity import GroupId, RunId, StepKey, describe_key
-from flowactor.levels import TRACEBACKS, UPDATES
+from flowactor.levels import SEALED_ROWS, TRACEBACKS, UPDATES
 from flowactor.limits import LOOK_SECONDS, NANOSECONDS, STEP_GRACE_SECONDS
 from flowactor.machine.events import KeptKey
 from flowactor.machine.execution.call_identities import key_of_step
@@ -377,6 +378,9 @@ class StepRunner:
             info = evolve(info, place=self._place_of(run, pending))
         if kept := self._group.machine.lineage.kept_key_of(run.run_id, pending.command):
             info = _with_kept_key(info, call, kept)
+        if self._group.sealer.keys is not None:
+            reports.sealer = self._group.sealer
+            info = _with_row_keys(info, self._group.sealer)
         # ``StepReports.is_waiting`` takes the presence of ``recorded`` to mean that the body has
         # begun. The unrelated ``is_recorded`` says whether the group can store reports at all.
         reports.recorded = RecordedCheckpoints(self._group, run, pending, self.run_by_size)
@@ -696,6 +700,13 @@ def _with_kept_key(info: StepInfo, call: StepCall, kept: KeptKey) -> StepInfo:
     # ``original_key`` keeps its prefix, because ``once`` must find its row after the next fork too.
     original = info.original_run_id or call.key_prefix or info.run_id
     return evolve(info, idempotency_key=kept.key, original_run_id=original)
+
+
+def _with_row_keys(info: StepInfo, sealer: Sealer) -> StepInfo:
+    """Give an attempt the keys for its rows in a database. Older nodes could not read such rows."""
+    assert sealer.ring is not None
+    in_use = sealer.key_in_use if info.level >= SEALED_ROWS else ""
+    return evolve(info, row_keys=RowKeys.derived(sealer.ring, in_use, info.original_key))
 
 
 def _nothing() -> None:
