@@ -9,6 +9,9 @@ The rules follow those for Django (``django_connections.budget``). Steps of diff
 turns. A step that holds a connection and needs another goes first, and one such step at a time may
 exceed the share. The relay of an outbox never waits.
 
+Steps may hold their connections while they wait for other steps. So a step that has waited long,
+and whose name no holder has, may exceed the share too, unless it would take the last connection.
+
 SQLAlchemy has no event before a checkout, so ``Engine.raw_connection`` is wrapped. Nothing here
 imports SQLAlchemy.
 """
@@ -38,11 +41,13 @@ from flowactor.workflow.steps.calls import current_step
 
 _UNLIMITED_POOL_SHARE: Final = 40
 """For a pool without a limit. Django's steps get as many on an idle server with the usual limit."""
+_STARVED_SECONDS: Final = 10.0
+"""A step that has waited this long may be what the holders of the connections are waiting for."""
 _POLL_SECONDS: Final = 0.5
 _POLLS_PER_SECOND_MAX: Final = 200
 """For all waiting steps together, since each poll takes the GIL."""
 _FURTHER: Final = ""
-"""The line of the waiting steps that already hold a connection."""
+"""The line of the waiting steps that already hold a connection, from any engine."""
 _RELEASE: Final = "flowactor_release"
 """The key in a pooled connection's ``record_info`` of the function that frees its room."""
 
@@ -54,7 +59,7 @@ class _Claim:
     Attributes:
         wake: tells the step that it has been admitted.
         may_cancel: False for the cleanup of an attempt that was over before it asked.
-        is_extra: it was admitted without room, because its step holds another connection.
+        is_extra: it was admitted without room, because other steps may be waiting for its step.
     """
 
     job: Job
@@ -75,12 +80,14 @@ class _Share:
 
     Attributes:
         size: how many they may hold.
+        reserve: how many more the pool has.
         returned_at: when a step last returned one.
         lines: the waiting claims, by the name of their step or ``_FURTHER``. None is empty.
     """
 
-    def __init__(self, size: int) -> None:
+    def __init__(self, size: int, reserve: float) -> None:
         self.size: Final = size
+        self.reserve: Final = reserve
         self.returned_at = -math.inf
         self.holders: Final[set[_Claim]] = set()
         self.lines: Final[dict[str, deque[_Claim]]] = {}
@@ -98,7 +105,8 @@ class _Share:
     def add(self, claim: _Claim) -> None:
         """Queue a claim, which may be admitted at once."""
         with self._changing():
-            has_connection = any(each.job is claim.job for each in self.holders)
+            holders = [each for share in _all_shares() for each in list(share.holders)]
+            has_connection = any(each.job is claim.job for each in holders)
             line = _FURTHER if has_connection else claim.job.info.step[1]
             self.lines.setdefault(line, deque()).append(claim)
 
@@ -160,6 +168,16 @@ class _Share:
             self._grant(line.popleft(), is_extra=False)
             if line:
                 self.lines[name] = line
+        if self.reserve > 1 and len(self.holders) == self.size:
+            self._admit_starved()
+
+    def _admit_starved(self) -> None:
+        holding = {each.job.info.step[1] for each in self.holders}
+        claims = [line[0] for name, line in self.lines.items() if name not in holding]
+        claim = min(claims, key=lambda each: each.since, default=None)
+        if claim is not None and monotonic() - claim.since > _STARVED_SECONDS:
+            self._leave_line(claim)
+            self._grant(claim, is_extra=True)
 
     def _grant(self, claim: _Claim, *, is_extra: bool) -> None:
         if not claim.is_cancelled:
@@ -195,10 +213,14 @@ def share_engines() -> None:
 
 def engine_waits() -> list[float]:
     """For each step that waits for a connection, how many seconds it has waited. For any thread."""
-    shares = [_SHARES.get(pool) for weak in _SHARES.keyrefs() if (pool := weak()) is not None]
-    lines = [list(line) for each in shares if each for line in list(each.lines.values())]
+    lines = [list(line) for each in _all_shares() for line in list(each.lines.values())]
     now = monotonic()
     return [now - claim.since for line in lines for claim in line if not claim.is_cancelled]
+
+
+def _all_shares() -> list[_Share]:
+    shares = [_SHARES.get(pool) for weak in _SHARES.keyrefs() if (pool := weak()) is not None]
+    return [each for each in shares if each is not None]
 
 
 def _share_of(engine: Any) -> _Share | None:
@@ -206,9 +228,10 @@ def _share_of(engine: Any) -> _Share | None:
     if pool not in _SHARES:
         share = None
         if (capacity := pool_capacity(pool)) is not None:
-            share = _Share(max(1, capacity - math.ceil(capacity * CONNECTIONS_RESERVED_SHARE)))
+            size = max(1, capacity - math.ceil(capacity * CONNECTIONS_RESERVED_SHARE))
+            share = _Share(size, reserve=capacity - size)
         elif engine.dialect.name != "sqlite":
-            share = _Share(_UNLIMITED_POOL_SHARE)
+            share = _Share(_UNLIMITED_POOL_SHARE, reserve=math.inf)
         _SHARES.setdefault(pool, share)
     return _SHARES[pool]
 
@@ -257,8 +280,9 @@ def _wait(engine: Any, share: _Share, claim: _Claim) -> None:
         claim.wake, sleep = _thread_alarm()
         # An async step has borrowed this thread from a pool. The steps that hold the connections
         # may need such a thread to return them, so it must not be occupied forever.
-        if not claim.job.call.is_plain and pool_capacity(engine.pool) is not None:
-            patience = engine.pool.timeout()
+        if not claim.job.call.is_plain:
+            has_limit = pool_capacity(engine.pool) is not None
+            patience = engine.pool.timeout() if has_limit else _STARVED_SECONDS
     share.add(claim)
     try:
         while not (claim.is_admitted or claim.is_cancelled):

@@ -2,7 +2,9 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from contextvars import copy_context
 
 import pytest
 import sqlalchemy as sql
@@ -10,7 +12,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
-from flowactor.steps import backlog
+from flowactor.steps import backlog, engine_share
 from flowactor.steps.engine_share import engine_waits
 from tests.ext.lost_machines import until
 
@@ -19,6 +21,7 @@ pytestmark = pytest.mark.processes
 ONCE = fa.RetryPolicy(maximum_attempts=1)
 SMALL = {"pool_size": 3, "max_overflow": 2, "pool_timeout": 0.2}
 ENGINES, HOLDING, MAY_END = [], [], threading.Event()
+THREAD = ThreadPoolExecutor(1)
 
 
 @fa.step(retry=ONCE)
@@ -51,6 +54,23 @@ def nested() -> None:
         HOLDING.append(None)
         MAY_END.wait(120)
         ENGINES[0].connect().close()
+
+
+@fa.step(retry=ONCE)
+def copy_from(source: int) -> None:
+    with ENGINES[source].connect():
+        HOLDING.append(None)
+        MAY_END.wait(120)
+        ENGINES[1 - source].connect().close()
+
+
+@fa.step(retry=ONCE, loop="asyncio")
+async def hold_between_calls() -> None:
+    loop = asyncio.get_running_loop()
+    connection = await loop.run_in_executor(THREAD, copy_context().run, ENGINES[0].connect)
+    HOLDING.append(None)
+    await asyncio.to_thread(MAY_END.wait, 120)
+    await loop.run_in_executor(THREAD, connection.close)
 
 
 @fa.step(retry=ONCE)
@@ -133,6 +153,46 @@ def test_steps_that_need_a_second_connection_do_not_deadlock(engine, tmp_path):
         assert [each.result(60) for each in runs] == [None] * 8
 
 
+def test_steps_that_use_two_engines_in_opposite_orders_do_not_deadlock(engine, tmp_path):
+    """Each half of them holds the whole share that the other half needs."""
+    other = sql.create_engine(f"sqlite:///{tmp_path}/archive.db", **SMALL)
+    with node_with(engine, tmp_path, copy_from) as client:
+        ENGINES.append(other)
+        runs = [client.start(copy_from.run, number % 2) for number in range(8)]
+        until(lambda: len(HOLDING) == 8)
+        MAY_END.set()
+        assert [each.result(20) for each in runs] == [None] * 8
+    other.dispose()
+
+
+def test_slow_steps_do_not_block_other_steps_forever(tmp_path, monkeypatch):
+    """They may be waiting for those very steps. More calls of the slow step get no extra room."""
+    monkeypatch.setattr(engine_share, "_STARVED_SECONDS", 0.1)
+    engine = sql.create_engine(f"sqlite:///{tmp_path}/shop.db")
+    with node_with(engine, tmp_path) as client:
+        runs = [client.start(hold.run) for _ in range(14)]
+        until(lambda: len(engine_waits()) == 2 and len(HOLDING) == 12)
+        for each in [client.start(execute.run, "SELECT 1") for _ in range(3)]:
+            each.result(20)
+        assert len(HOLDING) == 12
+        MAY_END.set()
+        assert [each.result(60) for each in runs] == [None] * 14
+
+
+def test_a_waiting_step_does_not_keep_the_thread_that_returns_connections(
+    postgres, tmp_path, monkeypatch
+):
+    """A pool without a limit has no timeout that could end this wait."""
+    monkeypatch.setattr(engine_share, "_STARVED_SECONDS", 0.1)
+    monkeypatch.setattr(engine_share, "_UNLIMITED_POOL_SHARE", 1)
+    engine = sql.create_engine(postgres.url, poolclass=sql.NullPool)
+    with node_with(engine, tmp_path, hold_between_calls) as client:
+        runs = [client.start(hold_between_calls.run) for _ in range(2)]
+        until(lambda: len(HOLDING) + len(engine_waits()) == 2)
+        MAY_END.set()
+        assert [each.result(20) for each in runs] == [None] * 2
+
+
 @pytest.mark.parametrize("how", ["keep", "detach", "invalidate"])
 def test_a_connection_that_is_never_returned_does_not_use_up_the_share(engine, tmp_path, how):
     """The fifth step gets the last connection of the pool."""
@@ -173,3 +233,20 @@ def test_connections_that_were_opened_read_only_are_replaced(postgres, tmp_path)
             client.execute(execute.run, "CREATE TABLE first ()")
         for number in range(3):
             client.execute(execute.run, f"CREATE TABLE table_{number} ()")
+
+
+def test_errors_of_steps_never_fail_a_checkout_of_the_site(postgres, tmp_path):
+    """Another step fails while the site is replacing its connection after the first error."""
+    engine = sql.create_engine(postgres.url)
+    Database(engine, sql.MetaData())
+
+    def fail_a_step(*_):
+        if threading.current_thread() is threading.main_thread():
+            with pytest.raises(fa.WorkflowFailed, match="missing"):
+                client.execute(execute.run, "SELECT FROM missing")
+
+    with node_with(engine, tmp_path) as client:
+        fail_a_step()
+        sql.event.listen(engine, "connect", fail_a_step)
+        with engine.connect() as connection:
+            assert connection.exec_driver_sql("SELECT 1").scalar() == 1
