@@ -22,8 +22,9 @@ could hold a connection in each thread of a pool.
 
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final
 from weakref import WeakSet
 
@@ -46,7 +47,7 @@ class _Visit:
     Attributes:
         connections: by their alias.
         calls: how many calls of a pool are in progress.
-        marks: the contexts in which the thread has used the objects outside such calls.
+        marks: the contexts that may use the objects outside such calls, or in a later call.
         is_shared: the thread has worked for another attempt before.
     """
 
@@ -89,8 +90,13 @@ class _Visit:
 def _is_occupied(connection: Any) -> bool:
     """True if a transaction or an iterator may continue in a later call."""
     status = getattr(getattr(connection.connection, "info", None), "transaction_status", 0)
-    has_iterator = getattr(connection, "_named_cursor_idx", 0)
-    return bool(connection.in_atomic_block or not connection.autocommit or status or has_iterator)
+    if connection.in_atomic_block or not connection.autocommit or status:
+        return True
+    if getattr(connection, "_named_cursor_idx", 0):  # it has had an iterator, which may have ended
+        with suppress(connection.Database.Error), connection.connection.cursor() as cursor:
+            cursor.execute("SELECT FROM pg_catalog.pg_cursors WHERE name <> ''")
+            return bool(cursor.rowcount)
+    return False
 
 
 class AttemptConnections:
@@ -124,8 +130,17 @@ class AttemptConnections:
         finally:
             _ATTEMPT.reset(token)
 
-    def call(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        """In the thread of a pool: call a function that the attempt has submitted."""
+    def bind(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Make a function that the caller is submitting to a pool work for this attempt."""
+        mark = None
+        if self._has_ended and is_in_asyncio():
+            # This task has outlived the attempt, and its next call may need the same session.
+            _MARK.set(mark := _MARK.get(None) or _Mark())
+        return partial(self._call, mark, function)
+
+    def _call(
+        self, mark: _Mark | None, function: Callable[..., Any], /, *args: Any, **kwargs: Any
+    ) -> Any:
         with self._lock:
             visit = self._visit()
             visit.calls += 1
@@ -133,7 +148,10 @@ class AttemptConnections:
             with self.entered():
                 return function(*args, **kwargs)
         finally:
-            visit.calls -= 1
+            with self._lock:
+                if mark is not None and visit.connections:
+                    visit.marks.add(mark)
+                visit.calls -= 1
             if self._has_ended:
                 self.end()
 

@@ -8,7 +8,7 @@ wrapped. They change nothing for callers outside an attempt, and pass on no othe
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial, wraps
+from functools import wraps
 from typing import Any, Final
 
 from flowactor.steps.django_connections.helper_threads import current_attempt
@@ -35,10 +35,10 @@ def _wrap(pool_class: type, name: str, position: int, keyword: str | None) -> No
     def method(pool: object, /, *args: Any, **kwargs: Any) -> Any:
         if (attempt := current_attempt()) is not None and not _has_own_interpreters(pool):
             if len(args) > position and callable(args[position]):
-                function = partial(attempt.call, args[position])
+                function = attempt.bind(args[position])
                 args = (*args[:position], function, *args[position + 1 :])
             elif keyword is not None and callable(kwargs.get(keyword)):
-                kwargs[keyword] = partial(attempt.call, kwargs[keyword])
+                kwargs[keyword] = attempt.bind(kwargs[keyword])
         return usual(pool, *args, **kwargs)
 
     setattr(pool_class, name, method)

@@ -45,6 +45,13 @@ def look():
     return [path, connection.in_atomic_block, hasattr(connection, "chosen_tenant")]
 
 
+def open_iterator():
+    """Open a cursor on the server, as ``QuerySet.iterator`` does."""
+    cursor = connections["postgres"].chunked_cursor()
+    cursor.execute("SELECT 1")
+    return cursor
+
+
 def is_locked():
     with closing(connections["postgres"]):  # the pool has only one connection
         return query("SELECT count(*) > 0 FROM pg_locks WHERE locktype = 'advisory' AND objid = 7")
@@ -165,13 +172,51 @@ def test_work_that_outlives_its_attempt_keeps_its_session(node, has_pool):
     assert seen == ["ann", True, True]
 
 
-def test_attempts_that_overlap_in_few_threads_need_few_connections(node):
+def test_a_task_that_outlives_its_attempt_keeps_its_session_between_calls(node):
+    """The session is given up when that task is gone."""
+    may_begin, tasks, seen = threading.Event(), set(), []
+
+    async def background():
+        await asyncio.to_thread(may_begin.wait, 60)
+        await sync_to_async(leave_things_behind)()
+        seen.extend(await sync_to_async(look)())
+
+    async def body():
+        tasks.add(task := asyncio.create_task(background()))
+        task.add_done_callback(tasks.discard)
+
+    run(node, "asyncio", body)
+    may_begin.set()
+    assert until(lambda: seen) == ["ann", True, True]
+    until(lambda: not is_locked())
+
+
+def test_an_open_iterator_survives_the_call_of_another_attempt(node):
+    """Both attempts use the same thread."""
+
+    def in_pool(function, *arguments):
+        return POOLS["executor"].submit(function, *arguments).result()
+
+    def body():
+        cursor = in_pool(open_iterator)
+        assert run(node, "plain", lambda: in_pool(look)) == FRESH
+        row = in_pool(cursor.fetchone)
+        in_pool(cursor.close)
+        return list(row)
+
+    assert run(node, "plain", body) == [1]
+
+
+@pytest.mark.parametrize("has_iterated", [False, True])
+def test_attempts_that_overlap_in_few_threads_need_few_connections(node, has_iterated):
     """All 150 have queried before any of them ends, and the server allows only 100 connections."""
     everyone = []
 
     async def body():
         everyone[:] = everyone or [asyncio.Barrier(150)]
         await asyncio.to_thread(query, "SET search_path = ann")
+        if has_iterated:
+            await asyncio.to_thread(lambda: open_iterator().close())
         await everyone[0].wait()
         await asyncio.to_thread(query, "SELECT 1")
 
