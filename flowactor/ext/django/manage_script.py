@@ -12,6 +12,7 @@ import logging
 import os
 import runpy
 import sys
+from pathlib import Path
 from typing import Final
 
 from django.apps import apps
@@ -42,8 +43,18 @@ def begin_command() -> bool:
     is_command_line = sys.argv[1:2] == ["flowactor"]
     script = getattr(main, "__file__", None) if is_command_line else None
     module = main.__spec__.name if script and main.__spec__ else None
-    os.environ[_VARIABLE] = json.dumps([script, module, sys.argv, list(map(str, sys.path))])
+    arguments = _original_arguments(script, module)
+    os.environ[_VARIABLE] = json.dumps([script, module, arguments, list(map(str, sys.path))])
     return True
+
+
+def _original_arguments(script: str | None, module: str | None) -> list[str]:
+    """Return ``sys.argv`` as the script got it. The script may have removed options of its own."""
+    name = module.removesuffix(".__main__") if module else Path(script or "").name
+    for index, word in enumerate(sys.orig_argv):
+        if Path(word).name == name:
+            return [sys.argv[0], *sys.orig_argv[index + 1 :]]
+    return sys.argv
 
 
 def repeat() -> None:

@@ -21,6 +21,7 @@ def main():
 """
 GUARD = "if __name__ == '__main__': "
 HOLD_A_PORT = "builtins.PORT = socket.create_server(('127.0.0.1', {port}))"
+OWN_OPTION = "if '--production' in sys.argv: sys.argv.remove('--production'); builtins.LIVE = True"
 NODE = ("node", "--bootstrap", "--data=data")
 TASKS = """
 from jobs import task
@@ -71,3 +72,10 @@ def test_a_script_that_cannot_run_twice_does_not_stop_the_tasks(make_site):
     site.node()
     check_result(site)
     assert "has failed in a child process" in site.read("console")
+
+
+def test_the_script_gets_the_options_that_it_has_removed_from_its_arguments(make_site):
+    """Otherwise it would choose other settings in a child process than in the node."""
+    site = prepare(make_site, more=OWN_OPTION, settings="import sys\n'shell' in sys.argv or LIVE")
+    site.spawn("manage.py", "--production", "flowactor", *NODE)
+    check_result(site)
