@@ -131,7 +131,9 @@ def _ask(
         return
     known.cluster, known.lease = cluster, evidence.lease
     if evidence.lease is None or evidence.lease.holder == cluster:
-        with suppress(fa.UnknownWorkflowType):
+        with suppress(fa.NotFound, fa.UnknownWorkflowType):
+            if client.schedules.describe(relay_name(alias)).paused:
+                return  # no row may be delivered now, so the answer has to wait
             client.start(outbox.relay_call(relay_name(alias))).wait(seconds)
     evidence = _evidence(alias)
     if not (_is_confirmed(known, evidence) or _may_take_over(cluster, evidence)):

@@ -11,6 +11,7 @@ from django.db import connections, transaction
 from django.test import override_settings
 
 import flowactor as fa
+from flowactor.ext import outbox
 from flowactor.ext.django import clients, destination, make_app, models, once, start, starts
 from flowactor.ext.django.tables import Tables
 from tests.ext.conftest import HOST, create_mysql_database, free_port
@@ -43,7 +44,8 @@ def run_node(configure, tmp_path):
         node = stack.enter_context(fa.sync.Node(app, config))
         until(lambda: len(node.client.queues.list()) == len(app.queues))
         # The relays of this process would all see the settings of the moment.
-        node.client.schedules.pause(destination.relay_name(alias))
+        name = destination.relay_name(alias)
+        node.client.schedules.put(fa.Schedule(name, outbox.relay_call(name), cron="0 0 29 2 *"))
         return node
 
     configure("default", {"NAME": str(tmp_path / "home.db")})
@@ -100,6 +102,17 @@ def test_another_address_of_the_cluster_is_checked_only_once(run_node, monkeypat
         forget()
         monkeypatch.setattr(clients, "client_for_starts", pytest.fail)
         assert is_in_outbox(tasks.export.enqueue("small"))
+
+
+def test_the_check_of_an_address_does_not_run_a_paused_relay(run_node):
+    """An operator may have paused it in order to delete the waiting rows."""
+    node = run_node()
+    node.client.schedules.pause("django_outbox")
+    with transaction.atomic():
+        waiting = tasks.export.enqueue("small")
+    with settings_for(node.address.replace(HOST, "localhost")):
+        assert exists(node.client, tasks.export.enqueue("small").id)
+    assert is_in_outbox(waiting)
 
 
 def test_the_first_task_of_a_new_site_uses_the_outbox(run_node, silent_address):
