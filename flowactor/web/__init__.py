@@ -19,6 +19,7 @@ from flowactor.node_config import NodeConfig
 from flowactor.observability import Observer
 from flowactor.protocol.validation import Serve
 from flowactor.security import TokenFile
+from flowactor.transport.addresses import format_address, parse_address
 from flowactor.transport.system import open_tls
 from flowactor.workflow import App
 
@@ -188,12 +189,19 @@ def bind_metrics(
     if address is None:
         return lambda _: nullcontext()
     from flowactor.metrics.routes import probe_site
-    from flowactor.web.guard import Filter, refuse_all_pages
+    from flowactor.web.guard import Filter, is_this_machine, refuse_all_pages, refuse_public_names
     from flowactor.web.server import bind, serving
 
     listener = bind(address, "the metrics")
     closing.callback(listener.close)
+    own_name, _ = parse_address(address)
+    is_loopback = is_this_machine(format_address(*listener.getsockname()[:2]))
+
+    def build(node: "MeasuredNode") -> "ASGIApp":
+        site = Filter(probe_site(node), refuse_all_pages)
+        # On other addresses, scrapers use names that this node cannot know, such as a service's.
+        return Filter(site, partial(refuse_public_names, own_name)) if is_loopback else site
+
     return lambda node: in_own_thread(
-        partial(serving, lambda: Filter(probe_site(node), refuse_all_pages), listener),
-        "flowactor metrics",
+        partial(serving, partial(build, node), listener), "flowactor metrics"
     )

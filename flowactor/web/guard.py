@@ -39,6 +39,10 @@ _FOREIGN_HOST: Final = (
     "This dashboard has no login, so it answers only to names of this machine, such as localhost or"
     " 127.0.0.1. To open it under another name, configure tokens.\n"
 )
+_PUBLIC_NAME: Final = (
+    "This address is on loopback, so it answers only to names of this machine. Connect to localhost"
+    " or 127.0.0.1, or let your proxy send that name in the Host header.\n"
+)
 
 
 class Guard:
@@ -86,6 +90,18 @@ def refuse_foreign_pages(request: Request) -> Response | None:
 def refuse_all_pages(request: Request) -> Response | None:
     """For a port that serves no pages, so that every origin is foreign."""
     return PlainTextResponse(_FOREIGN_PAGE, 403) if "origin" in request.headers else None
+
+
+def refuse_public_names(own_name: str, request: Request) -> Response | None:
+    """Protect a port on loopback from DNS rebinding, after which a page's requests have no
+    ``Origin``. ``own_name`` is the host that the operator has chosen to listen on.
+    """
+    host = request.headers.get("host", "")
+    name = host.lower().partition(":")[0]
+    # The public DNS has no names below .internal. Containers reach their host by such a name.
+    if name in {"", own_name.lower()} or name.endswith(".internal") or is_this_machine(host):
+        return None
+    return PlainTextResponse(_PUBLIC_NAME, 421)
 
 
 def _with_headers(send: Send) -> Callable[[Message], Awaitable[None]]:

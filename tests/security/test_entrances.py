@@ -253,6 +253,16 @@ def test_the_metrics_port_needs_no_token_but_refuses_pages(site):
             assert anybody.get(path, headers={"Origin": url}).status_code == 403
 
 
+def test_a_metrics_port_on_loopback_refuses_public_names(site):
+    """After DNS rebinding, a page's requests have no origin, but name the page's host."""
+    with httpx.Client(base_url=f"http://{site.metrics_address}", timeout=30) as anybody:
+        for host in ("evil.example:7481", "localhost.evil.example", "a.internal.evil.example"):
+            for _, path in sorted(site.metrics):
+                assert anybody.get(path, headers={"Host": host}).status_code == 421
+        for host in ("localhost:7481", "[::1]:7481", "127.0.0.1", "host.docker.internal:7481"):
+            assert anybody.get("/metrics", headers={"Host": host}).status_code == 200
+
+
 # -- the node's port ------------------------------------------------------------------------------
 
 
