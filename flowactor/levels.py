@@ -793,3 +793,8 @@ SEALED_ROWS: Final = 13
 """From this level on, a node with keys encrypts the rows of ``once`` and the journal of an outbox.
 Python workers of this level get the keys for the rows of each attempt (``codec.row_keys``).
 """
+
+SECRET_PROMISES: Final = 13
+"""From this level on, the cluster has a secret. In runs that start at this level, the key of a
+promise depends on that secret (``workflow.messaging.promises``).
+"""

@@ -16,6 +16,7 @@ of leader, the next controller continues.
 """
 
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from typing import Final, Protocol, assert_never, cast
 
 from attrs import evolve
@@ -30,7 +31,7 @@ from flowactor.limits import NANOSECONDS, RESEND_SECONDS, SETTLED_SECONDS, TICK_
 from flowactor.machine import Machine
 from flowactor.placement.level_hold import to_announce
 from flowactor.placement.nodes import peers_to_reach
-from flowactor.placement.operations import AnnounceMember, FoundCluster, ReportGroup
+from flowactor.placement.operations import AnnounceMember, ChooseSecret, FoundCluster, ReportGroup
 from flowactor.placement.reconciler import (
     AdvanceMigration,
     ChangeMembership,
@@ -54,8 +55,10 @@ from flowactor.placement.state import (
     Topology,
 )
 from flowactor.placement.state import GroupMembers as Members
-from flowactor.ports import Clock
+from flowactor.ports import Clock, Entropy
 from flowactor.raft import Configuration, Status
+
+_SECRET_BYTES: Final = 32
 
 
 class LocalReplicas(Protocol):
@@ -92,6 +95,7 @@ class NodeController:
         on_topology: called with the topology whenever it has changed.
         lease_seconds: how long a node may be silent before it is declared lost.
         level: the highest level that this node supports.
+        entropy: supplies the cluster's secret, if this node is the one to choose it.
     """
 
     def __init__(
@@ -111,6 +115,7 @@ class NodeController:
         lease_seconds: float,
         level: int,
         clock: Clock,
+        entropy: Entropy,
     ) -> None:
         self._node: Final = node
         self._disk: Final = disk
@@ -129,8 +134,10 @@ class NodeController:
         # When the connection was lost, for nodes that are not members of the management group.
         self._disconnected_ns: Final[dict[NodeId, int]] = {}
         self._clock: Final = clock
+        self._entropy: Final = entropy
         self.leaders: Final = LeaderBalance(lambda: self.topology, clock)
-        self._feature_level = 0  # the cluster's level at the last change of the topology
+        # The cluster's level and ``awaits_secret`` at the last change of the topology.
+        self._level_state = (0, False)
         self._connections_changed = False
         self._busy_groups: Final[set[GroupId]] = {MANAGEMENT_GROUP}
         self._proposed_ns: Final[dict[object, int]] = {}
@@ -149,8 +156,9 @@ class NodeController:
         for node in list(filter(self.topology.has_departed, self._disconnected_ns)):
             del self._disconnected_ns[node]
         self.reconcile()
-        if self.topology.feature_level != self._feature_level:
-            self._feature_level = self.topology.feature_level
+        level_state = (self.topology.feature_level, self.topology.awaits_secret)
+        if level_state != self._level_state:
+            self._level_state = level_state
             for group in self._replicas.groups.values():
                 group.wake()  # its leader may have to raise the group's level
 
@@ -194,6 +202,9 @@ class NodeController:
         self._busy_groups.discard(MANAGEMENT_GROUP)
         topology = self.topology
         self._announce(topology)
+        if topology.awaits_secret and self._management.is_leader:
+            self._busy_groups.add(MANAGEMENT_GROUP)
+            self._propose(self._secret_proposal)
         if self._replicas.open_groups != self._replicas.groups.keys():
             self._busy_groups.add(MANAGEMENT_GROUP)  # a replica is being opened or closed
         steps = steps_for_node(topology, self._node, self._replicas.open_groups, self._configured)
@@ -210,6 +221,10 @@ class NodeController:
         if local is not None:
             silent = frozenset(self._silent_nodes()) - {self._node}
             self._carry_out(self._management, steps_for_management_leader(topology, local, silent))
+
+    @cached_property
+    def _secret_proposal(self) -> ChooseSecret:
+        return ChooseSecret(self._entropy.token_hex(_SECRET_BYTES))
 
     def _configured(self, group: GroupId) -> tuple[int, int] | None:
         """Return the term and index of the group's configuration, or None without a replica."""

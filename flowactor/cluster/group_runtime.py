@@ -136,6 +136,12 @@ class GroupRuntime:
         self.service: Final = GroupService(context)
         self._connect(replica.callbacks, others)
 
+    def learn_secret(self, secret: str) -> None:
+        """Take the cluster's secret from the topology, and continue the runs that wait for it."""
+        if secret and not self.group.promise_secret:
+            self.group.promise_secret = secret
+            self.run_actors.wake_all()
+
     def _queries(self, replica: Replica, runner: StepRunner) -> RunQueries:
         return RunQueries(
             group=self.group,

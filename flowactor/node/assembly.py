@@ -148,6 +148,7 @@ class Assembly:
         )
         self.failure: Final[Promise[None]] = Promise()
         self.runtimes: Final[dict[GroupId, GroupRuntime]] = {}
+        self._promise_secret = ""  # from the topology, for replicas that are opened later
 
     @property
     def node_id(self) -> NodeId:
@@ -418,7 +419,7 @@ class Assembly:
         if has_mock_clock():
             inline = inline_client(router.request, world.entropy, nursery)
             self._step_client = with_app(inline, self._app)
-        membership.on_topology(controller.topology)
+        self._on_topology(controller.topology)
         links.set_members(membership.identity.addresses)
         links.open(nursery, router.request)
         nursery.start_soon(self._start_groups, name="bootstrap")
@@ -530,10 +531,11 @@ class Assembly:
                 links=self._links,
             ),
             connected=self._links.connected,
-            on_topology=self.membership.on_topology,
+            on_topology=self._on_topology,
             lease_seconds=self._config.owner_lease_seconds,
             level=self._world.level,
             clock=self._world.clock,
+            entropy=self._world.entropy,
         )
         callbacks = replicas.replicas[MANAGEMENT_GROUP].callbacks
         callbacks.notices = lambda _: controller.topology_changed()
@@ -669,6 +671,7 @@ class Assembly:
             ),
         )
         runtime.disk_reports.space = self.membership.disk.space
+        runtime.learn_secret(self._promise_secret)
 
     # -- callbacks between the parts --------------------------------------------------------------
 
@@ -676,6 +679,13 @@ class Assembly:
         """Serve an inbound connection, once all parts exist."""
         acceptor = await self._acceptor.wait()
         await acceptor.receive(connection)
+
+    def _on_topology(self, topology: Topology) -> None:
+        """Called after each change of the topology."""
+        self.membership.on_topology(topology)
+        self._promise_secret = topology.promise_secret
+        for runtime in self.runtimes.values():
+            runtime.learn_secret(self._promise_secret)
 
     def _on_tick(self, group: GroupActor[Any]) -> None:
         """Called after each tick of a group."""

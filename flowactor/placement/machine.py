@@ -56,6 +56,7 @@ from flowactor.placement.operations import (
     AdvanceMove,
     AnnounceMember,
     ChangeSettings,
+    ChooseSecret,
     DeclareLiveness,
     FoundCluster,
     ManagementBody,
@@ -100,7 +101,7 @@ class _EarlierState:
     reports: dict[GroupId, GroupReport]
     moves: dict[MoveId, SlotMove]
     slots_version: int
-    others: tuple[Any, ...]  # the settings, the feature level and the machines that wait
+    others: tuple[Any, ...]  # the settings, the level, the machines that wait, and the secret
 
 
 class ManagementMachine:
@@ -198,6 +199,9 @@ class ManagementMachine:
                 self._note_ignored(operation, size(topology, operation, self._clock_ns))
             case FoundCluster():
                 self._note_ignored(operation, found_cluster(topology, operation))
+            case ChooseSecret(secret):
+                if topology.awaits_secret:
+                    topology.promise_secret = secret
             case _:
                 assert_never(operation)
 
@@ -262,7 +266,12 @@ class ManagementMachine:
             dict(topology.reports),
             dict(topology.moves),
             topology.slots_version,
-            (topology.settings, topology.feature_level, dict(topology.newcomers)),
+            (
+                topology.settings,
+                topology.feature_level,
+                dict(topology.newcomers),
+                topology.promise_secret,
+            ),
         )
 
     def _note_changes(self, before: _EarlierState) -> None:

@@ -9,6 +9,8 @@ based on (term, epoch, version, phase), so a late or repeated one changes nothin
 
 import enum
 
+from attrs import field
+
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId, SessionId, Slot
@@ -301,6 +303,14 @@ class FoundCluster:
     greetings: tuple[tuple[int, str], ...] = since(AGREED_LEVEL, default=())
 
 
+@record(2710)
+@frozen
+class ChooseSecret:
+    """Set the cluster's ``promise_secret``. Ignored if it already has one. Since level 13."""
+
+    secret: str = field(repr=False)
+
+
 ManagementOperation = (
     OpenSession
     | ManagementRequest
@@ -310,4 +320,5 @@ ManagementOperation = (
     | AdvanceMove
     | SizeMove
     | FoundCluster
+    | ChooseSecret
 )

@@ -11,10 +11,11 @@ from functools import cached_property
 from itertools import groupby
 from typing import Final
 
-from attrs import Factory, define
+from attrs import Factory, define, field
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.identity import GroupId, NodeId, Slot
+from flowactor.levels import SECRET_PROMISES
 from flowactor.limits import SLOTS
 from flowactor.placement.node_records import NodeRecords
 from flowactor.placement.settings import Settings
@@ -214,6 +215,8 @@ class Topology:
     which each slot last changed. ``restores`` lists the clusters that this one descends from,
     oldest first, each with the time of the data that was restored. ``newcomers`` has the log time
     at which each machine joined, for as long as it waits for a group (see ``newcomers``).
+    ``promise_secret`` makes the tokens of promises unpredictable. It never changes once it is
+    chosen, restores keep it, and no view may show it.
     """
 
     nodes: NodeRecords = Factory(NodeRecords)
@@ -230,6 +233,7 @@ class Topology:
     feature_level: int = 1
     restores: tuple[tuple[str, int], ...] = ()
     newcomers: dict[NodeId, int] = Factory(dict)
+    promise_secret: str = field(default="", repr=False)
 
     @property
     def origin(self) -> str:
@@ -244,6 +248,11 @@ class Topology:
         ``feature_level`` never falls: it is the highest common level at any announcement so far.
         """
         return min(node.feature_level for node in self.nodes.values() if not node.state.is_gone)
+
+    @property
+    def awaits_secret(self) -> bool:
+        """True if the cluster's level needs a ``promise_secret``, and none has been chosen yet."""
+        return self.feature_level >= SECRET_PROMISES and not self.promise_secret
 
     def has_departed(self, node: NodeId) -> bool:
         """Return True if the node has left the cluster permanently. False for a future node."""

@@ -34,6 +34,7 @@ from flowactor.placement.terms import MoveId, MovePhase, Pin
 from flowactor.ports import RowReader, Table
 
 META_KEY: Final = ("management",)
+_PROMISE_SECRET_KEY: Final = ("promises",)
 _LATER_SETTINGS: Final = ("failures", "new_group_after_seconds")
 """Older versions do not know these settings, so they have no row while they have their default."""
 
@@ -120,6 +121,7 @@ TABLES: Final[tuple[Table, ...]] = (
     ),
     Table("restores", (("number", "INTEGER"),), (("cluster", "TEXT"), ("time_ns", "INTEGER"))),
     Table("newcomers", (("machine", "INTEGER"),), (("joined_ns", "INTEGER"),)),
+    Table("secrets", (("name", "TEXT"),), (("value", "TEXT"),)),
     SESSIONS,
     SESSION_REPLIES,
 )
@@ -160,6 +162,8 @@ def rows_of(topology: Topology, clock_ns: int) -> Iterator[Row]:
         yield ("restores", (number,), restore)
     for machine, joined_ns in sorted(topology.newcomers.items()):
         yield ("newcomers", (machine,), (joined_ns,))
+    if topology.promise_secret:
+        yield ("secrets", _PROMISE_SECRET_KEY, (topology.promise_secret,))
 
 
 def rows_of_node(node: NodeRecord) -> Iterator[Row]:
@@ -224,6 +228,8 @@ def read_topology(rows: RowReader) -> Topology:
         restores=tuple((cluster, time_ns) for _, cluster, time_ns in rows.scan("restores")),
         newcomers={NodeId(machine): joined_ns for machine, joined_ns in rows.scan("newcomers")},
     )
+    if secret := rows.get("secrets", _PROMISE_SECRET_KEY):
+        (topology.promise_secret,) = secret
     for node in NodeRows(rows):
         topology.nodes[node.id] = node
     for row in rows.scan("execution_groups"):

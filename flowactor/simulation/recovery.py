@@ -66,6 +66,7 @@ from flowactor.simulation.checks.features.answers import (
 from flowactor.simulation.checks.features.bases import check_bases
 from flowactor.simulation.checks.features.dormancy import open_runs
 from flowactor.simulation.checks.features.idempotency import check_keys
+from flowactor.simulation.checks.features.promise_keys import check_promise_keys
 from flowactor.simulation.checks.features.queues import check_queues
 from flowactor.simulation.checks.features.repairs import check_repaired
 from flowactor.simulation.checks.features.retention import check_retention
@@ -492,6 +493,7 @@ class Recovery:
         check_retention(replica, deleted)
         calls = [call for call in self._clients.calls if call.act.id not in gone]
         check_answers(calls, replica, keys)
+        check_promise_keys(self._checkers.app, calls, replica, keys)
         self._check_actors(replica, gone)
         check_deliveries(
             self._checkers.app,

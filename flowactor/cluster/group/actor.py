@@ -161,9 +161,11 @@ class GroupActor(Generic[M]):
         kept_logs: for each backup in progress, the index above which it needs the log.
         stalled_ticks: for how long this replica has had no leader, or has waited for a commit.
         is_read_only: nothing is proposed and no timer fires, because a backup is being inspected.
+        promise_secret: the cluster's secret, once this node knows it.
     """
 
     is_read_only = False
+    promise_secret = ""
 
     def __init__(
         self,

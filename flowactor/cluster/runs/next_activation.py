@@ -13,7 +13,7 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.user_code import Activate, Activated
 from flowactor.codec.sealing import plain_size
 from flowactor.identity import StepKey
-from flowactor.levels import ENDLESS_LOOPS_FAIL
+from flowactor.levels import ENDLESS_LOOPS_FAIL, SECRET_PROMISES
 from flowactor.limits import (
     ACTIVATION_BYTES_MAX,
     ACTOR_MESSAGES_MAX,
@@ -64,6 +64,9 @@ def next_activation(
             time, so that it is parked at the message that is to blame.
         may_take: asked before a large number of bytes is passed to the code.
     """
+    level, secret = group.machine.level, group.promise_secret
+    if not secret and level >= SECRET_PROMISES:
+        return None  # this node's topology is behind; ``GroupRuntime.learn_secret`` wakes the run
     completed = _next_results(run, results)
     size = 0
     for result in completed:
@@ -76,7 +79,7 @@ def next_activation(
         now_ns = max(group.clock.now_ns(), run.now_ns)
         # A result is recorded in the activation itself, so it is both its ``consumed`` and its
         # event.
-        return Activate(now_ns, completed, completed, last_turn=None, level=group.machine.level)
+        return Activate(now_ns, completed, completed, last_turn=None, level=level, secret=secret)
     numbers = sorted(run.inbox)
     offered: list[int] = []  # an actor's messages, which stay in the inbox while a handler is busy
     if actor := group.machine.actors.active.get(run.run_id):
@@ -104,7 +107,7 @@ def next_activation(
         return None
     consumed: tuple[Consumed, ...] = (*map(InboxRef, numbers), *completed)
     now_ns = _activation_time(group, run, events)
-    return Activate(now_ns, consumed, tuple(events), level=group.machine.level)
+    return Activate(now_ns, consumed, tuple(events), level=level, secret=secret)
 
 
 def _fitting(run: RunState, numbers: list[int], *, takes_all: bool) -> tuple[int, int]:

@@ -57,6 +57,7 @@ from flowactor.levels import (
     REVISED_SCHEDULES,
     SEALED_SCHEDULES,
     SEALED_VALUES,
+    SECRET_PROMISES,
     SUSPECTS,
 )
 from flowactor.limits import (
@@ -103,7 +104,12 @@ def common_level(topology: Topology, supported: int, incarnation: str = "") -> C
     """Return the highest level that all nodes support, which is at most this process's own level,
     ``supported``. It may still rise until every node has announced itself, including this process,
     which is recognized by its ``incarnation``.
+
+    No group reaches ``SECRET_PROMISES`` before the cluster has its secret, so every backup that
+    contains a run of that level also contains the secret.
     """
+    if topology.awaits_secret and supported >= SECRET_PROMISES:
+        return CommonLevel(SECRET_PROMISES - 1, may_rise=True)
     if topology.feature_level >= supported:
         return CommonLevel(supported)
     present = [node for node in topology.nodes.values() if not node.state.is_gone]

@@ -256,8 +256,12 @@ class RunActors:
         lacked = self._lacks_space
         self._lacks_space = bool(self._group.machine.disks.blocking())
         if lacked and not self._lacks_space:
-            for run_id, actor in self._actors.items():
-                actor.tell(notices.StepsDue(run_id, ()))
+            self.wake_all()
+
+    def wake_all(self) -> None:
+        """Let every run's actor check whether it can continue."""
+        for run_id, actor in self._actors.items():
+            actor.tell(notices.StepsDue(run_id, ()))
 
     def leader_changed(self) -> None:
         """Propose again at once, as proposals to the old leader may be lost."""

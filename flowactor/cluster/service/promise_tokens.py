@@ -8,8 +8,8 @@ same length keeps that form valid.
 A token is a key of 32 hexadecimal digits, an underscore, and the workflow id in Base64. A user's
 own string, such as a file name, may look similar. It stays unchanged unless its end names a run.
 
-An exported history must be exact, or it could not be replayed, and a replay computes the token
-anyway. So a reader cannot export a history with a promise or a token.
+An exported history must be exact, or it could not be replayed. So a reader cannot export a
+history with a promise or a token.
 """
 
 import base64
@@ -26,7 +26,7 @@ from flowactor.errors import Forbidden, NotFound
 from flowactor.limits import NAME_BYTES_MAX
 from flowactor.machine.commands import CreatePromise
 from flowactor.machine.events import PromiseSettled
-from flowactor.machine.interaction.promises import token_of
+from flowactor.machine.interaction.promises import SECRET_DIGITS, token_of
 from flowactor.machine.replies import Rejected
 from flowactor.protocol.requests import Answer, DescribeRun, HistoryPart, Request
 from flowactor.protocol.validation import Serve
@@ -34,9 +34,6 @@ from flowactor.protocol.validation import Serve
 # The search is fast because the pattern begins with a literal. The second group may run past the
 # end of the token, since encoded data continues with bytes that look like letters.
 _TOKEN: Final = re.compile(rb"_(?<=([0-9a-f]{32})_)(?=([\w-]{2,%d}))" % (2 * NAME_BYTES_MAX))
-_KEY_DIGITS: Final = 32
-_SHOWN_DIGITS: Final = 8
-"""Events name a promise by this many digits of its key."""
 _LOOKUPS_MAX: Final = 16
 """How many runs are looked up for one answer. Beyond that, all that may be a token is masked."""
 
@@ -52,10 +49,9 @@ async def without_promise_tokens(answer: Answer, request: Request, serve: Serve)
     named = {getattr(each, "workflow_id", "") for each in _records_in((request.body, answer))}
     runs = _Runs(named - {""}, request, serve)
     masked = bytearray(data)
-    hidden_digits = _KEY_DIGITS - _SHOWN_DIGITS
     for token in tokens:
         if await runs.has_one_named(token[2]):
-            masked[token.start() - hidden_digits : token.start()] = b"*" * hidden_digits
+            masked[token.start() - SECRET_DIGITS : token.start()] = b"*" * SECRET_DIGITS
     shown: Answer = records.decode(bytes(masked))
     return shown
 

@@ -80,7 +80,8 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
     kept = (Activated(one.now_ns, one.events, one.commands, one.last_turn) for one in whole)
     # If the client times out and asks again, this key lets it wait for the same replay.
     key = (body.start.run_id, body.plan.origin.run_id, len(body.plan.kept))
-    check = partial(_replay, definition, body, values, context.group.clock.now_ns())
+    now_ns, secret = context.group.clock.now_ns(), context.group.promise_secret
+    check = partial(_replay, definition, body, values, now_ns, secret)
     body = evolve(body, plan=await context.code.replay(key, check, kept))
     context.check_level(body)
     # A fork prefers no node as its owner, and its only start policy is its place in a queue.
@@ -144,6 +145,7 @@ def _replay(
     fork: ForkRun,
     values: PlanValues,
     now_ns: int,
+    secret: str,
     kept: Iterable[Activated],
 ) -> ForkPlan:
     """Replay the history that a fork keeps, and raise an error if the fork could not continue.
@@ -160,6 +162,7 @@ def _replay(
         raise DeterminismViolation(f"{advice}. {error}") from None
     with closing(interpreter):
         if fork.continues is not None:  # it is a retry
+            interpreter.use_secret(secret)
             _check_progress(interpreter, fork, values, now_ns)
     return limits.applied()
 

@@ -11,7 +11,7 @@ that the engine recognizes those that it must discard.
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import NamedTuple, Protocol, TypeVar, TypeVarTuple
 
-from attrs import Factory
+from attrs import Factory, field
 
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor._support.lazy_classes import frozen
@@ -83,6 +83,7 @@ class Activate:
         last_turn: if this activation is being repeated, the ``unread_from`` of its first attempt.
         level: the group's level.
         origin: the origin of the cluster, for the messages that a keyed actor begins.
+        secret: the cluster's secret, for the keys of new promises.
     """
 
     now_ns: int
@@ -91,6 +92,7 @@ class Activate:
     last_turn: int | None = None
     level: int = 1
     origin: str = ""
+    secret: str = field(default="", repr=False)
 
 
 @frozen

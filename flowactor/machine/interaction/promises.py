@@ -18,6 +18,11 @@ from flowactor.identity import RunId
 from flowactor.machine.commands import CreatePromise
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords, StoredTable
 
+SECRET_DIGITS: Final = 24
+"""How many of the 32 digits of a key are secret. The digits before them name the promise in events,
+and readers may see them.
+"""
+
 _TOKEN: Final = re.compile(r"([0-9a-f]{32})_([A-Za-z0-9_-]+)")
 
 

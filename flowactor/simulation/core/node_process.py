@@ -170,6 +170,7 @@ class NodeProcess:
         salts = SeededEntropy(Random(f"salts {node}.{life}"))
         self.group.sealer = Sealer(keys.of(node), compress=keys.compress, token_hex=salts.token_hex)
         self._ring = self.group.sealer.ring
+        self.group.promise_secret = "simulated"  # noqa: S105  # this depth has no management group
         self._calls: Final = TrackedCalls(GROUP, FlightRecorder(memoryview(memory)))
         self.liveness: Final = self._owner_leases()
         self.step_tasks: Final = ProcessStepTasks(self, context.bodies)

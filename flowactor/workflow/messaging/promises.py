@@ -1,7 +1,20 @@
 """Lets workflow code wait for a value from the outside world, through a promise.
 
-A promise's key is part of its token and of the history. A replay must derive the same key, so
-neither formula in ``promise`` may change. The level at which the run started selects the formula.
+A promise's key is part of its token and of the history. It is first derived from the run's id and
+random numbers, which anybody can repeat who may view the run and has its code. A replay must derive
+the same value, so neither formula in ``_derived_key`` may change.
+
+In runs that start at level 13, all but the first digits are then replaced with a keyed hash of that
+value. The hash key is a secret of the cluster, which only activations on the owner use. Replays
+take the key from the history, so they also work on a client and in another cluster. They still
+compare the first digits, and so notice if the code now creates a different promise in this place.
+
+**Rejected alternatives.**
+
+- *A random key.* A restored cluster would repeat a step with another token, and therefore with
+  another idempotency key. The links that were already sent would stop working too.
+- *A secret in each run's start event.* A run that starts again after a restore would get another
+  one, and every run would pay for it, whether it has promises or not.
 """
 
 from collections.abc import Generator
@@ -9,12 +22,12 @@ from hashlib import blake2b
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from flowactor.errors import WorkflowMisuse
-from flowactor.levels import STABLE_KEYS
+from flowactor.levels import SECRET_PROMISES, STABLE_KEYS
 from flowactor.machine.commands import CreatePromise
 from flowactor.machine.events import PromiseSettled
 from flowactor.machine.execution.call_identities import digest_of
 from flowactor.machine.forks.failed_calls import promise_call
-from flowactor.machine.interaction.promises import token_of
+from flowactor.machine.interaction.promises import SECRET_DIGITS, token_of
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.readings import (
@@ -112,25 +125,46 @@ def promise(type: Any) -> Promise[Any]:  # noqa: A002 - the name in the public A
     scheduler.check_writable("fa.promise")
     scheduler.check_not_actor("fa.promise", "let a child wait for it, with on_end=")
     expects = check_type("fa.promise", type)
+    key = _derived_key(scheduler)
+    if scheduler.level >= SECRET_PROMISES:
+        key = _recorded_key(scheduler, key) or secret_key(key, scheduler.promise_secret)
+    task = scheduler.task
+    token = token_of(scheduler.info.workflow_id, key)
+    created = scheduler.promises[key] = Promise[Any](token, type)
+    scheduler.emit(CreatePromise(key, expects, call_sites.here(task.site if task else "")))
+    return created
+
+
+def _derived_key(scheduler: Scheduler) -> str:
+    """Return a key that tells the next promise apart from all others, but is not secret."""
     task = scheduler.task
     info = scheduler.info
     # ``__init__`` and plain handlers have no task, so they use the number of open promises.
     ordinal = len(scheduler.promises) if task is None else task.next_key("", "promise ")
-    # The run id is the secret. The rest tells the promises of a run apart.
     drawn = scheduler.random.getrandbits(128)
     if scheduler.level >= STABLE_KEYS:  # the token is the same in a restored cluster
         call_identity = (
             scheduler.identity_of(task, ordinal) if task and isinstance(ordinal, tuple) else b""
         )
-        key = digest_of(
+        return digest_of(
             scheduler.identity or info.run_id, f"{drawn:x}", call_identity or ordinal
         ).hex()
-    else:
-        seed = (info.run_id, info.started_ns, ordinal, drawn)
-        key = blake2b(repr(seed).encode(), digest_size=16).hexdigest()
-    created = scheduler.promises[key] = Promise[Any](token_of(info.workflow_id, key), type)
-    scheduler.emit(CreatePromise(key, expects, call_sites.here(task.site if task else "")))
-    return created
+    seed = (info.run_id, info.started_ns, ordinal, drawn)
+    return blake2b(repr(seed).encode(), digest_size=16).hexdigest()
+
+
+def _recorded_key(scheduler: Scheduler, derived: str) -> str | None:
+    """In a replay, return the key that the history has for this promise."""
+    recorded = scheduler.replayed.next
+    if type(recorded) is CreatePromise and recorded.key.startswith(derived[:-SECRET_DIGITS]):
+        return recorded.key
+    return None
+
+
+def secret_key(derived: str, secret: str) -> str:
+    """Replace the end of a derived key with digits that cannot be computed without the secret."""
+    digest = blake2b(derived.encode(), key=secret.encode(), digest_size=SECRET_DIGITS // 2)
+    return derived[:-SECRET_DIGITS] + digest.hexdigest()
 
 
 def check_type(what: str, hint: object) -> str:
