@@ -227,6 +227,7 @@ RULES: Final = (
     "busy_code_receives_events",
     "activations_are_bounded",
     "closed_code_never_runs",
+    "runs_share_no_variables",
     "update_answered_once",
     "validator_guards_handler",
     "first_answer_counts",
