@@ -186,6 +186,14 @@ def _outcome(answer: Answer) -> str:
     return "unchanged" if isinstance(answer, Done) and not answer.changed else "changed"
 
 
+def _check_count(count: int, runs_max: int | None) -> None:
+    """Fail the operation if it has listed more runs than it may change."""
+    if runs_max is not None and count > runs_max:
+        raise more_than_confirmed(runs_max)
+    if count > BULK_RUNS_MAX:
+        raise InvalidInput(f"more than {BULK_RUNS_MAX} runs: narrow the selection")
+
+
 @workflow(name=BULK_TYPE)
 class BulkRun:
     """The workflow of a bulk operation. Its input is an encoded ``StartBulk``."""
@@ -199,10 +207,7 @@ class BulkRun:
         runs: list[_Listed] = []
         while page := await list_runs(order, runs[-1] if runs else None):
             runs += page
-            if runs_max is not None and len(runs) > runs_max:
-                raise more_than_confirmed(runs_max)
-            if len(runs) > BULK_RUNS_MAX:
-                raise InvalidInput(f"more than {BULK_RUNS_MAX} runs: narrow the selection")
+            _check_count(len(runs), runs_max)
         self.so_far.total = len(runs)
         for first in range(0, len(runs), BULK_AT_ONCE):
             part = runs[first : first + BULK_AT_ONCE]

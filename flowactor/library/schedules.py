@@ -212,9 +212,12 @@ class ScheduleActor:
         # Clients send this only from the level ``STOPPED_BACKFILLS`` on.
         dropped = len(self.backlog)
         if dropped:
-            self.backlog = Log()
-            self._plan()
+            self._drop_backlog()
         return dropped
+
+    def _drop_backlog(self) -> None:
+        self.backlog = Log()
+        self._plan()
 
     @query
     def backfill_left(self) -> int:

@@ -87,7 +87,7 @@ from flowactor.codec.changes.members import Token, is_left_to_enum, member_for, 
 from flowactor.codec.json.untyped import VALUE_KEY
 from flowactor.codec.payloads.context import CALL, level_in_effect
 from flowactor.codec.payloads.converter_registry import CONVERTERS, has_converter, is_converted
-from flowactor.codec.payloads.decoder import Decode, Reader
+from flowactor.codec.payloads.decoder import Decode, Reader, takes_any_order
 from flowactor.codec.payloads.fields import cattrs_overrides
 from flowactor.codec.payloads.forms import (
     ARRAYS,
@@ -125,7 +125,7 @@ from flowactor.codec.payloads.types import (
     same_name,
     type_name,
 )
-from flowactor.levels import DESCRIBED_VALUES, DICTS_IN_ANY_ORDER, UNCONVERTED_VALUES
+from flowactor.levels import DESCRIBED_VALUES, UNCONVERTED_VALUES
 from flowactor.limits import LEVEL
 
 _ARRAY_CLASSES: Final[dict[str, type]] = {
@@ -787,7 +787,7 @@ class _Part:
         first: Any = {} if self.body is NO_FIRST_FORM else self.body
         if isinstance(self.rest, Mapping) and "order" in self.rest:  # it was a dict
             is_plain_dict = self.name == "dict" and len(self.rest) == 1
-            if not is_plain_dict or level_in_effect(LEVEL) < DICTS_IN_ANY_ORDER:
+            if not is_plain_dict or not takes_any_order():
                 return self.plain
             if CALL.differences is not None:
                 CALL.differences.has_ordered_fields = True

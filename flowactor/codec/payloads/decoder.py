@@ -206,9 +206,14 @@ def _plain_dict(value: CBORTag) -> dict[Any, Any] | None:
     return reordered(first, rest["order"])
 
 
+def takes_any_order() -> bool:
+    """True if a dict for a class may have its keys in any order."""
+    return level_in_effect(LEVEL) >= DICTS_IN_ANY_ORDER
+
+
 def _as_fields(value: Any) -> Any:
     """Unwrap a caller's dict that stands for an object, if it is annotated with its keys' order."""
-    if not is_annotated(value) or level_in_effect(LEVEL) < DICTS_IN_ANY_ORDER:
+    if not is_annotated(value) or not takes_any_order():
         return value
     if (fields := _plain_dict(value)) is None:
         return value
@@ -813,7 +818,7 @@ class Reader:
         named = [member for member in members if describes(name, member)]
         if not named:  # compare without the type arguments
             named = [member for member in members if type_name(origin_of(member)) == name]
-        if name == "dict" and level_in_effect(LEVEL) >= DICTS_IN_ANY_ORDER:
+        if name == "dict" and takes_any_order():
             # A dict never selects a class among several members, in whatever order its keys are.
             members = [x for x in members if not (is_fielded(x) or is_model(x))]
         # For a subclass, try all members. ``Any`` comes last, because it accepts everything.

@@ -420,7 +420,7 @@ class _Client:
                 return str(await actor.redeliver(act.number))
             case Bulk():
                 selection = self._client.select(id_prefix=act.id)
-                return (await selection.begin(act.action, name=act.name)).id
+                return (await selection.begin(act.action, name=act.name, at_most=act.at_most)).id
             case Reimport():
                 return await calls.reimport(self._client, act)
             case Fork():
