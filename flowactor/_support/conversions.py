@@ -9,7 +9,8 @@ from datetime import timedelta
 from os import PathLike
 from pathlib import Path
 
-from flowactor.errors import ConfigurationError
+from flowactor._support.durations import duration_or_same
+from flowactor.errors import ConfigurationError, InvalidInput
 
 
 def to_seconds(value: float | timedelta) -> float:
@@ -20,6 +21,27 @@ def to_seconds(value: float | timedelta) -> float:
 def to_optional_seconds(value: float | timedelta | None) -> float | None:
     """Like ``to_seconds``, but keeps None."""
     return None if value is None else to_seconds(value)
+
+
+def argument_to_seconds(value: float | timedelta) -> float:
+    """Like ``to_seconds``, but raises ``InvalidInput`` for a string."""
+    given: object = value
+    if isinstance(given, str):
+        raise InvalidInput(not_a_duration(given))
+    return to_seconds(value)
+
+
+def setting_to_seconds(value: float | timedelta | str) -> float:
+    """Like ``to_seconds``, but also accepts text such as ``"10m"``."""
+    return to_seconds(duration_or_same(value))
+
+
+def not_a_duration(value: object) -> str:
+    """The error message for an argument that takes seconds or a ``timedelta``."""
+    return (
+        f"{value!r:.80} is not a valid duration: give seconds, or a timedelta, such as 600 or"
+        " timedelta(minutes=10)"
+    )
 
 
 def to_path(value: str | PathLike[str]) -> Path:

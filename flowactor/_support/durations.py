@@ -3,7 +3,7 @@
 import re
 from datetime import timedelta
 from decimal import Context, Decimal
-from typing import Final
+from typing import Any, Final
 
 DURATION_EXAMPLES: Final = "90s, 10m, 2h or 7d"
 DURATION_PATTERN: Final = r"(-?[0-9]{1,14}(?:\.[0-9]{1,20})?) *(s|m|min|h|d|w)"
@@ -34,3 +34,9 @@ def parse_seconds(text: str) -> float | None:
         return float(text)
     except ValueError:
         return None
+
+
+def duration_or_same(value: Any) -> Any:
+    """Convert a setting such as ``"10m"``. Other values are left for the caller to validate."""
+    duration = parse_duration(value) if isinstance(value, str) else None
+    return value if duration is None else duration

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import Literal
 
-from flowactor._support.conversions import to_seconds
+from flowactor._support.conversions import argument_to_seconds
 from flowactor.client.connection.level_hold import set_level_hold
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.connection.slot_moves import move_slots
@@ -71,7 +71,7 @@ class Cluster:
 
         A group that does not answer within three seconds is left out, and listed in ``missing``.
         """
-        bucket_ns = round(to_seconds(bucket) * 1_000_000) * 1000
+        bucket_ns = round(argument_to_seconds(bucket) * 1_000_000) * 1000
         body = GetStatistics(moment_ns("since", since), bucket_ns, buckets)
         return expect(await self._sender.read(body), RunStatistics)
 

@@ -15,7 +15,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 import trio
 from attrs import evolve
 
-from flowactor._support.conversions import to_seconds
+from flowactor._support.conversions import argument_to_seconds
 from flowactor.client import ActorHandle, Client, WorkflowHandle, connect
 from flowactor.errors import ConfigurationError, NotFound
 from flowactor.limits import NANOSECONDS
@@ -192,7 +192,7 @@ class SimulatedCluster:
         """Advance simulated time. A month takes milliseconds, because the clocks jump ahead
         whenever the cluster is only waiting for timers.
         """
-        total = to_seconds(seconds) + 60 * (minutes + 60 * (hours + 24 * days))
+        total = argument_to_seconds(seconds) + 60 * (minutes + 60 * (hours + 24 * days))
         due_ns = self._calendar.now_ns + round(total * NANOSECONDS)
         left_out_ns = self._calendar.left_out_ns
         await sleep_until(due_ns, self._calendar, self._cluster)

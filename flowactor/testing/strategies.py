@@ -19,7 +19,7 @@ from typing import Any, Final
 from attrs import frozen
 from hypothesis import strategies as st
 
-from flowactor._support.conversions import to_seconds
+from flowactor._support.conversions import argument_to_seconds
 from flowactor.client.calls.typed import workflow_name
 from flowactor.errors import ConfigurationError
 from flowactor.simulation import faults as f
@@ -153,7 +153,7 @@ def fault_schedules(
     """
     _check_size(nodes)
     wanted = _wanted(kinds)
-    return _schedules(nodes, to_seconds(seconds), wanted, max_size, tuple(workers))
+    return _schedules(nodes, argument_to_seconds(seconds), wanted, max_size, tuple(workers))
 
 
 def _wanted(kinds: Iterable[str]) -> tuple[str, ...]:
@@ -376,7 +376,9 @@ def scenarios(
         acts = [
             act
             for number in range(1, count + 1)
-            for act in _run(draw, definition, f"run-{number}", draw(given), to_seconds(seconds))
+            for act in _run(
+                draw, definition, f"run-{number}", draw(given), argument_to_seconds(seconds)
+            )
         ]
         return Scenario(
             app=app,

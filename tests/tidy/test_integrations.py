@@ -23,6 +23,7 @@ ENTRY_POINTS = {"flowactor.cli.main"}
 STANDALONE = (
     "flowactor.ext.",
     "flowactor._support.database_facts.",
+    "flowactor._support.durations.",
     "flowactor._support.fork_safety.",
     "flowactor._support.import_decimals.",
     "flowactor._support.lasting_settings.",

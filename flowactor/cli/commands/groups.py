@@ -7,6 +7,7 @@ from typing import Final
 
 import click
 
+from flowactor._support.durations import DURATION_EXAMPLES, parse_duration
 from flowactor.cli import cluster_tables
 from flowactor.cli.commands.members import timeout_option, until, wait_option
 from flowactor.cli.options import client_command
@@ -214,6 +215,13 @@ def parse_settings(
             parsed[name] = AUTOMATIC
         elif name and value.isdecimal():
             parsed[name] = int(value)
+        elif name.endswith("_seconds"):
+            duration = parse_duration(value)
+            if duration is None or duration.microseconds:
+                raise click.BadParameter(
+                    f"{text!r}: write whole seconds, or a duration such as {DURATION_EXAMPLES}"
+                )
+            parsed[name] = int(duration.total_seconds())
         elif name == "failures":
             raise click.BadParameter(f"{text!r}: write a number of machines, or failures=auto")
         else:

@@ -22,7 +22,13 @@ from django.utils.module_loading import import_string
 
 import flowactor as fa
 from flowactor.ext import home, outbox
-from flowactor.ext.django.task_options import SHARED_KINDS, TaskSettings, checked_settings
+from flowactor.ext.django.task_options import (
+    DURATION,
+    SHARED_KINDS,
+    TaskSettings,
+    checked_settings,
+    with_durations,
+)
 
 PACKAGE: Final = "flowactor.ext.django"
 CONCURRENCY: Final = 10
@@ -43,8 +49,8 @@ _KINDS: Final[dict[str, tuple[Any, str]]] = {
     "compress": (bool, "True or False"),
     "release": (int, "a whole number"),
     "databases": (list | tuple, "a list of aliases from DATABASES"),
-    "keep": (int | float | timedelta, "seconds or a timedelta"),
-    "timeout": (int | float | timedelta, "seconds or a timedelta"),
+    "keep": DURATION,
+    "timeout": DURATION,
     "concurrency": (int | Mapping, "a whole number, or a dict with a number for each queue"),
     # Options of tasks, such as ``retry`` and ``expires``, that can be set for whole queues.
     **{
@@ -162,7 +168,8 @@ def _sources(source: object = settings) -> Iterator[tuple[str, object]]:
 def _checked(where: str, given: object) -> Mapping[str, Any]:
     if not isinstance(given, Mapping):
         raise ImproperlyConfigured(f"{where} must be a dict, not a {type(given).__name__}")
-    for name, value in given.items():
+    options = with_durations(given)
+    for name, value in options.items():
         if name not in _KINDS:
             raise ImproperlyConfigured(
                 f"{where} has the unknown option {name!r}. The options are: {', '.join(_KINDS)}"
@@ -174,7 +181,7 @@ def _checked(where: str, given: object) -> Mapping[str, Any]:
             raise ImproperlyConfigured(
                 f"{where}[{name!r}] must be {description}, but its type is {type(value).__name__}"
             )
-    return given
+    return options
 
 
 def _queues(concurrency: int | Mapping[str, int]) -> tuple[fa.Queue, ...]:

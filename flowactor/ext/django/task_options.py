@@ -15,17 +15,22 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 import flowactor as fa
+from flowactor._support.durations import duration_or_same
 from flowactor.ext import outbox
 
 _RETRY_ON_POLICY: Final = fa.RetryPolicy(maximum_attempts=4)
 """For ``retry_on`` without ``retry``. Celery also retries three times by default."""
 
-_DURATION: Final = (int | float | timedelta, "seconds or a timedelta")
+DURATION: Final = (int | float | timedelta, 'seconds or a timedelta, or a string such as "10m"')
+_DURATION_NAMES: Final = frozenset(
+    {"keep", "timeout", "start_to_close", "expires", "every", "jitter", "catch_up"}
+)
+"""The options and the keys of schedules whose values are durations."""
 SHARED_KINDS: Final[dict[str, tuple[Any, str]]] = {
     "retry": (fa.RetryPolicy, "a fa.RetryPolicy"),
     "retry_on": (list | tuple, "a list of exception classes or of their import paths"),
-    "start_to_close": _DURATION,
-    "expires": _DURATION,
+    "start_to_close": DURATION,
+    "expires": DURATION,
     "process": (bool, "True or False"),
     "at_most_once": (bool, "True or False"),
     "on": (str, 'the label of a worker, such as "heavy"'),
@@ -106,6 +111,29 @@ class TaskSettings:
                 _error_class(error)
 
 
+def with_durations(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Parse the durations that are written as text, including those of queues, tasks and schedules.
+    Invalid values stay as they are, and are refused later.
+    """
+    return {name: _parsed(name, value) for name, value in options.items()}
+
+
+def _parsed(name: str, value: Any) -> Any:
+    if name in _DURATION_NAMES:
+        if isinstance(value, Mapping):
+            return {queue: duration_or_same(each) for queue, each in value.items()}
+        return duration_or_same(value)
+    if name == "tasks" and isinstance(value, Mapping):
+        return {path: _parsed_entry(entry) for path, entry in value.items()}
+    if name == "schedule" and isinstance(value, list | tuple):
+        return [_parsed_entry(each) for each in value]
+    return _parsed_entry(value) if name == "schedule" else value
+
+
+def _parsed_entry(entry: object) -> object:
+    return with_durations(entry) if isinstance(entry, Mapping) else entry
+
+
 def is_pattern(name: str) -> bool:
     """False for the exact path of a task."""
     return "*" in name
@@ -164,7 +192,7 @@ def _check_value(where: str, name: str, value: Any) -> None:
     kind, description = _KINDS[name]
     if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
         raise ImproperlyConfigured(f"{where} must be {description}, not {value!r:.80}")
-    if _KINDS[name] is _DURATION and not outbox.seconds_of(where, value, may_be_infinite=True):
+    if _KINDS[name] is DURATION and not outbox.seconds_of(where, value, may_be_infinite=True):
         raise ImproperlyConfigured(f"{where} must be more than 0")
 
 

@@ -140,6 +140,9 @@ def test_the_most_specific_entry_wins_for_each_option():
         ({FLAKY: 3}, "invalid entry"),
         ({FLAKY: {"retries": 3}}, "unknown"),
         ({FLAKY: {"expires": True}}, "seconds or a timedelta"),
+        ({FLAKY: {"expires": "1M"}}, 'such as "10m"'),
+        ({tasks.fail.module_path: {"schedule": [{"every": "10m", "jitter": "1m"}]}}, None),
+        ({tasks.fail.module_path: {"schedule": JITTERED, "expires": "1m"}}, "Lower 'jitter'"),
         ({FLAKY: {"retry_on": ["no.Such"]}}, "cannot be imported"),
         ({FLAKY: {"retry_on": [int]}}, "not an exception"),
         ({FLAKY: {"on": ""}}, "label"),
@@ -446,3 +449,14 @@ def test_a_retried_stored_call_keeps_its_key(stack):
     node.run(10)
     first, second = EVENTS
     assert first == second
+
+
+def test_durations_in_the_settings_may_have_units():
+    """This holds for the project's options, and for those of all tasks or of one queue."""
+    given = {"keep": "2d", "timeout": "90s", "expires": "1h", "start_to_close": {"default": "10m"}}
+    backend = {"BACKEND": f"{conf.PACKAGE}.Backend", "OPTIONS": given}
+    with override_settings(FLOWACTOR={"keep": timedelta(days=2)}, TASKS={"default": backend}):
+        config = conf.load()
+    options = config.tasks.of(FLAKY, "default")
+    durations = (config.keep, config.timeout, options.expires, options.start_to_close)
+    assert [each.total_seconds() for each in durations] == [172_800, 90, 3600, 600]
