@@ -444,6 +444,7 @@ class OutboxReport:
             seconds since 1970.
         refused, example: the rows that the cluster has refused, and the error of one of them.
         trouble, advice: why the relay cannot do its work, and what to do about it.
+        is_counted: False if the numbers are from an earlier report.
     """
 
     waiting: int = 0
@@ -452,12 +453,16 @@ class OutboxReport:
     example: str = ""
     trouble: str = ""
     advice: str = ""
+    is_counted: bool = True
 
 
 async def report_outbox(client: "Client", name: str, report: OutboxReport, now: float) -> None:
-    """Publish the state of an outbox. It is shown for two hours, unless you replace it."""
+    """Publish the state of an outbox. It counts as current for 30 seconds, and is shown for two
+    hours, unless you replace it.
+    """
     variable = client.variable(outboxes.VARIABLE, outboxes.Reports)
-    entry: Any = (now, *astuple(report))
+    *fields, advice, is_counted = astuple(report)
+    entry: Any = (now, *fields, advice if is_counted else f"{advice} {outboxes.NOT_COUNTED}")
 
     def with_entry(reports: outboxes.Reports | None) -> outboxes.Reports:
         recent = {k: v for k, v in (reports or {}).items() if now - v[0] < outboxes.FORGET_SECONDS}

@@ -15,6 +15,7 @@ from flowactor.protocol.group_health import (
     warnings,
 )
 from flowactor.protocol.key_views import NodeKeys
+from flowactor.protocol.outboxes import OutboxView
 from flowactor.protocol.problems import Problem, problems_of_workers
 from flowactor.protocol.views import ClusterView, GroupView, NodeView, PlacementView
 from flowactor.protocol.worker_views import LabelView, WorkersView, WorkerView
@@ -74,10 +75,8 @@ def print_cluster(output: Output, view: ClusterView) -> None:
     if view.workers is not None and view.workers.labels:
         output.table("workers by label", LABEL_COLUMNS, map(label_row, view.workers.labels))
     if view.outboxes:
-        rows = [
-            (x.name, x.waiting, f"{x.waited_ms / 1000:.1f} s", x.refused) for x in view.outboxes
-        ]
-        output.table("outboxes", ("name", "waiting", "longest wait", "refused"), rows)
+        columns = ("name", "waiting", "longest wait", "refused", "counted")
+        output.table("outboxes", columns, map(_outbox_row, view.outboxes))
     # ``family`` is empty for a node without a key file.
     if view.keys is not None and any(each.family for each in view.keys.nodes):
         output.table("keys", ("node", "in use", "keys"), map(keys_row, view.keys.nodes))
@@ -218,3 +217,10 @@ def placement_row(view: PlacementView) -> Sequence[object]:
 
 def ids(numbers: Iterable[int]) -> str:
     return " ".join(map(str, numbers)) or NOTHING
+
+
+def _outbox_row(outbox: OutboxView) -> tuple[str | int, ...]:
+    counted = "unknown" if outbox.age_ms is None else f"{outbox.age_ms // 1000} s ago"
+    if not outbox.is_current:
+        return outbox.name, f"unknown (was {outbox.waiting})", "unknown", "unknown", counted
+    return outbox.name, outbox.waiting, f"{outbox.waited_ms / 1000:.1f} s", outbox.refused, counted

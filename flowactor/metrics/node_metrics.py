@@ -379,7 +379,8 @@ def _problem_readings(
         if isinstance(machine := group.machine, Machine):
             findings += findings_of(machine, group.clock.now_ns(), group.sealer)
             for outbox in outboxes_of(machine, group.clock.now_ns(), group.sealer):
-                yield "flowactor_outbox_waiting_rows", (outbox.name,), outbox.waiting
+                if outbox.is_current:
+                    yield "flowactor_outbox_waiting_rows", (outbox.name,), outbox.waiting
                 yield "flowactor_outbox_delay_seconds", (outbox.name,), outbox.waited_ms / 1000
                 yield "flowactor_outbox_refused_rows", (outbox.name,), outbox.refused
                 yield "flowactor_outbox_needs_attention", (outbox.name,), int(bool(outbox.trouble))

@@ -20,6 +20,7 @@ class Cause(enum.Enum):
     DISKS_FULL = "disks full"  # no name; the groups; the nodes
     CLOCK_AHEAD = "clock ahead"  # no name; the seconds by which log time is ahead; no detail
     PARKED = "parked"  # no name; the runs; one of them with its reason
+    # For actors: their type; the idle ones with reminders; "exactly" or "up to" that many.
     CODE_MISSING = "code missing"  # a workflow type and version; its dormant runs; no detail
     REFUSED = "refused"  # a schedule; 1; the error
     SKIPPING = "skipping"  # a schedule; 1; the reason for the latest skip

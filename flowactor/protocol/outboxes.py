@@ -12,14 +12,21 @@ from attrs import evolve
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.errors import FlowactorError
+from flowactor.levels import STOPPED_RELAYS
 from flowactor.limits import NANOSECONDS
 
 VARIABLE: Final = "flowactor.outboxes"
-REPORT_SECONDS: Final = 3600
+REPORT_SECONDS: Final = 10
 """A relay repeats an unchanged report after this time."""
-FORGET_SECONDS: Final = 2 * REPORT_SECONDS
+CURRENT_SECONDS: Final = 3 * REPORT_SECONDS
+"""The counts of an older report are out of date, for example because the relay is stopped."""
+NOT_COUNTED: Final = "The numbers of rows are from an earlier count."
+"""The end of the advice in a report that repeats old counts, because the database did not answer.
+It is not a field of the report, because older nodes read the variable too.
+"""
+FORGET_SECONDS: Final = 7200
 """An older report comes from a relay that the app no longer has."""
 
 Reports = dict[str, tuple[float, int, float, int, str, str, str]]
@@ -38,6 +45,7 @@ class OutboxView:
         waiting, waited_ms: the rows that are yet to be delivered, and the age of the oldest.
         refused, example: the rows that the cluster has refused, and the error of one of them.
         trouble, advice: why the relay cannot do its work and what to do about it, or empty.
+        age_ms: how long ago the rows were counted, or None if that is unknown.
     """
 
     name: str
@@ -47,6 +55,12 @@ class OutboxView:
     example: str
     trouble: str
     advice: str
+    age_ms: int | None = since(STOPPED_RELAYS, default=None)
+
+    @property
+    def is_current(self) -> bool:
+        """False if the counts may be out of date."""
+        return self.age_ms is not None and self.age_ms < CURRENT_SECONDS * 1000
 
 
 def outboxes_in(value: bytes, now_ns: int) -> Iterator[OutboxView]:
@@ -58,7 +72,8 @@ def outboxes_in(value: bytes, now_ns: int) -> Iterator[OutboxView]:
     for name, (at, waiting, oldest, refused, example, trouble, advice) in sorted(reports.items()):
         if now - at < FORGET_SECONDS:
             waited_ms = int((now - oldest) * 1000) if waiting and 0 < oldest < now else 0
-            yield OutboxView(name, waiting, waited_ms, refused, example, trouble, advice)
+            age_ms = None if advice.endswith(NOT_COUNTED) else max(0, int((now - at) * 1000))
+            yield OutboxView(name, waiting, waited_ms, refused, example, trouble, advice, age_ms)
 
 
 def without_error_messages(view: OutboxView) -> OutboxView:

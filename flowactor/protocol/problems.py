@@ -404,13 +404,7 @@ def _problem(found: Finding) -> Problem:
         case Cause.PARKED:
             return _of_parked(count, detail)
         case Cause.CODE_MISSING:
-            noun = "run" if count == 1 else "runs"
-            summary = f"{name} has {count} waiting {noun}, but no live node has its code"
-            advice = (
-                "Add this version to the app again, and keep it until `flowactor versions` shows no"
-                " open runs. Until then, each run is parked when it wakes."
-            )
-            return Problem("code_missing", name, count, summary, advice)
+            return _of_missing_code(found)
         case Cause.DISKS_FULL:
             return Problem("disk_full", name, 1, full_disks(detail), FREE_SPACE)
         case Cause.CLOCK_AHEAD:
@@ -456,6 +450,26 @@ def _problem(found: Finding) -> Problem:
             assert_never(found.cause)
     summary = f"queue {name} is stalled, and {_runs(count)} waiting: {why}"
     return Problem("queue_stalled", name, count, summary, advice)
+
+
+def _of_missing_code(found: Finding) -> Problem:
+    name = found.name
+    count = found.count
+    what = f"{count} waiting {'run' if count == 1 else 'runs'}"
+    advice = (
+        "Add this version to the app again, and keep it until `flowactor versions` shows no"
+        " open runs. Until then, each run is parked when it wakes."
+    )
+    if found.detail:
+        what = f"{count} idle {'actor' if count == 1 else 'actors'} with reminders"
+        if found.detail == "up to":
+            what = f"up to {what}"
+        advice = (
+            "Add this actor type to the app again, and delete its actors before you remove it."
+            " Until then, each actor is parked when its reminder is due."
+        )
+    summary = f"{name} has {what}, but no live node has its code"
+    return Problem("code_missing", name, count, summary, advice)
 
 
 def _of_parked(count: int, detail: str) -> Problem:

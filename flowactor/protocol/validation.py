@@ -472,7 +472,9 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
 def _readable_group(group: GroupView, level: int) -> GroupView:
     findings = tuple(each for each in group.findings if each.cause.level <= level)
     failing = tuple(without_later_fields(each, level) for each in group.failing)
-    return without_later_fields(attrs.evolve(group, findings=findings, failing=failing), level)
+    outboxes = tuple(without_later_fields(each, level) for each in group.outboxes)
+    readable = attrs.evolve(group, findings=findings, failing=failing, outboxes=outboxes)
+    return without_later_fields(readable, level)
 
 
 def _readable_fields(answer: Answer, level: int) -> Answer:

@@ -258,7 +258,9 @@ async def _promises(page: RunPageData) -> Values | None:
     may_answer = page.visit.user.may(Role.OPERATOR, page.run.workflow_type)
     promises = page.slice(page.run.calls.promises, f"{PAGE_PREFIX}promises", _PROMISES_SHOWN)
     total = sum(row.kind == "promise" and not row.outcome for row in page.history.rows)
-    values = {"may_answer": may_answer, "promises": promises, "total": total}
+    # A refused answer must come back to the page that has its form.
+    place = {f"{PAGE_PREFIX}promises": page.visit.asked(f"{PAGE_PREFIX}promises")}
+    values = {"may_answer": may_answer, "promises": promises, "total": total, "place": place}
     return values if promises.total else None
 
 

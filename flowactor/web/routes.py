@@ -54,7 +54,8 @@ PAGES: Final = (
     Page("/actors", needing_all_groups(actors.show), title="Actors"),
     Page("/run", run.show),
     Page("/run", run.act, "POST", form_page=run.show),
-    Page("/promise", run.answer_promise, "POST"),
+    Page("/promise", run.show),  # a refused answer leaves the browser at this address
+    Page("/promise", run.answer_promise, "POST", form_page=run.show),
     Page("/start", calls.start),
     Page("/start", calls.start, "POST"),
     Page("/call", calls.call_handler),

@@ -9,12 +9,13 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.api.access import Access
+from flowactor.extending import OutboxReport, report_outbox
 from flowactor.observability.events import AccountActed
 from flowactor.security import Account, Role
 from flowactor.web.refusals import in_form_words
 from tests.cluster.harness import cluster
-from tests.web.conftest import confirmation
-from tests.web.counting_app import BROKEN, MAILS, Job, Render, Shelf, Tally, app
+from tests.web.conftest import Forms, confirmation
+from tests.web.counting_app import BROKEN, MAILS, Approval, Job, Render, Shelf, Tally, app
 from tests.web.reading import browser, form_of, get, links, section, words
 
 pytestmark = pytest.mark.long
@@ -57,6 +58,68 @@ async def test_idle_actors_keep_their_type_in_use(tmp_path, autojump_clock):
         await group.start(1)
         await trio.sleep(10)
         assert "No live node has the code of Shelf, so" in await get(group.client(1), "/versions")
+
+
+async def test_reminders_without_their_code_are_a_problem(tmp_path, autojump_clock, monkeypatch):
+    """Idle actors without reminders, and deleted ones, do not count."""
+    async with cluster(tmp_path, app, 1, seconds=3000) as group:
+        client = group.client(1)
+        for key in "abc":
+            await client.get_actor(Shelf, key).update(Shelf.fill, 1)
+        await client.get_actor(Shelf, "c").delete()
+        await client.get_actor(Shelf, "d").update(Shelf.slow_note)
+        await trio.sleep(900)
+        assert (await client.status()).problems == ()
+        await group.stop(1)
+        group.members[1].app = fa.App([Tally])
+        await group.start(1)
+        await trio.sleep(10)
+        client = group.client(1)
+        (problem,) = (await client.status()).problems
+        assert (problem.kind, problem.name, problem.count) == ("code_missing", "Shelf", 2)
+        problems = section(await get(client), "problems")
+        assert "Shelf has 2 idle actors with reminders" in words(problems)
+        assert "/flows/versions" in links(problems)
+        monkeypatch.setattr("flowactor.cluster.group.stranded_actors.EXAMINED_MAX", 1)
+        assert "Shelf has up to" in (await client.status()).problems[0].summary
+
+
+async def test_a_refused_answer_to_a_promise_keeps_its_form(tmp_path, autojump_clock):
+    """The form is open, has the reason and the value, and can be corrected."""
+    async with cluster(tmp_path, app, 1) as group, browser(group.client(1)) as http:
+        run = await group.client(1).start(Approval.run, id="a")
+        await trio.sleep(1)
+        page = await http.get("/run?id=a")
+        for value, status in (("{no json", 400), ('"<b>"', 400), ("7", 200)):
+            address, fields = next(x for x in Forms(page.text).found if "promise" in x[1])
+            page = await http.post(address, data=fields | {"answer": "resolve", "value": value})
+            assert page.status_code == status
+            if status == 400:
+                form = page.text.partition("<details open>")[2].partition("</details>")[0]
+                assert "refusal" in form
+                assert page.text.count('role="alert"') == 1
+                assert (await http.get(address)).status_code == 200  # the page refreshes itself
+                assert f'value="{value}"' in html.unescape(form)
+                assert "<b>" not in form
+        assert await run.result() == 7
+
+
+async def test_an_old_count_of_an_outbox_is_not_shown_as_current(tmp_path, autojump_clock):
+    """An unchanged report is renewed. One that repeats earlier numbers is never current."""
+    async with cluster(tmp_path, app, 1) as group:
+        client = group.client(1)
+
+        async def shown(report=None):
+            if report is not None:
+                now = group.node(1).group.clock.now_ns() / 1e9
+                await report_outbox(client, "shop", report, now)
+            return words(section(await get(client), "problems"))
+
+        assert "3 waiting" in await shown(OutboxReport(3))
+        await trio.sleep(31)
+        assert "waiting rows is unknown. The last count, 31" in await shown()
+        assert "3 waiting" in await shown(OutboxReport(3))
+        assert "unknown. The last count was 3" in await shown(OutboxReport(3, is_counted=False))
 
 
 async def test_the_entries_of_an_actor_have_pages(tmp_path, autojump_clock):

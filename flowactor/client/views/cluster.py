@@ -36,7 +36,7 @@ def cluster(view: ClusterView) -> Json:
         "keys": [keys(each) for each in (view.keys.nodes if view.keys else ()) if each.family],
         "outboxes": [
             {"name": each.name, "waiting": each.waiting, "refused": each.refused}
-            | {"waited_seconds": each.waited_ms / 1000}
+            | {"waited_seconds": each.waited_ms / 1000, "current": each.is_current}
             for each in view.outboxes
         ],
         "problems": [shape(each) for each in view.problems],

@@ -7,7 +7,8 @@ group is in no report.
 
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any, Final
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import attrs
 from attrs import evolve
@@ -26,9 +27,10 @@ from flowactor.cluster.group.findings import (
     outboxes_of,
     relay_findings,
 )
+from flowactor.cluster.group.stranded_actors import stranded_actors
 from flowactor.identity import BUILT_IN_TYPES, ClusterId, GroupId, NodeId, describe_version
 from flowactor.levels import NEW_MACHINES_WAIT
-from flowactor.limits import NANOSECONDS, STALLED_SECONDS, TICK_SECONDS
+from flowactor.limits import FINDINGS_MAX, NANOSECONDS, STALLED_SECONDS, TICK_SECONDS
 from flowactor.machine import Machine
 from flowactor.machine.state import RegisteredNode
 from flowactor.placement.level_hold import is_level_held, supported_level
@@ -49,6 +51,9 @@ from flowactor.protocol.views import (
     RestoreView,
 )
 from flowactor.raft import Configuration, Role
+
+if TYPE_CHECKING:
+    from flowactor.storage.state_store import StateStore
 
 
 class ClusterStatus:
@@ -288,7 +293,9 @@ def _group_view(group: GroupActor[Any], hidden: Collection[str], unchecked: int 
 def _findings(group: GroupActor[Any], hidden: Collection[str]) -> tuple[Finding, ...]:
     of_runs = findings_of(group.machine, group.clock.now_ns(), group.sealer)
     of_relays = relay_findings(group.machine, hidden, group.sealer)
-    return (*clock_findings(group.clock), *of_runs, *of_relays)
+    state = cast("StateStore", group.state)  # the groups of a node always store their rows in SQL
+    of_actors = islice(stranded_actors(group.machine, state), FINDINGS_MAX)
+    return (*clock_findings(group.clock), *of_runs, *of_relays, *of_actors)
 
 
 def _placement_view(topology: Topology, group: GroupRecord) -> PlacementView:

@@ -140,8 +140,7 @@ def relay_of(
         elif counting.is_counting_run(name):
             client = fa.step_client()
             if await counting.continue_if_stopped(client, name):
-                counts = await _latest_counts(name, client, use_tables)
-                await report_outbox(client, name, counts, system.now())
+                await report_outbox(client, name, await use_tables(_all_counts), system.now())
         else:
             await run_round(take_over, is_scheduled=False)
 
@@ -158,8 +157,9 @@ def relay_of(
             advice = "Check that every node can reach the database, and may write to it."
             if isinstance(error, blocking.BlockedError):
                 trouble, advice = error.trouble
-            counts = await _latest_counts(name, client, use_tables)
-            report = evolve(counts, trouble=trouble, advice=advice)
+            if is_scheduled:
+                await counting.continue_if_stopped(impatient, name)
+            report = await _failure_report(name, client, use_tables, Trouble(trouble, advice))
             await report_outbox(client, name, report, system.now())
             raise
         if is_scheduled and should_finish():
@@ -706,15 +706,24 @@ def _held_by(lease: Lease) -> list[Condition]:
     return [("origin", "exact", lease.origin), ("cluster", "exact", lease.cluster)]
 
 
-async def _latest_counts(name: str, client: fa.Client, use: UseTables) -> OutboxReport:
-    """Count the rows, or else repeat the last report. Zeros would look like an empty outbox."""
+async def _failure_report(
+    name: str, client: fa.Client, use: UseTables, trouble: Trouble
+) -> OutboxReport:
+    """Count the rows, or else repeat the last counts, and mark them as out of date."""
     with suppress(Exception):  # each library has its own errors
-        return await use(lambda x: _counts(x, has_messages=x.has("messages")))
+        return evolve(await use(_all_counts), trouble=trouble.summary, advice=trouble.advice)
+    counts = OutboxReport(is_counted=False)
     for last in (await client.cluster.view(everywhere=True)).outboxes:
         if last.name == name:
             oldest = system.now() - last.waited_ms / 1000 if last.waiting else 0.0
-            return OutboxReport(last.waiting, oldest, last.refused, last.example)
-    return OutboxReport()
+            counts = OutboxReport(
+                last.waiting, oldest, last.refused, last.example, is_counted=False
+            )
+    return evolve(counts, trouble=trouble.summary, advice=trouble.advice)
+
+
+def _all_counts(tables: Tables) -> OutboxReport:
+    return _counts(tables, has_messages=tables.has("messages"))
 
 
 def _counts(tables: Tables, *, has_messages: bool) -> OutboxReport:

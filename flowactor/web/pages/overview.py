@@ -150,6 +150,7 @@ def _link(visit: Visit, problem: Problem) -> str:
         "schedule_skipping": visit.url("/schedules"),
         "schedule_undeclared": visit.url("/schedules"),
         "outbox_stalled": visit.url("/schedules", prefix=problem.name),
+        "code_missing": visit.url("/versions"),
         "queue_stalled": visit.url("/queues"),
         "no_worker": visit.url("/workers"),
     }

@@ -266,6 +266,7 @@ def test_a_failing_relay_does_not_hide_the_waiting_rows(small_shop, monkeypatch)
         (outbox,) = client.cluster.view().outboxes
         assert (outbox.waiting, outbox.waited_ms > 0) == (2, True)
         assert "its relay fails" in outbox.trouble
+        assert outbox.is_current == (broken == "update")
 
 
 @pytest.mark.parametrize("is_async", [False, True], ids=["sync", "async"])
