@@ -6,7 +6,8 @@ attempt. These tasks would then work beside the retry. So before the error leave
 awaited. Once a leftover has ended, the tasks that it has created and awaited are leftovers too.
 
 - A task that was merely started keeps running, such as the reader of a shared client.
-- So does a task that other work has awaited.
+- So does a task that other work has awaited. A leftover that is waiting for such a task, or for one
+  that the attempt has not created, is cancelled when that wait ends.
 - A task behind ``asyncio.shield`` is not cancelled, but the attempt waits for it.
 - The attempt also waits for its tasks that are already being cancelled.
 
@@ -19,7 +20,9 @@ In Trio, no task outlives the body that has started it.
 
 import asyncio
 import logging
+from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from flowactor.workflow.steps.calls import step_info
@@ -30,6 +33,7 @@ from flowactor.workflow.steps.task_origins import (
     direct_awaiters,
     factory_of,
 )
+from flowactor.workflow.steps.thread_calls import ThreadCalls
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _LOOK_SECONDS: Final = 0.05
@@ -83,13 +87,14 @@ class _Block:
         is_ending: the body has raised an error, and is waiting for its leftovers.
     """
 
-    __slots__ = ("_attempt", "_factory", "_origin", "body", "is_ending")
+    __slots__ = ("_attempt", "_factory", "_origin", "_thread_calls", "body", "is_ending")
 
     _factory: OriginFactory
     _origin: Origin
 
     def __init__(self, attempt: AttemptTasks) -> None:
         self._attempt: Final = attempt
+        self._thread_calls: ThreadCalls | None = None  # only in the coroutine of a plain step
         self.body: Task | None = None
         self.is_ending = False
 
@@ -101,6 +106,8 @@ class _Block:
         if body is not None:
             self._factory = factory_of(body.get_loop())
             self._origin = self._factory.add_body(body)
+            if step_info().is_plain:
+                self._thread_calls = ThreadCalls(body.get_loop())
             self.body = body
             if self._attempt.is_stopped:
                 body.cancel()
@@ -113,6 +120,8 @@ class _Block:
             if error is not None and not isinstance(error, GeneratorExit | KeyboardInterrupt):
                 self.is_ending = True
                 await self._end_leftovers(body)
+                if self._thread_calls is not None:
+                    await self._thread_calls.wait()
         finally:
             self.body = None
             self.is_ending = False
@@ -121,7 +130,34 @@ class _Block:
     def cancel(self) -> None:
         """Cancel the body, unless it has left the block."""
         if self.body is not None:
-            self.body.cancel()
+            if self._thread_calls is not None:
+                self._thread_calls.refuse_cancellation()
+            self._note_ended_and_shared()
+            self._cancel_own([self.body])
+
+    def _cancel_own(self, tasks: Collection[Task]) -> None:
+        """Cancel these tasks, but no task that belongs to other work.
+
+        asyncio passes a cancellation on to whatever the task awaits. If that refuses, the task gets
+        its ``CancelledError`` when the wait ends.
+        """
+        own = {task for task, origin in self._origin.unfinished.items() if not origin.is_shared}
+        others = asyncio.all_tasks().difference(own, tasks)
+        is_refusing = True
+
+        def cancel(other: Task, msg: object = None) -> bool:
+            # Another thread may look this method up now, for the event loop to call it later.
+            return not is_refusing and type(other).cancel(other, msg)
+
+        for other in others:
+            other.cancel = partial(cancel, other)  # type: ignore[method-assign]
+        try:
+            for task in tasks:
+                task.cancel()
+        finally:
+            is_refusing = False
+            for other in others:
+                del other.cancel
 
     def leftovers(self) -> dict[Task, Origin]:
         """Return the tasks that must end before the outcome is recorded, if the body ends now."""
@@ -146,11 +182,14 @@ class _Block:
             if now() >= deadline:
                 _report_unfinished(len(leftovers), self._attempt.limit_seconds)
                 return
-            for task, origin in leftovers.items():
-                # A second cancellation would cut the task's cleanup short.
-                if not (origin.is_shielded or task.cancelling() or task in cancelled):
-                    cancelled.add(task)
-                    task.cancel()
+            # A second cancellation would cut a task's cleanup short.
+            if due := [
+                task
+                for task, origin in leftovers.items()
+                if not (origin.is_shielded or task.cancelling() or task in cancelled)
+            ]:
+                cancelled.update(due)
+                self._cancel_own(due)
             with suppress(asyncio.CancelledError):  # the attempt is already ending
                 await asyncio.wait(leftovers, timeout=min(_LOOK_SECONDS, deadline - now()))
 
@@ -159,8 +198,9 @@ class _Block:
         unfinished = self._origin.unfinished
         for task, origin in unfinished.items():
             origin.has_ended = task.done()
-            if any(awaiter not in unfinished for awaiter in direct_awaiters(task)):
-                origin.is_shared = True
+            for awaiter in direct_awaiters(task):
+                if awaiter is not self.body and awaiter not in unfinished:
+                    origin.is_shared = True
 
 
 def _is_over(origin: Origin | None) -> bool:

@@ -10,12 +10,16 @@ programs also add callbacks to the tasks that they merely start.
 
 import asyncio
 from collections.abc import Coroutine
-from contextvars import Context
+from contextvars import Context, ContextVar
 from typing import Any, Final
 
 from attrs import define
 
 Task = asyncio.Task[Any]
+
+_BODY: Final[ContextVar["Origin | None"]] = ContextVar("flowactor_attempt_body", default=None)
+"""Identifies the attempt in a callback of the event loop, which has no task. A thread uses such a
+callback to start a coroutine, as in ``async_to_sync``."""
 
 
 @define(eq=False)
@@ -76,11 +80,13 @@ class OriginFactory:
     def add_body(self, body: Task) -> Origin:
         """Start noting the tasks that this task creates."""
         origin = self._origins[body] = Origin(self, {})
+        _BODY.set(origin)
         return origin
 
     def remove_body(self, body: Task, origin: Origin) -> None:
         """Forget an attempt. The last one gives the event loop its own factory back."""
         self._origins.pop(body, None)
+        origin.has_ended = True
         for task in list(origin.unfinished):
             task.remove_done_callback(self._forget)
             self._forget(task)
@@ -91,7 +97,7 @@ class OriginFactory:
     def __call__(
         self, loop: asyncio.AbstractEventLoop, body: Coroutine[Any, Any, Any], **options: Any
     ) -> Task:
-        creator = self.origin_of_caller()
+        creator = self.origin_of_caller() or self._origin_of_callback()
         origin = creator and Origin(self, creator.unfinished, creator)
         outer, self._starting = self._starting, origin
         try:
@@ -108,6 +114,13 @@ class OriginFactory:
     def origin_of_caller(self) -> Origin | None:
         """Return the origin of the running task, or None if it belongs to no attempt."""
         return self._origins.get(asyncio.current_task(self._loop), self._starting)
+
+    def _origin_of_callback(self) -> Origin | None:
+        """Return the origin of the running body that has caused this callback, if there is one."""
+        body = _BODY.get()
+        if body is None or body.has_ended or body.factory is not self:
+            return None
+        return body if asyncio.current_task(self._loop) is None else None
 
     def _track(self, task: Task, origin: Origin) -> None:
         origin.has_ended = task.done()

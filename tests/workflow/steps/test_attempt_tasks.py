@@ -3,12 +3,14 @@
 import asyncio
 import gc
 import sys
+import threading
 import weakref
 from contextlib import suppress
 from functools import partial
 
 import pytest
 
+from flowactor.extending import as_async_body
 from flowactor.identity import RunId
 from flowactor.steps.asyncio_inline import run_asyncio
 from flowactor.workflow import StepCall, StepInfo, step_context
@@ -27,6 +29,14 @@ async def attempt(body):
     except Exception as error:  # noqa: BLE001  # it is the outcome
         return error
     return None
+
+
+def start_async_task(body):
+    """Start the coroutine of an async task, and return it with the function that stops it."""
+    tasks = AttemptTasks(LIMIT_SECONDS)
+    info = StepInfo("order", RunId("run"), ((), "send", 0), 1, "key", tasks=tasks, is_plain=True)
+    with step_context(info):
+        return asyncio.create_task(as_async_body(body())), tasks.stop
 
 
 def now():
@@ -214,6 +224,109 @@ async def test_a_task_that_two_attempts_share_survives_the_failure_of_one(
         assert log == ["sent", "closed"]
 
     await run_asyncio(main())
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+@pytest.mark.parametrize("is_creator", [False, True])
+@pytest.mark.parametrize("wait", [lambda task: task, asyncio.gather])
+async def test_a_cancellation_does_not_spread_to_a_shared_task(
+    autojump_clock, wait, is_creator, is_stopped
+):
+    """The cancelled task ends once the shared one has, and does no further work."""
+
+    async def main():
+        cache, log = [], []
+
+        async def use_token(name, delay):
+            await asyncio.sleep(delay)
+            if not cache:
+                cache.append(asyncio.create_task(asyncio.sleep(5, "token")))
+            await wait(cache[0])
+            log.append(name)
+
+        other = asyncio.create_task(attempt(partial(use_token, "other", 0.5)))
+        work = partial(use_token, "ending", 0.25 if is_creator else 0.75)
+        if is_stopped:
+            task, stop = start_async_task(work)
+            await asyncio.sleep(1)
+            stop()
+            await asyncio.wait([task])
+            assert task.cancelled()
+        else:
+            assert isinstance(await attempt(partial(with_gather, work)), ConnectionError)
+        assert await other is None
+        assert (cache[0].result(), log) == ("token", ["other"])
+
+    await run_asyncio(main())
+
+
+async def test_a_stopped_task_cancels_the_task_that_only_it_awaits(autojump_clock):
+    """Its own coroutine does not count as other work."""
+
+    async def main():
+        log = []
+
+        async def body():
+            await asyncio.create_task(mail(log))
+
+        task, stop = start_async_task(body)
+        await asyncio.sleep(1)
+        stop()
+        await asyncio.wait([task])
+        assert log == ["closed"]
+
+    await run_asyncio(main())
+
+
+def test_a_coroutine_that_a_thread_hands_back_belongs_to_the_attempt():
+    """``async_to_sync`` does that inside ``sync_to_async``."""
+
+    async def main():
+        log, loop = [], asyncio.get_running_loop()
+
+        async def batch():
+            await asyncio.gather(mail(log, cleanup_seconds=0), fail(after=0))
+
+        async def body():
+            await asyncio.to_thread(
+                lambda: asyncio.run_coroutine_threadsafe(batch(), loop).result()
+            )
+
+        assert isinstance(await attempt(body), ConnectionError)
+        assert log == ["closed"]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_gathered", [False, True])
+def test_a_stopped_task_lasts_as_long_as_its_call_in_a_thread(is_gathered):
+    """The node starts the retry once the coroutine has ended, and attempts must not overlap."""
+
+    async def main():
+        log, loop = [], asyncio.get_running_loop()
+        has_begun, may_end = asyncio.Event(), threading.Event()
+
+        def export():
+            loop.call_soon_threadsafe(has_begun.set)
+            may_end.wait(LIMIT_SECONDS)
+            log.append("exported")
+
+        async def body():
+            call = asyncio.to_thread(export)
+            await (asyncio.gather(call, asyncio.sleep(100)) if is_gathered else call)
+            log.append("continued")
+
+        task, stop = start_async_task(body)
+        await has_begun.wait()
+        stop()
+        ended_early, _ = await asyncio.wait([task], timeout=0.1)
+        may_end.set()
+        await asyncio.wait([task])
+        assert not ended_early
+        assert task.cancelled()
+        assert log == ["exported"]
+
+    asyncio.run(main())
 
 
 async def test_a_shielded_task_finishes_before_the_failure(autojump_clock):
