@@ -22,7 +22,11 @@ from simulations.misbehaving_code import with_misbehaving_code
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
 from simulations.queues import with_queues
-from simulations.scenarios import children_in_other_groups, schedules_that_end
+from simulations.scenarios import (
+    a_backfill_is_stopped,
+    children_in_other_groups,
+    schedules_that_end,
+)
 
 
 def _with_tallies(scenario: Scenario) -> Scenario:
@@ -248,3 +252,13 @@ def child_forgets_who_holds_a_slot(
 ) -> Any:
     """A queue misses a deadlock if a run in another group stands between the two that wait."""
     return send
+
+
+@mutant(
+    ScheduleActor._drop_backlog,
+    rule="stopped_backfill_starts_nothing",
+    workload=scripted(a_backfill_is_stopped.STORY),
+)
+def stopped_backfill_continues(_original: Original, schedule: ScheduleActor) -> None:
+    """A schedule reports the times of a backfill as dropped, but keeps them."""
+    schedule._plan()

@@ -7,6 +7,7 @@ from typing import Any, Final
 import trio
 from attrs import evolve
 
+from flowactor.client import bulk_run
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.limits import BULK_AT_ONCE
 from flowactor.machine.execution import advance, holds, steps, timers
@@ -19,6 +20,7 @@ from flowactor.machine.state import RunState
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
+from simulations.bulk_limits import draw_bulk_limits
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
 from simulations.repairs import check_repairs, dusting, with_repairs
@@ -50,6 +52,7 @@ def _crash_while_dusting(seed: int) -> Scenario:
 
 
 BULK_SIGNALS: Final = Workload(_crash_while_dusting, Depth.NODE)
+BULK_LIMITS: Final = Workload(draw_bulk_limits, Depth.NODE)
 
 
 @mutant(advance.apply_advance, rule="held_run_stands_still", workload=REPAIRS)
@@ -141,3 +144,9 @@ def only_the_origin_is_repaired(
 ) -> Any:
     """A run does not pass on the news that its fork has completed."""
     return original(lineage, run_id, fork) if run_id == fork[1] else None
+
+
+@mutant(bulk_run._check_count, rule="bulk_keeps_its_limit", workload=BULK_LIMITS)
+def only_the_client_checks_the_limit(original: Original, count: int, _runs_max: int | None) -> None:
+    """A bulk operation also acts on runs that began to match after its client had counted."""
+    original(count, None)

@@ -7,12 +7,14 @@ from attrs import asdict, evolve, frozen
 import flowactor as fa
 from flowactor.codec.changes import envelope as description_envelope
 from flowactor.codec.payloads import context as payload_context
+from flowactor.codec.payloads import decoder
 from flowactor.levels import DESCRIBED_VALUES
 from flowactor.limits import LEVEL
 from flowactor.simulation.scenario import Scenario, Start
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
-from simulations.mutants.workload import Workload
+from simulations.mutants.workload import Workload, scripted
+from simulations.scenarios import dicts_in_any_order
 from simulations.type_descriptions import RUNS, Saving, Wallet, with_type_descriptions
 
 
@@ -65,3 +67,13 @@ def step_results_keep_their_description(original: Original, data: bytes, nesting
 def old_runs_describe_values(original: Original, _otherwise: int) -> int:
     """Workflow code ignores the level at which its run started."""
     return LEVEL
+
+
+@mutant(
+    decoder.takes_any_order,
+    rule="dict_fits_in_any_order",
+    workload=scripted(dicts_in_any_order.STORY),
+)
+def only_sorted_dicts_fit(_original: Original) -> bool:
+    """A dict for a class is dropped unless its keys are sorted."""
+    return False
