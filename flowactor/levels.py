@@ -781,6 +781,9 @@ that has timed out is still ending its asyncio tasks.
 DICTS_IN_ANY_ORDER: Final = 13
 """In runs that start at this level, a dict for a class may have its keys in any order."""
 
+EXPLAINED_DURATIONS: Final = 13
+"""In runs that start at this level, the error for a string as a duration says what to write."""
+
 CONFIRMED_PEERS: Final = 13
 """From this level on, a node with tokens calls back each peer that has no certificate, and lets
 no node join without a token.

@@ -10,10 +10,13 @@ from starlette.requests import Request
 
 import flowactor as fa
 from flowactor._support.durations import parse_duration
+from flowactor.cli.commands.groups import parse_settings
 from flowactor.cli.main import main
 from flowactor.cli.options import Seconds
+from flowactor.levels import EXPLAINED_DURATIONS
 from flowactor.web.http_api.parameters import START_OPTIONS
 from tests.codec.json.readers import from_command_line, from_http
+from tests.workflow.driver import Driver
 
 
 class Reminder(pydantic.BaseModel):
@@ -81,3 +84,44 @@ def test_every_option_with_fractions_takes_a_duration():
         if isinstance(command, click.Group):
             context = click.Context(command)
             waiting += (command.get_command(context, x) for x in command.list_commands(context))
+
+
+def test_settings_of_nodes_and_clusters_take_durations(tmp_path):
+    """Text without a unit is refused by name."""
+    config = fa.NodeConfig(data=tmp_path, drain="10m", code_seconds="90s", owner_lease_seconds="5s")
+    assert (config.drain, config.code_seconds, config.owner_lease_seconds) == (600, 90, 5)
+    with pytest.raises(fa.ConfigurationError, match=r"code_seconds must be .*10m"):
+        fa.NodeConfig(data=tmp_path, code_seconds="soon").check()
+    given = ("replace_after_seconds=10m", "new_group_after_seconds=30")
+    assert list(parse_settings(None, None, given).values()) == [600, 30]
+    for text in ("replace_after_seconds=0.5s", "replace_after_seconds=1M"):
+        with pytest.raises(click.BadParameter, match="10m"):
+            parse_settings(None, None, (text,))
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda: fa.RetryPolicy(initial_interval="10m"),
+        lambda: fa.call("Order", timeout="10m"),
+    ],
+)
+def test_python_arguments_show_what_to_write_instead_of_a_string(call):
+    """The error has an example."""
+    with pytest.raises(fa.FlowactorError, match=r"600 or timedelta\(minutes=10\)"):
+        call()
+
+
+@fa.workflow
+async def napper() -> str:
+    try:
+        await fa.sleep("10m")
+    except TypeError as error:
+        return str(error)
+    return "slept"
+
+
+@pytest.mark.parametrize("level", [EXPLAINED_DURATIONS - 1, EXPLAINED_DURATIONS])
+def test_only_new_runs_get_the_explanation(level):
+    """An older run may have recorded Python's own message."""
+    assert ("timedelta" in Driver(napper, level=level).result()) == (level >= EXPLAINED_DURATIONS)

@@ -460,7 +460,7 @@ def test_call_of_an_unknown_step_is_not_found():
 @pytest.mark.parametrize(
     ("setting", "text"),
     [
-        ({"initial_interval": "1"}, "initial_interval is '1', but it must be a finite"),
+        ({"initial_interval": "1"}, "initial_interval: '1' is not a valid duration: give seconds"),
         ({"backoff_coefficient": None}, "backoff_coefficient is None"),
         ({"maximum_interval": math.nan}, "maximum_interval is nan"),
         ({"maximum_interval": True}, "maximum_interval is True"),
