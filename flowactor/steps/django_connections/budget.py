@@ -17,7 +17,8 @@ fifth of the server's limit alone. Both numbers come from the server, so the rul
 number of nodes, workers and web servers. A connection that has been held for a few seconds counts
 as another client's, because its step may be waiting for steps that have not connected yet. Spare
 connections (``spares``) count like those in use. With Django's pool, steps instead leave one of its
-connections to the rest of the program.
+connections to the rest of the program. If they keep all others for long, they may be waiting for
+another step, so one step at a time connects outside the pool.
 
 The node and each of its worker processes have their own ``_Budget``. They see each other's
 connections and readings through ``node_share``, and take turns. The relay of an outbox never waits.
@@ -73,6 +74,8 @@ _FURTHER: Final = ""
 """The line of the waiting steps that already hold a connection."""
 _PROBE_SECONDS: Final = 2.0
 """If no step has connected for this long while others wait, one of them connects just to ask."""
+_STARVED_SECONDS: Final = 10.0
+"""If steps have got nothing from Django's pool for this long, one of them connects outside it."""
 _USUAL_LIMIT: Final = 100
 """Assumed for a server that cannot be asked. It is also PgBouncer's default for its clients."""
 _USAGE_QUERIES: Final = {
@@ -126,6 +129,7 @@ class _Claim:
         is_of_relay: it belongs to the relay of an outbox.
         is_probe: it was admitted without room, only to get a new reading.
         is_extra: it was admitted without room, because its step holds another connection.
+        is_starved: it was admitted without room in Django's pool, and connects outside the pool.
         session: None if the connection cannot be passed on.
         news: wakes the step's thread.
     """
@@ -139,6 +143,7 @@ class _Claim:
     is_admitted: bool = False
     is_probe: bool = False
     is_extra: bool = False
+    is_starved: bool = False
     session: Session | None = None
     news: "TimedQueue[None]" = field(factory=TimedQueue)
 
@@ -211,6 +216,10 @@ class _Budget:
                     self._wait(claim, job)
                 else:
                     self.holders[key] = claim
+                if claim.is_starved:
+                    _bypass_pool(connection)
+                    connection.settings_dict["CONN_MAX_AGE"] = 0
+                    connection.flowactor_was_starved = True
                 claim.session = self.spares.connect(connection, connect)
             except BaseException:
                 self.release(connection)
@@ -275,6 +284,7 @@ class _Budget:
                 self._drop_cancelled()
                 self._admit()
                 self._probe_if_due()
+                self._admit_starved()
         finally:
             self._polling.release()
 
@@ -295,6 +305,16 @@ class _Budget:
             line = _FURTHER if _FURTHER in self.waiters else next(iter(self.waiters))
             self._grant(line, self.waiters[line][0], is_probe=True)
             self._publish()
+
+    def _admit_starved(self) -> None:
+        """Admit one claim beyond the share of a pool, if nothing has moved. Needs the lock."""
+        if self.waiters and self.pool_size and len(self.holders) == self._allowed():
+            line = next(iter(self.waiters))
+            claim = self.waiters[line][0]
+            if monotonic() - max(claim.since, self._admitted_at) > _STARVED_SECONDS:
+                claim.is_starved = True
+                self._grant(line, claim)
+                self._publish()
 
     def _reading_age(self) -> float:
         return monotonic() - self._asked_at
@@ -529,7 +549,8 @@ def _waiting(connect: Callable[[Any], None]) -> Callable[[Any], None]:
         if job.info.is_housekeeping or is_child_process():
             _bypass_pool(connection)
         budget = _BUDGETS.get(name) or _BUDGETS.setdefault(name, _Budget(name))
-        budget.pool_size = getattr(getattr(connection, "pool", None), "max_size", 0)
+        if not hasattr(connection, "flowactor_was_starved"):  # then only this object has no pool
+            budget.pool_size = getattr(getattr(connection, "pool", None), "max_size", 0)
         connection.flowactor_budget = budget
         watch_errors(connection)
         budget.connect(connection, job, connect, may_wait=_may_wait(job))

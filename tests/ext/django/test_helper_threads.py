@@ -222,3 +222,20 @@ def test_attempts_that_overlap_in_few_threads_need_few_connections(node, has_ite
 
     BODIES[:] = [body]
     assert node.client.execute(crowd, 150) == [None] * 150
+
+
+def test_a_step_that_holds_the_share_of_a_pool_can_wait_for_another(node, configure, monkeypatch):
+    """The other step connects outside the pool, so nothing is taken from the site."""
+    configure("postgres", POOL)
+    monkeypatch.setattr(budget, "_STARVED_SECONDS", 0.1)
+
+    def child():
+        return [look(), connections["postgres"].pool is None]
+
+    def parent():
+        query("SELECT 1")
+        BODIES[:] = [child]
+        return node.client.start(plain.run).result(20)
+
+    assert run(node, "plain", parent) == [FRESH, True]
+    until(lambda: not budget._BUDGETS["postgres"].holders)
