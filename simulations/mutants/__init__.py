@@ -232,6 +232,7 @@ RULES: Final = (
     "update_answered_once",
     "validator_guards_handler",
     "first_answer_counts",
+    "tokens_need_the_secret",
     "message_once_and_in_order",
     "signal_id_delivers_once",
     "key_names_one_request",

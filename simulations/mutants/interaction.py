@@ -16,6 +16,7 @@ from flowactor.machine.state import RunState
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow.engine import run_updates
+from flowactor.workflow.messaging.promises import secret_key
 from simulations import swarm
 from simulations.interaction import check_interaction, draw_interaction
 from simulations.mutants.mutant import Original, mutant
@@ -81,6 +82,12 @@ def replay_handles_refused_updates(original: Original, commands: Any) -> dict[st
 @mutant(Promises.settle, rule="first_answer_counts", workload=INTERACTION)
 def promise_stays_open(original: Original, promises: Promises, run_id: RunId, key: str) -> None:
     """Every answer to a promise counts as the first."""
+
+
+@mutant(secret_key, rule="tokens_need_the_secret", workload=INTERACTION)
+def token_ignores_the_secret(original: Original, derived: str, secret: str) -> str:
+    """A promise's key depends only on what readers can see."""
+    return derived
 
 
 @mutant(StepProgress.is_next, rule="report_recorded_once", workload=INTERACTION, seeds=200)
