@@ -47,3 +47,40 @@ def test_an_embedded_node_leaves_the_tasks_of_its_program_alone(tmp_path):
 
     asyncio.run(program())
     CANCELLED.clear()
+
+
+@fa.step(loop="asyncio", retry=fa.RetryPolicy(maximum_attempts=1))
+async def fail_in_gather() -> None:
+    async def fail() -> None:
+        raise ConnectionError("busy")
+
+    await asyncio.gather(asyncio.Event().wait(), fail())
+
+
+@pytest.mark.long
+def test_ending_leftovers_does_not_disturb_other_steps_in_the_programs_loop(tmp_path):
+    """If the program then cancels another step, that attempt still does not count."""
+    bodies, errors = [], []
+
+    @fa.step(loop="asyncio", retry=fa.RetryPolicy(maximum_attempts=1))
+    async def wait_once() -> int:
+        bodies.append(asyncio.current_task())
+        if len(bodies) == 1:
+            began.set()
+            await asyncio.Event().wait()
+        return len(bodies)
+
+    async def program() -> int:
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
+        config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+        async with fa.Node(fa.App([fail_in_gather, wait_once]), config) as node:
+            other = await node.client.start(wait_once.run)
+            await began.wait()
+            with pytest.raises(fa.WorkflowFailed, match="busy"):
+                await node.client.execute(fail_in_gather.run)
+            bodies[0].cancel()
+            return await other.result()
+
+    began = asyncio.Event()
+    assert asyncio.run(program()) == 2
+    assert errors == []

@@ -22,7 +22,6 @@ import asyncio
 import logging
 from collections.abc import Collection
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from flowactor.workflow.steps.calls import step_info
@@ -136,28 +135,9 @@ class _Block:
             self._cancel_own([self.body])
 
     def _cancel_own(self, tasks: Collection[Task]) -> None:
-        """Cancel these tasks, but no task that belongs to other work.
-
-        asyncio passes a cancellation on to whatever the task awaits. If that refuses, the task gets
-        its ``CancelledError`` when the wait ends.
-        """
-        own = {task for task, origin in self._origin.unfinished.items() if not origin.is_shared}
-        others = asyncio.all_tasks().difference(own, tasks)
-        is_refusing = True
-
-        def cancel(other: Task, msg: object = None) -> bool:
-            # Another thread may look this method up now, for the event loop to call it later.
-            return not is_refusing and type(other).cancel(other, msg)
-
-        for other in others:
-            other.cancel = partial(cancel, other)  # type: ignore[method-assign]
-        try:
-            for task in tasks:
-                task.cancel()
-        finally:
-            is_refusing = False
-            for other in others:
-                del other.cancel
+        """Cancel these tasks, but no task that belongs to other work."""
+        own = (task for task, origin in self._origin.unfinished.items() if not origin.is_shared)
+        self._factory.cancellations.add(tasks, own)
 
     def leftovers(self) -> dict[Task, Origin]:
         """Return the tasks that must end before the outcome is recorded, if the body ends now."""

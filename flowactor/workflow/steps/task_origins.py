@@ -15,6 +15,8 @@ from typing import Any, Final
 
 from attrs import define
 
+from flowactor.workflow.steps.own_cancellation import Cancellations
+
 Task = asyncio.Task[Any]
 
 _BODY: Final[ContextVar["Origin | None"]] = ContextVar("flowactor_attempt_body", default=None)
@@ -66,6 +68,7 @@ class OriginFactory:
     """The task factory of an event loop in which attempts are running."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.cancellations: Final = Cancellations()
         self._loop: Final = loop
         self._wrapped: Final[Any] = loop.get_task_factory()
         self._origins: Final[dict[Task | None, Origin]] = {}
