@@ -30,6 +30,8 @@ _HANDSHAKE_SECONDS: Final = 10.0
 _SEND_SECONDS: Final = 10.0
 """A browser that stops reading a response for this long loses its connection."""
 _SEND_BYTES: Final = 64 * 1024
+_BODY_SECONDS: Final = 0.5
+"""How long a refusal waits for the rest of its request."""
 _EVENTS: Final = (b"content-type", b"text/event-stream")
 
 
@@ -37,7 +39,7 @@ class Connections:
     """Serves an application on each connection that it is given."""
 
     def __init__(self, site: ASGIApp, config: Config, tls: Tls | None) -> None:
-        self._site: Final = _closing(_with_small_heads(site))
+        self._site: Final = _closing(_refusing_after_the_body(_with_small_heads(site)))
         self._config: Final = config
         self._tls: Final = tls
         self._context: Final = WorkerContext(None)  # no limit on the number of requests
@@ -141,6 +143,35 @@ def _with_small_heads(site: ASGIApp) -> ASGIApp:
         if size > WEB_HEAD_BYTES_MAX or len(headers) > WEB_HEADERS_MAX:
             answer = PlainTextResponse("The address and headers are too large.\n", 431)
         await answer(scope, receive, send)
+
+    return app
+
+
+def _refusing_after_the_body(site: ASGIApp) -> ASGIApp:
+    """Delay a refusal or a redirect until the request's body has arrived, unless it is large.
+
+    Hypercorn closes the connection after an early response. If the body then arrives, the system
+    resets the connection, and the client gets a network error instead of the refusal.
+    """
+
+    async def app(scope: Scope, receive: Receive, send: Send) -> None:
+        has_more, size = True, 0
+
+        async def receiving() -> Message:
+            nonlocal has_more, size
+            message = await receive()
+            has_more = message.get("more_body", False)
+            size += len(message.get("body", b""))
+            return message
+
+        async def sending(message: Message) -> None:
+            if message.get("status", HTTPStatus.OK) >= HTTPStatus.MULTIPLE_CHOICES:
+                with trio.move_on_after(_BODY_SECONDS):
+                    while has_more and size < _SEND_BYTES:
+                        await receiving()
+            await send(message)
+
+        await site(scope, receiving, sending)
 
     return app
 

@@ -7,6 +7,7 @@ So a new one is tested without a change here, or fails these tests until it is l
 import http.client
 import os
 import re
+import select
 import socket
 from contextlib import closing, suppress
 from pathlib import Path
@@ -37,6 +38,7 @@ from tests.security.token_files import token_file
 pytestmark = pytest.mark.long
 
 FOREIGN = {"Origin": "https://news.example"}
+FOREIGN_ADMIN = FOREIGN | {"Authorization": "Bearer admin"}
 PROBES = {("GET", "/health"), ("GET", "/ready"), ("GET", "/safe-to-stop")}
 LOGIN = {("GET", "/login"), ("POST", "/login"), ("POST", "/logout")}
 ASSETS = ("GET", "/static/{digest}/{name}")
@@ -219,6 +221,17 @@ def test_only_the_public_routes_answer_without_a_token(site):
     with closing(Caller(site)) as nobody:
         answers = {route: nobody.send_to(*route) for route in sorted(site.web)}
     assert {route for route, answer in answers.items() if not asks_for_login(answer)} == PUBLIC
+
+
+@pytest.mark.parametrize(("headers", "status"), [({}, 401), (FOREIGN_ADMIN, 403)])
+def test_a_refusal_waits_for_a_body_that_is_sent_separately(site, monkeypatch, headers, status):
+    """A body that arrives at a closed socket resets the connection, and the refusal is lost."""
+    monkeypatch.setattr("flowactor.web.connections._BODY_SECONDS", 30)
+    with closing(http.client.HTTPConnection(site.node.web_address, timeout=30)) as connection:
+        connection.request("POST", "/api/run/cancel", headers=headers | {"Content-Length": "2"})
+        assert select.select([connection.sock], [], [], 0.05) == ([], [], [])
+        connection.send(b"{}")
+        assert connection.getresponse().status == status
 
 
 def test_a_reader_changes_nothing_and_sees_no_token_on_any_route(site):
