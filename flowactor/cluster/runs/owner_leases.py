@@ -94,10 +94,12 @@ class CommonLevel:
     """The highest level that all nodes of the cluster support, as far as this node knows.
 
     ``may_rise`` is True while a node keeps it down that has yet to announce what it supports.
+    ``awaits_secret`` is True while only the lack of the cluster's secret keeps it down.
     """
 
     number: int
     may_rise: bool = False
+    awaits_secret: bool = False
 
 
 def common_level(topology: Topology, supported: int, incarnation: str = "") -> CommonLevel:
@@ -109,7 +111,7 @@ def common_level(topology: Topology, supported: int, incarnation: str = "") -> C
     contains a run of that level also contains the secret.
     """
     if topology.awaits_secret and supported >= SECRET_PROMISES:
-        return CommonLevel(SECRET_PROMISES - 1, may_rise=True)
+        return CommonLevel(SECRET_PROMISES - 1, may_rise=True, awaits_secret=True)
     if topology.feature_level >= supported:
         return CommonLevel(supported)
     present = [node for node in topology.nodes.values() if not node.state.is_gone]
@@ -387,6 +389,10 @@ class OwnerLeases:
         machine = self._group.machine
         if machine.level < KEYED_ACTORS or not self._is_registered:
             return None
+        if machine.level < SEALED_SCHEDULES and self._group.sealer.encrypts:
+            common = self._level()
+            if common.awaits_secret or common.number >= SEALED_SCHEDULES:
+                return None  # in a moment, the schedules can be stored encrypted
         if machine.level >= APP_ROLLBACKS:
             known = machine.declarations.apps.get(self._node)
             # Use the most complete form that all nodes at this level can read.

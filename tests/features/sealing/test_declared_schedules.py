@@ -4,11 +4,13 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.cluster.controller import NodeController
 from flowactor.cluster.group.findings import findings_of
 from flowactor.codec import records
 from flowactor.codec.sealing import key_id_of, key_ids_in
 from flowactor.levels import SEALED_SCHEDULES
 from flowactor.observability.events import DeclarationIgnored
+from flowactor.placement.operations import ChooseSecret
 from flowactor.protocol.findings import Cause
 from tests.features.sealing.key_rings import give
 from tests.features.sealing.vaults import K1, K2, SECRET, SealedChild, files_with_secret
@@ -56,6 +58,23 @@ async def test_a_declared_schedule_runs_and_is_in_no_file(nodes, tmp_path, autoj
         assert ignored(c) == ["schedule report"]
         await restart(c, app_with("report", every=20, release=1))
         assert (await c.client(1).schedules.describe("report")).schedule.every == 20
+    assert files_with_secret(tmp_path) == []
+
+
+async def test_a_new_cluster_declares_nothing_before_its_level_has_risen(
+    nodes, tmp_path, autojump_clock, monkeypatch
+):
+    """Its groups stay a level lower until the secret is stored, which can take a while."""
+    propose, stored_at = NodeController._propose, trio.current_time() + 5
+
+    def propose_late(controller, operation):
+        if not isinstance(operation, ChooseSecret) or trio.current_time() >= stored_at:
+            propose(controller, operation)
+
+    monkeypatch.setattr(NodeController, "_propose", propose_late)
+    async with nodes(1, app=app_with("report"), ring=K1) as c:
+        await trio.sleep(30)
+        assert (await c.client(1).schedules.describe("report")).started >= 2
     assert files_with_secret(tmp_path) == []
 
 
