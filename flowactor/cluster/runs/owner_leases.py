@@ -177,6 +177,7 @@ class OwnerLeases:
         self._is_delayed = False  # it has had to catch up, and is not registered yet
         self._level: Final = level
         self._level_ticks = 0  # spent waiting for the level
+        self._proposed_level = 0
         self._has_queues = False  # ``applied`` has seen the level that queues need
         self._version: Final = version
         self._clock: Final = clock
@@ -218,13 +219,20 @@ class OwnerLeases:
             self._announce()
         if self._group.is_leader:
             if self._can_raise_level:
-                self._propose(_LEVEL_KEY, encode(RaiseLevel(self._level().number, self._version)))
+                self._raise_level(self._level().number)
             if self._must_reseal and (
                 reseal := self._sealed.reseal(self._group.machine.declarations)
             ):
                 self._propose(_RESEAL_KEY, encode(reseal))
             for peer in self._silent_peers():
                 self._propose(peer, encode(ReassignRuns(peer, self._group.status.term)))
+
+    def _raise_level(self, level: int) -> None:
+        """Propose a level. A new cluster rises twice in a row, and its clients are waiting."""
+        if level != self._proposed_level:
+            self._proposed_level = level
+            self._proposed_ns.pop(_LEVEL_KEY, None)
+        self._propose(_LEVEL_KEY, encode(RaiseLevel(level, self._version)))
 
     def _announce(self) -> None:
         """Ask for runs, unless this replica has yet to catch up."""
