@@ -27,7 +27,7 @@ from flowactor.cluster.system_clock import SystemClock
 from flowactor.codec.escaping import CONTINUATION, escaped, escaped_block, escaped_json
 from flowactor.codec.truncation import cut_for_log, cut_lines_for_log
 from flowactor.steps import WORKER_SETUP
-from flowactor.steps.process_logs import all_loggers
+from flowactor.steps.processes.logs import all_loggers
 from flowactor.workflow import is_replaying, run_context
 from flowactor.workflow import logger as fa_logger
 

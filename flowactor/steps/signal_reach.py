@@ -8,7 +8,7 @@ A node or worker keeps an idle child process, the *canary*. A process manager th
 service, process group or process tree also ends the canary. A program may end a moment before the
 canary does, and may have been waited for by then. So the totals of ended children are sampled while
 steps are running. A process of the pool needs no canary, as it gets such a signal itself
-(``process_signals``).
+(``processes.signals``).
 
 **Costs.** One idle process from the first step on, and 20 wake-ups a second while steps run.
 Programs that have detached themselves from this process are not seen.

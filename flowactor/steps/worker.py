@@ -1,8 +1,8 @@
 """The code of a worker process: it takes jobs from the node and runs one at a time.
 
 It serves the steps with ``process=True``. The node sends ``preparation()``, and then pickled
-``WorkerJob`` objects (``process_jobs``). For each, the worker reports ``READY`` after the imports,
-which starts the timeout, and then its ``Ending``.
+``WorkerJob`` objects (``processes.tickets``). For each, the worker reports ``READY`` after the
+imports, which starts the timeout, and then its ``Ending``.
 
 Like a thread of the node, the worker passes Django's database sessions on from one attempt to the
 next, after a reset.
@@ -44,10 +44,10 @@ from flowactor.steps.django_connections import (
 )
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.outcomes import Outcome, failure_of
-from flowactor.steps.process_jobs import received_jobs
-from flowactor.steps.process_logs import LogForwarder, LogLevels, current_levels
-from flowactor.steps.process_reports import PipeReporter, ReportKind, ReportWriter
-from flowactor.steps.process_signals import StopSignals
+from flowactor.steps.processes.logs import LogForwarder, LogLevels, current_levels
+from flowactor.steps.processes.reports import PipeReporter, ReportKind, ReportWriter
+from flowactor.steps.processes.signals import StopSignals
+from flowactor.steps.processes.tickets import received_jobs
 from flowactor.steps.shared_loop import SHARED_LOOP, LoopOfProcess
 from flowactor.steps.signal_reach import children_of
 from flowactor.steps.stopping import CUT_OFF_CHECK, Disturbed

@@ -16,9 +16,10 @@ from flowactor.codec.payloads.api import decode_payload, encode_payload
 from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure
 from flowactor.machine.start_policy import QueuePlace
-from flowactor.steps import open_steps, processes
-from flowactor.steps.process_order import ProcessOrder
+from flowactor.steps import open_steps
 from flowactor.steps.processes import Recycling
+from flowactor.steps.processes import pool as process_pool
+from flowactor.steps.processes.order import ProcessOrder
 from flowactor.storage.log_store import LogStore
 from flowactor.workflow import StepInfo
 from flowactor.workflow.steps.definition import call_of
@@ -82,7 +83,7 @@ def pool_of(tmp_path, monkeypatch):
 
     @asynccontextmanager
     async def enter(size, *, short_seconds=60, recycling=None):
-        monkeypatch.setattr(processes, "_SHORT_SECONDS", short_seconds)
+        monkeypatch.setattr(process_pool, "_SHORT_SECONDS", short_seconds)
         async with trio.open_nursery() as tasks:
             given = (tasks, 100, "trio", SystemClock(), lambda _: None, None, size)
             with open_steps(*given, recycling=recycling) as steps:
@@ -289,8 +290,8 @@ async def test_each_attempt_runs_once_among_random_events(pool_of, seed):
 @pytest.mark.long
 async def test_the_pool_advises_more_processes_for_attempts_that_wait(pool_of, monkeypatch, caplog):
     """It does so once, and only if its size is the default."""
-    monkeypatch.setattr(processes, "usable_cpus", lambda: 1)
-    monkeypatch.setattr(processes, "_ADVICE_SECONDS", 0.1)
+    monkeypatch.setattr(process_pool, "usable_cpus", lambda: 1)
+    monkeypatch.setattr(process_pool, "_ADVICE_SECONDS", 0.1)
     caplog.set_level(logging.INFO, "flowactor")
     async with pool_of(None, short_seconds=0) as pool:
         names = [f"nap-{number}" for number in range(10)]
@@ -354,7 +355,7 @@ async def test_a_body_begins_only_after_its_commit(node_of, tmp_path_factory, mo
 @pytest.mark.long
 async def test_a_node_sends_no_at_most_once_step_ahead(node_of, tmp_path_factory, monkeypatch):
     """An ordinary step in the same position is sent ahead."""
-    monkeypatch.setattr(processes, "_SHORT_SECONDS", 60)
+    monkeypatch.setattr(process_pool, "_SHORT_SECONDS", 60)
     folder = tmp_path_factory.mktemp("steps")
     async with node_of(fa.App([act, act_once]), embedded=True, processes=1) as node:
         await node.client.execute(act.run, str(folder), "warm")

@@ -12,7 +12,7 @@ import pytest
 import flowactor as fa
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.observability.events import StepAbandoned
-from flowactor.steps.process_reports import ReportKind, ReportReader, ReportWriter
+from flowactor.steps.processes.reports import ReportKind, ReportReader, ReportWriter
 from tests.steps import computing, with_helper
 from tests.steps.computing import Computes, Fails, ProcessId, app
 

@@ -1,14 +1,14 @@
 """Runs the steps with ``process=True`` in child processes. They run in parallel, and are killed
 with everything that they have started when they are cancelled.
 
-Each process runs one attempt at a time, in its main thread (``process_link``). An attempt goes to
+Each process runs one attempt at a time, in its main thread (``link``). An attempt goes to
 an idle process, or to a new one while the pool has room. Otherwise it waits for its turn
-(``process_order``).
+(``order``).
 
 **Sending ahead.** The node's event loop may be busy for much longer than a short attempt takes. So
 short attempts are sent *ahead* to busy processes, which then continue without the node. Such an
 attempt has not begun: its time limit is not running, and the node can take it back
-(``process_jobs``). It does that when:
+(``tickets``). It does that when:
 
 - another process has nothing to do, or the attempt in front turns out to be slow;
 - a more urgent attempt arrives, or one of another queue;
@@ -42,13 +42,11 @@ import trio
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome
-from flowactor.steps.process_link import ProcessLink, not_started
-from flowactor.steps.process_order import Entry, ProcessOrder, may_overtake
+from flowactor.steps.processes.link import ProcessLink, not_started
+from flowactor.steps.processes.order import Entry, ProcessOrder, may_overtake
 from flowactor.steps.stopping import Disturbed, withdrawal
 from flowactor.steps.worker import Ending, Recycling
 from flowactor.workflow import StepCall, StepInfo
-
-__all__ = ["Recycling", "WorkerProcesses"]
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _SHORT_SECONDS: Final = 0.25

@@ -1,7 +1,7 @@
 """The node's side of one worker process.
 
 The node starts a guard (``worker_guard``), which forks the worker and cleans up after it. There are
-four channels. ``_jobs`` and ``_tickets`` carry attempts to the worker (``process_jobs``), and
+four channels. ``_jobs`` and ``_tickets`` carry attempts to the worker (``tickets``), and
 ``_reports`` brings back logs, heartbeats and outcomes. ``_lifeline`` leads to the guard: when the
 node shuts it or dies, the guard kills the worker, and answers with its exit code. Programs that
 finished attempts have left running are *spared*.
@@ -43,17 +43,17 @@ from flowactor.machine.failures import Failure
 from flowactor.steps.django_connections import share_for_children
 from flowactor.steps.interpreter_path import choose_interpreter
 from flowactor.steps.jobs import Job
-from flowactor.steps.process_jobs import framed, take_tickets, write_tickets
-from flowactor.steps.process_logs import handle_records
-from flowactor.steps.process_order import Entry
-from flowactor.steps.process_reports import ReportKind, ReportReader
+from flowactor.steps.processes.logs import handle_records
+from flowactor.steps.processes.order import Entry
+from flowactor.steps.processes.reports import ReportKind, ReportReader
+from flowactor.steps.processes.tickets import framed, take_tickets, write_tickets
 from flowactor.steps.signal_reach import OWN_CHILDREN
 from flowactor.steps.stopping import Disturbed
 from flowactor.steps.worker import Ending, Recycling, WorkerJob, preparation
 from flowactor.steps.worker_guard import PROTOCOL
 from flowactor.workflow import Cancelled, Reporter, StepInfo, encode_failure
 
-_GUARD: Final = Path(__file__).with_name("worker_guard.py")
+_GUARD: Final = Path(__file__).parent.with_name("worker_guard.py")
 _READ_BYTES: Final = 64 * 1024
 _PIPE_BYTES_MAX: Final = 1024 * 1024
 _RECORDS_BYTES_MAX: Final = 256 * 1024
