@@ -15,7 +15,7 @@ from attrs import frozen
 
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.levels import FAITHFUL_VALUES, ONE_CRON
-from flowactor.workflow import Cron, checked_cron, has_level, span_seconds, worded
+from flowactor.workflow import Cron, checked_cron, has_level, old_timer_time, span_seconds, worded
 
 _TIME: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)")
 
@@ -56,7 +56,7 @@ class _Calendar(Timetable):
     def next_after(self, moment: dt.datetime) -> dt.datetime | None:
         # Older runs have timers from an earlier implementation, which replays must reproduce.
         if len(self.cron.fields) == 5 and not has_level(ONE_CRON):
-            return self.cron.old_timer_time(moment)
+            return old_timer_time(self.cron, moment)
         return next(self.cron.times_after(moment), None)
 
 

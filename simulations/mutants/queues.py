@@ -16,6 +16,7 @@ from flowactor.machine.retention.index import RetentionIndex
 from flowactor.machine.rows.history import HistoryRows
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.workflow import Cron, Schedule
+from flowactor.workflow.starting.old_cron import old_schedule_times
 from simulations import swarm
 from simulations.continue_as_new import draw_continue_as_new
 from simulations.misbehaving_code import with_misbehaving_code
@@ -182,7 +183,7 @@ def change_drops_due_times(original: Original, schedule: ScheduleActor) -> None:
 )
 def six_fields_ignore_daylight_saving(original: Original, cron: Cron, moment: dt.datetime) -> Any:
     """A fixed time with seconds runs twice in autumn, and not at all in spring."""
-    return cron.old_schedule_times(moment)
+    return old_schedule_times(cron, moment)
 
 
 @mutant(QueuedRuns.sent, rule="slot_until_the_end", workload=QUEUES)

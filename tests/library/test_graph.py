@@ -545,6 +545,7 @@ PRIVATE_IMPORTS = {
     "timetables": {
         "Cron",
         "checked_cron",
+        "old_timer_time",
         "ONE_CRON",
         "has_level",
         "FAITHFUL_VALUES",

@@ -64,7 +64,7 @@ from flowactor.client.forks.checkpoints import (
     with_checkpointed_calls,
     with_resumed_steps,
 )
-from flowactor.client.forks.compensations import Compensations, OldCompensations
+from flowactor.client.forks.compensations import Compensations
 from flowactor.client.forks.effects import ForkPoint, check_repeats
 from flowactor.client.forks.finished_work import RunWork, names_of
 from flowactor.client.forks.keys import (
@@ -73,6 +73,7 @@ from flowactor.client.forks.keys import (
     with_kept_keys,
     without_kept_arguments,
 )
+from flowactor.client.forks.old_compensations import OldCompensations
 from flowactor.client.forks.unknown_outcomes import UnknownOutcomes
 from flowactor.codec.records import encode
 from flowactor.codec.sealing import Sealer

@@ -4,7 +4,7 @@ Python's own order depends on hashes, which differ between processes. A loop ove
 call its steps in another order during a replay. So the elements are sorted by their content.
 
 Recorded histories depend on this order. Changing it requires a new feature level, and older runs
-must keep the old function, as they do with ``in_order_before_level_10``.
+must keep the old function, as they do in ``old_ordered_sets``.
 """
 
 import enum
@@ -23,7 +23,7 @@ from flowactor.errors import InvalidInput
 _NUMBERS: Final = frozenset({bool, int, float, Decimal, Fraction})
 
 
-def _sort_naturally(elements: Collection[Any]) -> bool:
+def sort_naturally(elements: Collection[Any]) -> bool:
     """True if the elements are all strings, all integers or all bytes, and need no sort key."""
     kinds = set(map(type, elements))
     return len(kinds) < 2 and kinds <= {str, int, bytes}
@@ -32,7 +32,7 @@ def _sort_naturally(elements: Collection[Any]) -> bool:
 def in_order(elements: list[Any]) -> list[Any]:
     """Sort elements by their content. Elements that cannot be told apart keep their order."""
     try:
-        return sorted(elements, key=None if _sort_naturally(elements) else _key)
+        return sorted(elements, key=None if sort_naturally(elements) else _key)
     except RecursionError:  # an element contains itself
         return elements
 
@@ -80,15 +80,3 @@ def _fields(value: Any) -> list[tuple[str, Any]] | None:
     if is_model(kind) and hasattr(kind, "__pydantic_complete__"):
         return [(name, field) for name, field, _ in model_fields(value)]
     return None
-
-
-def in_order_before_level_10(value: set[Any] | frozenset[Any]) -> list[Any]:
-    """Sort strings and numbers naturally, and other values by their encoding. Elements that cannot
-    be stored stay in the order of the set.
-    """
-    if _sort_naturally(value):
-        return sorted(value)
-    try:
-        return sorted(value, key=lambda item: payloads.encode_bare(item, None, ""))
-    except InvalidInput:
-        return list(value)

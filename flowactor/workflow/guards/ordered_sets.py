@@ -1,14 +1,8 @@
 """Iterates over sets in a fixed order, on behalf of the code that ``set_order`` has rewritten.
 
-Python's order of a set differs between processes, which would break replays. So workflow code is
-recompiled: ``for x in team`` becomes ``for x in ordered(team)``, ``f"{team}"`` uses
-``shown(team)``, and ``team.pop()`` becomes ``pop_of(team)()``.
-
-These helpers affect only built-in sets in workflow code. They replace a set with a stand-in, such
-as a sorted iterator, which only ever goes to Python's own functions. Their parameter ``level`` is
-the level from which the calling function orders its sets.
-
-Runs below ``ONLY_SET_ORDER`` get a sorted copy in more places, as their histories expect.
+These functions replace a built-in set with a stand-in, such as a sorted iterator, which only ever
+goes to Python's own functions. Rewritten code calls them through ``set_helpers``, which describes
+their arguments.
 
 The tests are in ``tests/workflow/guards/test_set_order.py``.
 """
@@ -18,14 +12,13 @@ import operator
 import types
 import weakref
 from collections import OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Self
 
-from flowactor.levels import ONLY_SET_ORDER, SETS_IN_ORDER
 from flowactor.workflow.engine.context import ACTIVE
-from flowactor.workflow.guards.element_order import in_order, in_order_before_level_10
+from flowactor.workflow.guards.element_order import in_order
 
 _ITERATING: Final = """
 list tuple iter enumerate zip map filter sum min max sorted dict str repr print join extend fromkeys
@@ -36,27 +29,21 @@ CALLS: Final = frozenset(_ITERATING.split())
 """Functions that iterate over their arguments, by the last part of their name."""
 FORMATTING: Final = frozenset({"str", "repr", "print"})
 
-_SETS: Final = (set, frozenset)
+SETS: Final = (set, frozenset)
 _OWN_ITERATORS: Final = (set.__iter__, frozenset.__iter__)
-_PYTHONS: Final = (type, types.BuiltinFunctionType, types.MethodDescriptorType)
+PYTHONS: Final = (type, types.BuiltinFunctionType, types.MethodDescriptorType)
 """The kinds of callables that may be Python's own: classes, and functions written in C."""
 _MODULES: Final = frozenset({"builtins", "itertools", "_functools", "collections"})
 _SEQUENCES: Final = (list, deque, bytearray, array.array)
 _MAPPINGS: Final = frozenset({dict, defaultdict, OrderedDict})
-_SHOWN: Final = frozenset({list, tuple, deque, *_SETS, *_MAPPINGS})
+SHOWN: Final = frozenset({list, tuple, deque, *SETS, *_MAPPINGS})
 _YIELDING_TUPLES: Final = frozenset({enumerate, zip, type({}.items())})
 """Iterables whose items are never sets, so they can be unpacked as they are."""
 
 
-def _level() -> int:
-    """The level of the calling run. It is 0 outside workflow code, where no set is ordered."""
-    scheduler = ACTIVE.scheduler
-    return 0 if scheduler is None else scheduler.level
-
-
 def _is_standard(function: Any) -> bool:
     """True for one of Python's own iterating functions, and not just something with its name."""
-    if not issubclass(type(function), _PYTHONS) or function.__name__ not in CALLS:
+    if not issubclass(type(function), PYTHONS) or function.__name__ not in CALLS:
         return False
     if (module := getattr(function, "__module__", None)) is not None:
         return module in _MODULES
@@ -90,58 +77,42 @@ class _SetIterator:
         raise StopIteration
 
 
-def ordered(value: Any, caller: Any = list, level: int = SETS_IN_ORDER) -> Any:
-    """Return the object to iterate over.
-
-    ``caller`` is the function that receives it. ``list`` also stands for syntax such as ``for``,
-    which certainly iterates. ``level`` belongs to the rewritten function: runs that started below
-    it keep Python's order there.
-    """
-    if not issubclass(type(value), _SETS) or (run_level := _level()) < level:
+def ordered(value: Any, caller: Any = list) -> Any:
+    """The object that ``caller`` iterates over in place of ``value``."""
+    kind: Any = type(value)
+    if not issubclass(kind, SETS) or kind.__iter__ not in _OWN_ITERATORS:
         return value
-    if run_level < ONLY_SET_ORDER:
-        return _sorted_copy(value) if isinstance(caller, _PYTHONS) else value
-    if type(value).__iter__ not in _OWN_ITERATORS or not _is_standard(caller):
+    if not _is_standard(caller):
         return value
-    return shown(value) if caller.__name__ in FORMATTING else _SetIterator(value)
+    return shown(value, str) if caller.__name__ in FORMATTING else _SetIterator(value)
 
 
-def method(
-    function: Any, iterated: tuple[int, ...], is_path: bool, level: int = SETS_IN_ORDER
-) -> Any:
-    """The function to call for ``names.extend(team)``, given ``names.extend``.
-
-    Args:
-        function: what the code calls.
-        iterated: the positions of the arguments that it may iterate over. Those after a starred
-            argument count from the end.
-        is_path: the code names it without a call or a subscript. Older runs checked only these.
-        level: runs that started below this level keep Python's order.
-    """
-    if (run_level := _level()) < level:
+def method(function: Any, iterated: tuple[int, ...], is_path: bool) -> Any:  # noqa: ARG001
+    """``function``, with the sets at the positions in ``iterated`` ordered if it is Python's."""
+    if not _is_standard(function):
         return function
-    if run_level >= ONLY_SET_ORDER:
-        return partial(_call, function, iterated, function) if _is_standard(function) else function
-    caller = function if is_path else list
-    return partial(_call, function, iterated, caller) if isinstance(caller, _PYTHONS) else function
+    return partial(call_with_order, function, iterated, partial(ordered, caller=function))
 
 
-def _call(
-    function: Any, iterated: tuple[int, ...], caller: Any, /, *args: Any, **named: Any
+def call_with_order(
+    function: Any,
+    iterated: tuple[int, ...],
+    order: Callable[[Any], Any],
+    /,
+    *args: Any,
+    **named: Any,
 ) -> Any:
-    """Call ``function``, and order the sets at the positions in ``iterated`` (see ``method``)."""
+    """Call ``function`` after applying ``order`` to the arguments at the given positions."""
     given = list(args)
     for position in iterated:
-        given[position] = ordered(given[position], caller)
+        given[position] = order(given[position])
     return function(*given, **named)
 
 
-def added(value: Any, target: Any, level: int = SETS_IN_ORDER) -> Any:
+def added(value: Any, target: Any) -> Any:
     """The right side of ``target += value``."""
-    if not issubclass(type(value), _SETS):
-        return value
     iterates = getattr(type(target), "__iadd__", None) in (list.__iadd__, deque.__iadd__)
-    return ordered(value, list, level) if iterates or _level() < ONLY_SET_ORDER else value
+    return ordered(value) if iterates else value
 
 
 Pattern = tuple["Pattern | None", ...]
@@ -150,8 +121,6 @@ Pattern = tuple["Pattern | None", ...]
 
 def unpacked(value: Any, pattern: Pattern) -> Any:
     """The object to unpack into targets, of which some are unpacked further."""
-    if _level() < ONLY_SET_ORDER:
-        return value
     value = ordered(value)
     if not pattern or type(value) not in (tuple, list, _SetIterator):
         return value
@@ -164,7 +133,7 @@ def unpacked(value: Any, pattern: Pattern) -> Any:
 
 def each_unpacked(items: Any, pattern: Pattern) -> Any:
     """The object to iterate over in ``for a, b in items``."""
-    if (not pattern and type(items) in _YIELDING_TUPLES) or _level() < ONLY_SET_ORDER:
+    if not pattern and type(items) in _YIELDING_TUPLES:
         return items
     return map(partial(unpacked, pattern=pattern) if pattern else ordered, items)
 
@@ -181,38 +150,29 @@ class _SetText:
         self._set = value
 
     def __repr__(self) -> str:
-        text = ", ".join(repr(shown(each)) for each in in_order(list(self._set)))
+        text = ", ".join(repr(shown(each, repr)) for each in in_order(list(self._set)))
         return (
             f"{{{text}}}" if type(self._set) is set else f"{type(self._set).__name__}({{{text}}})"
         )
 
 
-def shown(value: Any, caller: Any = str, level: int = SETS_IN_ORDER) -> Any:
-    """The object to format. ``caller`` is the function that receives it."""
-    if type(value) not in _SHOWN and not issubclass(type(value), _SETS):
-        return value
-    if _level() < ONLY_SET_ORDER:
-        return ordered(value, caller, level)
+def shown(value: Any, caller: Any) -> Any:
+    """The object that ``caller`` formats in place of ``value``."""
     if caller is str or caller is repr or caller is print:
         with suppress(RecursionError):  # it contains itself
             return _with_texts(value)
     return value
 
 
-def interpolated(value: Any) -> Any:
-    """The right side of ``"..." % value``."""
-    return shown(value, str, ONLY_SET_ORDER)
-
-
 def _with_texts(value: Any) -> Any:
     """Replace the sets in built-in collections. Only collections that have sets are copied."""
     kind: Any = type(value)
-    if issubclass(kind, _SETS):
+    if issubclass(kind, SETS):
         base = set if issubclass(kind, set) else frozenset
         methods = ("__iter__", "__repr__", "__str__", "__format__")
         is_plain = all(getattr(kind, name) is getattr(base, name) for name in methods)
         return _SetText(value) if is_plain and value else value
-    if kind not in _SHOWN:
+    if kind not in SHOWN:
         return value
     before = list(value.items() if kind in _MAPPINGS else value)
     after = list(map(_with_texts, before))
@@ -226,14 +186,9 @@ def _with_texts(value: Any) -> Any:
 # -- pop ------------------------------------------------------------------------------------------
 
 
-def pop_of(value: Any, level: int = SETS_IN_ORDER) -> Callable[..., Any]:
-    """The method ``pop`` of ``value``. For a set, it removes the elements in a fixed order."""
-    pop: Callable[..., Any] = value.pop
-    if not issubclass(type(value), set) or (run_level := _level()) < level or not value:
-        return pop
-    if run_level < ONLY_SET_ORDER:
-        return partial(_pop_first, value)
-    return partial(_pop_next, value) if type(value).pop is set.pop else pop
+def pop_of(value: set[Any]) -> Callable[..., Any]:
+    """The method ``pop`` of a set that is not empty."""
+    return partial(_pop_next, value) if type(value).pop is set.pop else value.pop
 
 
 def _pop_next(value: set[Any]) -> Any:
@@ -294,40 +249,3 @@ def _stored_element(value: set[Any], candidate: Any) -> Any:
     if id(candidate) in map(id, set.__iter__(value)):
         return candidate
     return next(each for each in set.__iter__(value) if each in {candidate})  # noqa: FURB171
-
-
-# -- older runs -----------------------------------------------------------------------------------
-
-
-class _Ordered(set[Any]):
-    """A copy of a set that is iterated in a fixed order."""
-
-    __slots__ = ()
-
-    def __iter__(self) -> Iterator[Any]:
-        return iter(in_order_before_level_10(set().union(self)))  # code may have changed it
-
-    def __repr__(self) -> str:
-        return f"{{{', '.join(map(repr, self))}}}" if self else "set()"
-
-
-class _OrderedFrozen(frozenset[Any]):
-    """A copy of a frozenset that is iterated in a fixed order."""
-
-    __slots__ = ()
-
-    def __iter__(self) -> Iterator[Any]:
-        return iter(in_order_before_level_10(frozenset().union(self)))
-
-    def __repr__(self) -> str:
-        return f"frozenset({{{', '.join(map(repr, self))}}})" if self else "frozenset()"
-
-
-def _sorted_copy(value: Any) -> Any:
-    return _Ordered(value) if isinstance(value, set) else _OrderedFrozen(value)
-
-
-def _pop_first(value: set[Any]) -> Any:
-    first = in_order_before_level_10(value)[0]
-    value.remove(first)
-    return first

@@ -5,7 +5,7 @@ that loops over a set would issue its steps in a different order after a failove
 that a workflow uses are compiled a second time, with a call around everything that is iterated:
 ``for who in team`` becomes ``for who in ordered(team)``. Lines, names and closures stay the same.
 
-``set_rewriting`` adds these calls, and ``ordered_sets`` implements them.
+``set_rewriting`` adds these calls, and ``set_helpers`` implements them.
 
 A function stays as it is unless its source compiles to exactly the code that was imported. For
 example, pytest rewrites ``assert`` statements.

@@ -1,4 +1,4 @@
-"""Adds the calls of ``ordered_sets`` to a syntax tree.
+"""Adds the calls of ``set_helpers`` to a syntax tree.
 
 Every expression of the user is still evaluated once, and in the same order. Only a plain name may
 be read twice, and a path such as ``itertools.chain`` in a call with several starred arguments.
@@ -28,8 +28,8 @@ from typing import Any, Final
 
 from flowactor.levels import SETS_IN_WHOLE_PROGRAM
 from flowactor.workflow.guards import ordered_sets
-from flowactor.workflow.guards.ordered_sets import (
-    Pattern,
+from flowactor.workflow.guards.ordered_sets import Pattern
+from flowactor.workflow.guards.set_helpers import (
     added,
     each_unpacked,
     interpolated,

@@ -9,7 +9,7 @@ import warnings
 from collections import deque
 from collections.abc import Iterator
 from functools import cache
-from itertools import groupby, takewhile
+from itertools import groupby
 from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -25,8 +25,6 @@ from flowactor.workflow.starting.cron_spelling import (
 )
 
 _EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
-# How far ``old_timer_time`` searches. Leap days can be eight years apart.
-_OLD_TIMER_HORIZON: Final = dt.timedelta(days=8 * 366)
 
 
 def checked_cron(expression: str, where: str) -> str:
@@ -93,12 +91,12 @@ class Cron:
         If the clocks jump from 02:00 to 03:00, then 02:30 becomes 03:00. Several times can thus
         become equal, and the caller removes the duplicates.
         """
-        for wall in self._matches(moment.astimezone(zone).replace(tzinfo=None)):
-            first, second = _in_utc(wall, zone)
+        for wall in self.matches(moment.astimezone(zone).replace(tzinfo=None)):
+            first, second = in_utc(wall, zone)
             minute = wall.replace(second=0)
             while first > second:  # the clocks skip this time
                 minute += dt.timedelta(minutes=1)
-                first, second = _in_utc(minute, zone)
+                first, second = in_utc(minute, zone)
             yield first
 
     def _on_the_clock(self, moment: dt.datetime, zone: dt.tzinfo) -> Iterator[dt.datetime]:
@@ -108,12 +106,12 @@ class Cron:
         then both again. Second occurrences wait in ``repeated`` until it is their turn.
         """
         start = moment.astimezone(zone).replace(tzinfo=None, fold=0)
-        first, second = _in_utc(start, zone)
+        first, second = in_utc(start, zone)
         if moment < second:  # the clocks are about to go back, so earlier times come again
             start -= second - first
         repeated: deque[dt.datetime] = deque()
-        for wall in self._matches(start):
-            first, second = _in_utc(wall, zone)
+        for wall in self.matches(start):
+            first, second = in_utc(wall, zone)
             if first > second:  # the clocks skip this time
                 continue
             while repeated and repeated[0] < first:
@@ -123,7 +121,8 @@ class Cron:
                 repeated.append(second)
         yield from repeated
 
-    def _matches(self, after: dt.datetime) -> Iterator[dt.datetime]:
+    def matches(self, after: dt.datetime) -> Iterator[dt.datetime]:
+        """The matching wall-clock times, before any rule for daylight saving time is applied."""
         try:
             return CronSim(" ".join(self.fields), after)
         except CronSimError as error:
@@ -134,28 +133,8 @@ class Cron:
                 ) from None
             raise InvalidInput(f"{reason}; {FIELDS}") from None
 
-    # -- the daylight saving rules before level 6, for replays ------------------------------------
 
-    def old_schedule_times(self, moment: dt.datetime) -> Iterator[dt.datetime]:
-        """With six fields, a fixed time was dropped when it was skipped, and could run twice."""
-        local = moment.astimezone(zone_named(self.timezone))
-        return (time.astimezone(dt.UTC) for time in self._matches(local))
-
-    def old_timer_time(self, moment: dt.datetime) -> dt.datetime | None:
-        """A skipped time moved by the length of the gap, and a repeated one always ran once."""
-        zone = zone_named(self.timezone)
-        midnight = dt.datetime.combine(moment.astimezone(zone).date(), dt.time())
-        walls = self._matches(midnight - dt.timedelta(seconds=1))
-        walls = takewhile(lambda wall: wall - midnight < _OLD_TIMER_HORIZON, walls)
-        for _, day in groupby(walls, dt.datetime.date):
-            occurrences = (_in_utc(wall, zone) for wall in day)
-            times = [first for first, _ in occurrences if first > moment]
-            if times:
-                return min(times)
-        return None
-
-
-def _in_utc(wall: dt.datetime, zone: dt.tzinfo) -> tuple[dt.datetime, dt.datetime]:
+def in_utc(wall: dt.datetime, zone: dt.tzinfo) -> tuple[dt.datetime, dt.datetime]:
     """The first and second occurrence of a wall-clock time. They are equal unless the clocks change
     there, and in reverse order if the change skips the time (PEP 495).
     """

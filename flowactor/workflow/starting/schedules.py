@@ -19,6 +19,7 @@ from flowactor.workflow.scopes import Span
 from flowactor.workflow.starting.calls import Call, Enqueueable, adapted_call
 from flowactor.workflow.starting.checks import checked_count, checked_label, checked_seconds
 from flowactor.workflow.starting.cron import Cron, checked_cron, zone_named
+from flowactor.workflow.starting.old_cron import old_schedule_times
 
 Overlap = Literal[
     "skip", "buffer_one", "buffer_all", "cancel_other", "terminate_other", "allow_all"
@@ -271,7 +272,7 @@ class Schedule(_Unstored):
             first = (moment - _EPOCH) // step + 1
             return (_EPOCH + step * number for number in count(first))
         # Code that began at an older level must replay with the earlier daylight saving rule.
-        rule = Cron.times_after if has_level(ONE_CRON) else Cron.old_schedule_times
+        rule = Cron.times_after if has_level(ONE_CRON) else old_schedule_times
         times = merge(*(rule(Cron(each, self.timezone), moment) for each in self.cron))
         return (time for time, _ in groupby(times) if time > moment)
 
