@@ -62,7 +62,7 @@ def _in_run(function: Callable[[], Any]) -> Any:
     """Call it as workflow code, where ``fa.now`` and ``fa.uuid4`` give repeatable results."""
     # This is a dummy run of version 1 that started at time 0, under the newest rules.
     scheduler = Scheduler(RunInfo("check", RunId("check"), "check", 1, 0))
-    scheduler.level = LEVEL
+    scheduler.set_level(LEVEL)
     with ActiveRun(scheduler):
         return function()
 

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from flowactor.workflow.guards import awaits
+from flowactor.workflow.guards import await_chains
 
 _call_finalizer: Final[Callable[[object], None]] = ctypes.PYFUNCTYPE(None, ctypes.py_object)(
     ("PyObject_CallFinalizer", ctypes.pythonapi)
@@ -42,7 +42,7 @@ def _close(body: Coroutine[Any, Any, Any]) -> None:
     # From the outside in: a coroutine that runs again can replace those it awaits.
     finalized = 0
     while getattr(body, "cr_frame", None) is not None:
-        awaited = awaits.chain_of(body)
+        awaited = await_chains.chain_of(body)
         if finalized == len(awaited):
             break
         _call_finalizer(awaited[finalized])

@@ -53,7 +53,7 @@ from flowactor.workflow.engine.readings import (
 from flowactor.workflow.engine.run_tasks import RunTasks
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.tasks import CancelStatus, Task
-from flowactor.workflow.guards import awaits
+from flowactor.workflow.guards import foreign_awaits
 
 Refusals = Mapping[str, AnswerUpdate]
 """The refused updates of a recorded activation, by id."""
@@ -98,7 +98,7 @@ def refusal_of(
     except BaseException as error:
         if is_ctrl_c(error):
             raise
-        return encode_failure(awaits.translated(error, UPDATES), level=UPDATES)
+        return encode_failure(foreign_awaits.translated(error, UPDATES), level=UPDATES)
     if verdict is False:
         return encode_failure(WorkflowMisuse(f"{caller} returned False: raise an error to refuse"))
     return None
@@ -159,7 +159,7 @@ class RunUpdates:
         try:
             result = handler.call(self._definition.around, instance, args, kwargs)
         except Exception as error:  # noqa: BLE001  # user code: the caller gets its error
-            self._answer(event.id, handler, None, awaits.translated(error, UPDATES))
+            self._answer(event.id, handler, None, foreign_awaits.translated(error, UPDATES))
             return
         if not handler.is_async:
             # The update fails if the handler has made a call that lacks its ``await``.

@@ -1,4 +1,4 @@
-"""Detects three mistakes with ``await``, and explains each with file, line and a fix.
+"""Detects a missing or needless ``await``, and explains it with file, line and a fix.
 
 *A missing await.* The call only creates a coroutine, which never runs and counts as true. A call
 that is awaited immediately is left alone. Any other call of a step or of a ``must_await`` function
@@ -20,41 +20,32 @@ caller's bytecode, and returns None if it cannot tell how the value is used. The
 
 *A needless await* before an API function that does not wait (``refuse_await``).
 
-*A foreign await.* Awaiting Trio, asyncio or a network library would bind the run to this process,
-so it could not be replayed or continued on another node. A foreign cancel scope or nursery would
-also stay open in whichever task of the node happens to run the code. The scheduler rejects foreign
-awaitables that reach it. The libraries reject everything else themselves, because the driver hides
-its event loop (``CallUserCode``), and this module translates their errors.
-
 Even the wording of these errors may change only at a new level.
 
-The tests are ``test_forgotten_awaits.py``, ``test_every_await.py`` and ``test_foreign.py`` in
-``tests/workflow/guards``.
+The tests are ``test_forgotten_awaits.py`` and ``test_every_await.py`` in ``tests/workflow/guards``.
 """
 
 import contextvars
 import dis
 import functools
-import gc
 import inspect
 import sys
 import warnings
-import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CORO_CREATED, getcoroutinestate
 from types import CoroutineType, FrameType
-from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
+from typing import Any, Final, NoReturn, TypeVar, cast
 
-from flowactor._support.stack_frames import is_installed, is_library, is_user, top_package
+from flowactor._support.stack_frames import is_user, top_package
 from flowactor.codec.payloads.context_envelope import Context
-from flowactor.errors import ForeignAwait, ReadOnlyViolation, WorkflowMisuse
-from flowactor.levels import EVERY_AWAIT_IS_CHECKED, INSTALLED_LINES, MISUSE_IS_EXPLAINED
-from flowactor.limits import LEVEL
+from flowactor.errors import ReadOnlyViolation, WorkflowMisuse
+from flowactor.levels import EVERY_AWAIT_IS_CHECKED
 from flowactor.workflow.contexts import resuming_context
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.errors.tracebacks import location_of
 from flowactor.workflow.guards.call_values import Use, is_dropping, may_last, use_at
 from flowactor.workflow.guards.later_awaits import may_await_later
+from flowactor.workflow.guards.old_awaits import CHECKED_IN_OLD_RUNS, OldForgottenAwaits
 
 # -- missing awaits -------------------------------------------------------------------------------
 
@@ -62,32 +53,14 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 Body = Coroutine[Any, Any, Any]
 
 _AWAITED: Final = Use.AWAITED  # slow to look up in Python 3.11
-_CHECKED_EARLIER: Final = frozenset(
-    {"start_child", "execute_child", "supervise", "Saga.step", "Promise.wait"}
-    | {f"RunHandle.{name}" for name in ("signal", "update", "cancel", "terminate", "result")}
-    | {f"ActorRef.{name}" for name in ("signal", "update", "query", "delete")}
-)
-"""The only functions that are checked in runs that started below ``EVERY_AWAIT_IS_CHECKED``."""
-
-
-class _Suspect(NamedTuple):
-    """A call without ``await`` in an older run. If it ``may_last``, its value may exist for a
-    while.
-    """
-
-    body: weakref.ref[Body]
-    may_last: bool
-    text: str
 
 
 class ForgottenAwaits:
     """The calls without ``await`` in one run, or in one attempt of a step."""
 
-    __slots__ = ("_failed", "_found", "_stored", "_suspects")
+    __slots__ = ("_failed", "_found", "_stored")
 
     def __init__(self) -> None:
-        # Only runs below level ``EVERY_AWAIT_IS_CHECKED`` have suspects.
-        self._suspects: tuple[_Suspect, ...] = ()
         # The reports since the last check. A string is the message of a certain mistake. A
         # ``NotAwaited`` is a mistake only if it still has not been awaited at that check.
         self._found: tuple[str | NotAwaited, ...] = ()
@@ -95,15 +68,6 @@ class ForgottenAwaits:
         self._failed: tuple[tuple[tuple[int, ...], str], ...] = ()
         self._stored: dict[str, bool] | None = None  # whether a call of each line was awaited
         _watch_coroutines()
-
-    def suspect(self, body: Body, name: str, kind: str, caller: FrameType) -> None:
-        """Apply the rule of older runs: the bytecode shows that the value of the call is lost, and
-        the coroutine is gone before it was awaited.
-        """
-        lasts = may_last(caller)
-        if lasts is not None:  # None means that the value is used
-            text = _text(caller, kind, name, is_older=True)
-            self._suspects += (_Suspect(weakref.ref(body), lasts, text),)
 
     def add(self, found: "str | NotAwaited") -> None:
         """Report a mistake, or a call that is a mistake unless it is awaited next."""
@@ -132,8 +96,6 @@ class ForgottenAwaits:
         """The error for a mistake since the last time, if any. ``result`` is the result of a task
         or handler that has ended. This consumes the reports, so the caller must use the error.
         """
-        if self._suspects:
-            return self._older_error(result)
         if result is not None and isinstance(result, CoroutineType) and _current() is self:
             self._add_result(result)
         if not self._found:
@@ -165,6 +127,10 @@ class ForgottenAwaits:
                 return WorkflowMisuse(text)
         return None
 
+    def at_interruption(self, path: tuple[int, ...]) -> WorkflowMisuse | None:
+        """Like ``at_end``, for a task that is cancelled or continues as new."""
+        return self.at_end(path, None)
+
     def _add_result(self, result: Any) -> None:
         """Report a coroutine that a task or a handler has returned instead of awaiting it."""
         if type(result) is NotAwaited:
@@ -176,19 +142,10 @@ class ForgottenAwaits:
             )
             result.close()
 
-    def _older_error(self, result: object) -> WorkflowMisuse | None:
-        """Return the error for a suspect that was destroyed or returned. Suspects that may still be
-        awaited are kept for the next check.
-        """
-        suspects = self._suspects
-        self._suspects = ()
-        for suspect in suspects:
-            body = suspect.body()
-            if body is None or body is result:
-                return WorkflowMisuse(suspect.text)
-            if suspect.may_last and getcoroutinestate(body) == CORO_CREATED:
-                self._suspects += (suspect,)
-        return None
+
+def forgotten_awaits_at(level: int) -> ForgottenAwaits | OldForgottenAwaits:
+    """The object that finds the calls without ``await`` in a run that began at ``level``."""
+    return ForgottenAwaits() if level >= EVERY_AWAIT_IS_CHECKED else OldForgottenAwaits(level)
 
 
 class NotAwaited:
@@ -306,9 +263,9 @@ def _await_in(context: Context, body: Body) -> Generator[Any, None, Any]:
         return (yield from body.__await__())
 
 
-def _text(caller: FrameType, kind: str, name: str, *, is_older: bool = False) -> str:
-    # Only a step is called by its bare name. Older runs keep their text, which replays compare.
-    advice = f"Write: await {name}(...)" if kind or is_older else "Put await before the call"
+def _text(caller: FrameType, kind: str, name: str) -> str:
+    # Only a step is called by its bare name.
+    advice = f"Write: await {name}(...)" if kind else "Put await before the call"
     return (
         f"{location_of(caller, caller.f_lineno)} calls {kind}{name} without await, so it never"
         f" runs. {advice}"
@@ -334,7 +291,7 @@ def _current() -> ForgottenAwaits | None:
     scheduler = ACTIVE.scheduler
     if scheduler is None:
         return _STEP_BODY.get(None)
-    if scheduler.level < EVERY_AWAIT_IS_CHECKED or scheduler.is_in_query:
+    if isinstance(scheduler.forgotten, OldForgottenAwaits) or scheduler.is_in_query:
         return None
     return scheduler.forgotten
 
@@ -361,9 +318,10 @@ def watched(body: Body, name: str, caller: FrameType, kind: str = "step ") -> Bo
     """
     scheduler = ACTIVE.scheduler
     assert scheduler is not None
-    if scheduler.level < EVERY_AWAIT_IS_CHECKED:
-        if scheduler.level >= MISUSE_IS_EXPLAINED and not scheduler.is_in_query:
-            scheduler.forgotten.suspect(body, name, kind, caller)
+    forgotten = scheduler.forgotten
+    if isinstance(forgotten, OldForgottenAwaits):
+        if not scheduler.is_in_query:
+            forgotten.watch(body, name, kind, caller)
         return body
     use = use_at(caller)
     if use is _AWAITED or _is_ours(caller):
@@ -379,19 +337,19 @@ def watched(body: Body, name: str, caller: FrameType, kind: str = "step ") -> Bo
         )
         if not scheduler.is_in_query:
             # Record the mistake, so that the running task fails even if it catches the error.
-            scheduler.forgotten.failure(str(error))
+            forgotten.failure(str(error))
         raise error
     text = _text(caller, kind, name)
     if use is None and not any(map(may_await_later, _program_frames(caller))):
-        scheduler.forgotten.note_stored(text)
-    return _guarded(body, scheduler.forgotten, text, use)
+        forgotten.note_stored(text)
+    return _guarded(body, forgotten, text, use)
 
 
 def must_await(function: F) -> F:
     """Decorates an async function of the workflow API, so that a call without ``await`` fails."""
     name = function.__name__
     # The lowest level of a run whose calls go through ``watched``. 0 means all runs.
-    level = 0 if function.__code__.co_qualname in _CHECKED_EARLIER else EVERY_AWAIT_IS_CHECKED
+    level = 0 if function.__code__.co_qualname in CHECKED_IN_OLD_RUNS else EVERY_AWAIT_IS_CHECKED
     awaits_arguments = "awaitables" in function.__code__.co_varnames  # ``gather`` and ``race``
 
     @functools.wraps(function, updated=())
@@ -438,7 +396,7 @@ class StepBody(ForgottenAwaits):
 
     def __init__(self, *, is_plain: bool) -> None:
         # Unlike the base constructor, this installs no hook, since only workflow code needs it.
-        self._suspects = self._found = self._failed = ()
+        self._found = self._failed = ()
         self._stored = None
         self.is_plain: Final = is_plain
 
@@ -577,257 +535,3 @@ def refuse_await(name: str) -> None:
         offset += 2
     if code[offset] == _AWAIT:
         raise TypeError(f"{name} does not wait: call it without await")
-
-
-# -- foreign awaits -------------------------------------------------------------------------------
-
-_LIBRARIES: Final = frozenset({"trio", "asyncio", "anyio", "sniffio", "curio", "twisted"})
-_REPLACEMENTS: Final = {
-    "sleep": "await fa.sleep(seconds)",
-    "sleep_until": "await fa.sleep_until(when)",
-    "sleep_forever": "await fa.sleep_forever()",
-    "checkpoint": "await fa.checkpoint()",
-    "gather": "await fa.gather(...)",
-    "wait_for": "with fa.fail_after(seconds): ...",
-    "timeout": "with fa.fail_after(seconds): ...",
-    "CancelScope": "with fa.move_on_after(seconds): ..., or with fa.CancelScope() as scope: ...",
-    "move_on_after": "with fa.move_on_after(seconds): ...",
-    "move_on_at": "with fa.move_on_at(when): ...",
-    "fail_after": "with fa.fail_after(seconds): ...",
-    "fail_at": "with fa.fail_at(when): ...",
-    "open_nursery": "async with fa.open_nursery() as nursery: ...",
-    "TaskGroup": "async with fa.open_nursery() as nursery: ...",
-    "create_task_group": "async with fa.open_nursery() as nursery: ...",
-    "create_task": "async with fa.open_nursery() as nursery: nursery.start_soon(...)",
-    "current_time": "fa.now()",
-    "wait": "await fa.wait_condition(lambda: ...)",
-}
-_LATER_REPLACEMENTS: Final = {
-    "asyncio.wait": "await fa.race(...) or await fa.gather(...)",
-    "asyncio.as_completed": "await fa.race(...) or await fa.gather(...)",
-    "ensure_future": _REPLACEMENTS["create_task"],
-    "Semaphore": "async with semaphore: ..., with semaphore = fa.Semaphore(n)",
-    "BoundedSemaphore": "async with semaphore: ..., with semaphore = fa.Semaphore(n)",
-    "CapacityLimiter": "async with semaphore: ..., with semaphore = fa.Semaphore(n)",
-    "Lock": "async with lock: ..., with lock = fa.Lock()",
-    "StrictFIFOLock": "async with lock: ..., with lock = fa.Lock()",
-    "Event": "await fa.wait_condition(lambda: ...)",
-    "Condition": "await fa.wait_condition(lambda: ...)",
-    "Future": "await fa.wait_condition(lambda: ...)",
-    "Queue": "a list, and await fa.wait_condition(lambda: items)",
-    "MemoryReceiveChannel": "a list, and await fa.wait_condition(lambda: items)",
-    "MemorySendChannel": "a list, and await fa.wait_condition(lambda: items)",
-}
-"""In addition, for runs that start at level ``MISUSE_IS_EXPLAINED`` or later. Older runs keep
-their original messages, because replays compare them.
-"""
-_ENGINE: Final = ("flowactor.workflow.", "flowactor.cluster.")
-"""Only these packages: flowactor's demo is user code."""
-_NO_LOOP: Final = "no running event loop"
-_USE_A_STEP: Final = "put the call into an async function marked @fa.step and await that"
-
-
-def refusal(body: Any, awaited: object, level: int) -> ForeignAwait:
-    """The error for ``awaited``, which the innermost await of the coroutine ``body`` yielded.
-    ``level`` is the run's level.
-    """
-    chain = chain_of(body)
-    at = _innermost(chain, level)
-    if at + 1 < len(chain):
-        name = _name(chain[at + 1])  # the object that the user's code awaits
-    else:
-        name = f"{type(awaited).__module__}.{type(awaited).__qualname__}"
-    frame = _frame(chain[at])
-    if level >= MISUSE_IS_EXPLAINED and frame is not None:
-        if name.startswith("_asyncio."):
-            name = _named_at(frame, frame.f_lineno) or "asyncio.Future"
-        return ForeignAwait(_later_message(location_of(frame, frame.f_lineno), name))
-    return ForeignAwait(_message(*_location(chain[at]), name))
-
-
-def waits_at(body: Any) -> str:
-    """File and line of the innermost await in user code of the coroutine ``body``."""
-    frame = frame_of(body, LEVEL)
-    return f"{frame.f_code.co_filename}:{frame.f_lineno}" if frame is not None else "?:0"
-
-
-def frame_of(body: Any, level: int) -> FrameType | None:
-    """The frame of this await. ``level`` is the run's level."""
-    chain = chain_of(body)
-    return _frame(chain[_innermost(chain, level)])
-
-
-def translated(error: BaseException, level: int) -> BaseException:
-    """``error``, or an explanatory ``ForeignAwait`` if a library raised it because its event loop
-    is not running. ``level`` is the run's level.
-    """
-    explains_all = level >= MISUSE_IS_EXPLAINED
-    if not isinstance(error, (RuntimeError, AttributeError) if explains_all else RuntimeError):
-        return error
-    # Find the innermost line of user code, the function that it called, and whether the error
-    # passed through an event loop library below that line.
-    user_line: tuple[FrameType, int] | None = None
-    called = ""
-    is_from_library = False
-    traceback = error.__traceback__
-    while traceback is not None:
-        frame = traceback.tb_frame
-        if _is_user_frame(frame, level):
-            user_line = (frame, traceback.tb_lineno)
-            called = ""
-            is_from_library = False
-        else:
-            is_from_library = is_from_library or _top(frame) in _LIBRARIES
-            if not called and explains_all:
-                called = _entered(frame)
-            if not called:
-                called = _called(frame)
-        traceback = traceback.tb_next
-    if explains_all and user_line is not None and str(error) == _NO_LOOP and not called:
-        called, is_from_library = _named_at(*user_line), True  # a function that is written in C
-    if user_line is None or not (called and is_from_library):
-        return error
-    frame, line = user_line
-    explained = ForeignAwait(
-        _later_message(location_of(frame, line), called)
-        if explains_all
-        else _message(frame.f_code.co_filename, line, called)
-    )
-    explained.__cause__ = error
-    return explained
-
-
-def _message(file: str, line: int, name: str) -> str:
-    """The message about a foreign await, for runs below level ``MISUSE_IS_EXPLAINED``."""
-    library, _, last = name.rpartition(".")
-    fix = _REPLACEMENTS.get(last) if library.partition(".")[0] in _LIBRARIES else None
-    return (
-        f"{file}:{line} uses {name}, which flowactor cannot make durable. "
-        f"Write instead: {fix or _USE_A_STEP}."
-    )
-
-
-def _later_message(location: str, name: str) -> str:
-    """The message about a foreign await, from level ``MISUSE_IS_EXPLAINED`` on.
-
-    The advice is looked up by the full name, and then by its parts from right to left:
-    ``asyncio.Lock.acquire``, ``acquire``, ``Lock``.
-    """
-    parts = name.replace("Impl", "").split(".")
-    words = [name, *(part.lstrip("_") for part in reversed(parts[1:]))]
-    replacements = _REPLACEMENTS | _LATER_REPLACEMENTS
-    known = next((replacements[word] for word in words if word in replacements), _USE_A_STEP)
-    fix = known if parts[0] in _LIBRARIES else _USE_A_STEP
-    return f"{location} uses {name}, which flowactor cannot make durable. Write instead: {fix}."
-
-
-def _named_at(frame: FrameType, line: int) -> str:
-    """The function of asyncio that a line calls. Its result does not reveal the name."""
-    names = [
-        instruction.argval
-        for instruction in dis.get_instructions(frame.f_code)
-        if instruction.positions is not None and instruction.positions.lineno == line
-    ]
-    public = getattr(sys.modules.get("asyncio"), "__all__", ())
-    known = [name for name in names if isinstance(name, str) and name in public]
-    return f"asyncio.{known[-1]}" if known else ""
-
-
-def _entered(frame: FrameType) -> str:
-    """The class of the object that a ``with`` statement enters, if a base class does it."""
-    if frame.f_code.co_name != "__aenter__" or _top(frame) not in _LIBRARIES:
-        return ""
-    return f"{_public(frame)}.{type(frame.f_locals.get('self')).__name__}"
-
-
-def _called(frame: FrameType) -> str:
-    """The name of the function that user code called to reach ``frame``. Empty for intermediate
-    frames: the standard library, flowactor, and wrappers made by decorators.
-    """
-    top = _top(frame)
-    name = frame.f_code.co_qualname
-    is_standard = top in sys.stdlib_module_names and top not in _LIBRARIES
-    if top == "flowactor" or is_standard or "<locals>" in name:
-        return ""
-    for entering in (".__enter__", ".__aenter__", ".__init__"):
-        name = name.removesuffix(entering)
-    return f"{_public(frame)}.{name}"
-
-
-def chain_of(body: Any) -> list[Any]:
-    """The chain of awaited objects, from the task's own coroutine to the innermost."""
-    chain: list[Any] = []
-    link = body
-    while link is not None and len(chain) < 1000:
-        if type(link).__name__ == "coroutine_wrapper":  # the result of ``__await__``
-            (link,) = gc.get_referents(link)
-        chain.append(link)
-        link = next(
-            (
-                getattr(link, name)
-                for name in ("cr_await", "gi_yieldfrom", "ag_await")
-                if getattr(link, name, None) is not None
-            ),
-            None,
-        )
-    return chain
-
-
-def _innermost(chain: list[Any], level: int) -> int:
-    """Index of the last link that is user code."""
-    return max((i for i, link in enumerate(chain) if _is_user_code(link, level)), default=0)
-
-
-def _location(link: Any) -> tuple[str, int]:
-    frame = _frame(link)
-    return (frame.f_code.co_filename, frame.f_lineno) if frame is not None else ("?", 0)
-
-
-def _frame(link: Any) -> FrameType | None:
-    for name in ("cr_frame", "gi_frame", "ag_frame"):
-        frame = getattr(link, name, None)
-        if isinstance(frame, FrameType):
-            return frame
-    return None
-
-
-def _is_user_code(link: Any, level: int) -> bool:
-    """Only ``async def`` code contains awaits. A generator implements an awaitable."""
-    frame = _frame(link)
-    return isinstance(link, CoroutineType) and frame is not None and _is_user_frame(frame, level)
-
-
-def _is_user_frame(frame: FrameType, level: int) -> bool:
-    """True for the program's own code. Older runs exclude everything in ``site-packages``, even
-    if the program itself is installed there.
-    """
-    top = _top(frame)
-    return (
-        top not in _LIBRARIES
-        and top not in sys.stdlib_module_names
-        and not frame.f_globals.get("__name__", "").startswith(_ENGINE)
-        and not (is_library(frame) if level >= INSTALLED_LINES else is_installed(frame))
-    )
-
-
-def _top(frame: FrameType) -> str:
-    """The top-level package of the frame's module."""
-    name: str = frame.f_globals.get("__name__", "")
-    return name.partition(".")[0]
-
-
-def _name(what: Any) -> str:
-    frame = _frame(what)
-    if frame is None:
-        cls = type(what)
-        return f"{cls.__module__}.{cls.__qualname__}"
-    name = getattr(what, "__qualname__", frame.f_code.co_name)
-    if inspect.isgenerator(what) and name.endswith(".__await__"):
-        name = name.removesuffix(".__await__")
-    return f"{_public(frame)}.{name}"
-
-
-def _public(frame: FrameType) -> str:
-    """The public name of the module: ``trio`` for ``trio._timeouts``."""
-    module: str = frame.f_globals.get("__name__", "?")
-    return _top(frame) if "._" in module or _top(frame) == "asyncio" else module

@@ -21,7 +21,7 @@ from flowactor.levels import ENDLESS_LOOPS_FAIL
 from flowactor.limits import LOOP_TURNS_MAX, LOOP_TURNS_REPLAYED_MAX
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.tasks import Task
-from flowactor.workflow.guards import awaits
+from flowactor.workflow.guards import await_chains
 
 _WAIT: Final = "Wait for a change there: await fa.wait_condition(lambda: ...), or sleep longer."
 _LEAVE: Final = "Its scope is cancelled: let fa.Cancelled leave the loop instead of catching it."
@@ -46,7 +46,7 @@ def describe_loop(task: Task, turns: int, level: int) -> tuple[EndlessLoop, str]
     """The error for ``task``, which was stopped at an ``await`` after ``turns`` turns, and the site
     of that ``await``. ``level`` is the run's level.
     """
-    frame = awaits.frame_of(task.coroutine, level)
+    frame = await_chains.frame_of(task.coroutine, level)
     file, line = (frame.f_code.co_filename, frame.f_lineno) if frame is not None else ("?", 0)
     fix = _LEAVE if task.status.cancelled else _WAIT
     error = EndlessLoop(

@@ -112,7 +112,8 @@ class MessageInterpreter(Interpreter):
 
     def _start(self, event: RunStarted) -> None:
         # The number is in the keys of all steps, so that no two messages share them.
-        self._scheduler.level, self._scheduler.era = event.level, self._number
+        self._scheduler.set_level(event.level)
+        self._scheduler.era = self._number
         if event.level >= STABLE_KEYS:
             self._scheduler.identity, self._scheduler.seed = self._identity, self._identity.hex()
             self._scheduler.cause = self._cause()
@@ -334,6 +335,6 @@ def _object_of(definition: ActorDefinition, info: RunInfo, rows: StateRows) -> A
 def _observer(info: RunInfo, now_ns: int, level: int = LEVEL) -> Scheduler:
     """Return a temporary scheduler, for code that reads an actor and records nothing."""
     scheduler = Scheduler(info)
-    scheduler.level = level
+    scheduler.set_level(level)
     scheduler.now_ns = now_ns
     return scheduler

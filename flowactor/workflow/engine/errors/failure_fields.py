@@ -1,11 +1,11 @@
-"""Reduces the fields of an exception to what can be stored.
+"""Reads the fields of an exception, and reduces them to what can be stored.
 
 An exception may refer to anything, such as a socket or a huge response, but its failure must still
 be recorded. So a part that cannot be encoded is replaced with a placeholder such as
 ``"<Connection>"``, and a part that is too large with one such as ``"<str of 90000 bytes>"``.
 
-``fitting`` is the current algorithm. ``fitting_or_none``, with ``_cut`` and ``_storable``, remains
-for runs that started at an older feature level. Throughout, ``room`` is a budget in bytes.
+Nothing here calls code of the exception's class, which might fail. Older runs use
+``old_failure_fields`` instead. Throughout, ``room`` is a budget in bytes.
 
 A value that fits must be returned as the same object, and so must a nonempty dict of fields that
 fits as a whole. ``failures`` compares with ``is`` to find out what was lost. ``level`` selects the
@@ -13,20 +13,59 @@ version of the encoding. ``tests/workflow/engine/test_error_fields.py`` tests th
 """
 
 import math
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+
+import attrs
 
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads import types as payload_types
+from flowactor.codec.payloads.kinds import slots_of
 from flowactor.errors import InvalidInput
 
-_ARGS: Final = "args"
+ARGS: Final = "args"
 _DEPTH_MAX: Final = 8
 """How far a list or dict that cannot be stored is searched for parts that can."""
 _PARTS_MAX: Final = 2000
 """How many parts are tried. The limit matters for a list that contains itself twice."""
 _RESERVE_BYTES: Final = 16
 """Overhead per field: the CBOR headers of its name and value, and its position."""
+
+
+class Reader(NamedTuple):
+    """The functions with which the runs of one level read an exception."""
+
+    attributes: Callable[[BaseException], dict[str, Any]]
+    notes: Callable[[BaseException], Iterable[object]]
+    reduced_os_error: Callable[[OSError], str | tuple[Any, ...]]
+    fitting: Callable[[dict[str, Any], int, int], tuple[dict[str, Any], int]]
+
+
+def reader() -> Reader:
+    """The reader that calls no code of the class, and drops only the fields that do not fit."""
+    return Reader(
+        attributes=attributes_of,
+        notes=lambda error: vars(error).get("__notes__", ()),
+        reduced_os_error=OSError.__reduce__,
+        fitting=fitting,
+    )
+
+
+def attributes_of(error: BaseException) -> dict[str, Any]:
+    """The attributes of an exception."""
+    cls: type = type(error)
+    if attrs.has(cls):
+        return {field.name: getattr(error, field.name, None) for field in attrs.fields(cls)}
+    fields = {}
+    for name, slot in slots_of(cls).items():
+        with suppress(AttributeError):  # it is not set
+            fields[name] = slot.__get__(error)
+    for base in (ImportError, AttributeError, NameError):  # theirs are not in ``__dict__``
+        if isinstance(error, base):
+            names = (name for name in ("name", "path") if name in vars(base))
+            fields.update((name, vars(base)[name].__get__(error)) for name in names)
+    return {**fields, **vars(error)}
 
 
 def fitting(fields: dict[str, Any], room: int, level: int) -> tuple[dict[str, Any], int]:
@@ -59,7 +98,7 @@ class _Reducer:
         self._tries = _PARTS_MAX  # how many more parts may be examined
 
     def field(self, name: str, value: Any, room: int) -> Any:
-        if name == _ARGS and type(value) is list:  # the exception is rebuilt from this list
+        if name == ARGS and type(value) is list:  # the exception is rebuilt from this list
             return [self._part(item, room // len(value), depth=1) for item in value]
         return self._part(value, room, depth=0)
 
@@ -98,56 +137,14 @@ class _Reducer:
 def size_of(value: Any, level: int) -> float:
     """The encoded size in bytes; infinite if the value cannot be stored. Never raises."""
     try:
-        return _size(value, level)
+        return encoded_size(value, level)
     except Exception:  # noqa: BLE001  # properties and ``__repr__`` of users' classes may raise
         return math.inf
 
 
-def fitting_or_none(fields: dict[str, Any], room: int, level: int) -> tuple[dict[str, Any], int]:
-    """Like ``fitting``, for runs below level ``FAITHFUL_VALUES``: if the reduced fields still
-    cannot be stored, all are dropped.
-    """
-    if not fields:
-        return {}, 0
-    size = _size(fields, level)
-    if size > room:
-        fields = _cut(fields, room // len(fields), level)
-        size = _size(fields, level)
-    return (fields, int(size)) if size <= room else ({}, 0)
-
-
-def _size(value: Any, level: int) -> float:
+def encoded_size(value: Any, level: int) -> float:
     """The encoded size in bytes; infinite if the value cannot be stored."""
     try:
         return len(payloads.encode_exact(value, None, "fields", level=level))
     except InvalidInput:
         return math.inf
-
-
-def _cut(fields: dict[str, Any], room: int, level: int) -> dict[str, Any]:
-    """Reduce each field to ``room`` bytes. ``args`` stays a list, because the error is rebuilt from
-    it.
-    """
-    return {
-        name: [_storable(item, room // len(value), level) for item in value]
-        if name == _ARGS and value
-        else _storable(value, room, level)
-        for name, value in fields.items()
-    }
-
-
-def _storable(value: Any, room: int, level: int) -> Any:
-    """``value`` with a description in place of each part that cannot be stored or exceeds ``room``
-    bytes.
-    """
-    size = _size(value, level)
-    if size <= room:
-        return value
-    name = payload_types.type_name(type(value))
-    if size < math.inf:
-        return f"<{name} of {size} bytes>"
-    if isinstance(value, dict):
-        return {str(key): _storable(item, room // len(value), level) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_storable(item, room // len(value), level) for item in value]
-    return f"<{name}>"

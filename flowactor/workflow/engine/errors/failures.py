@@ -46,11 +46,10 @@ from flowactor.codec.payloads.context import CALL, level_in_effect
 from flowactor.codec.payloads.declared_classes import note_sent
 from flowactor.codec.payloads.fields import rebuild
 from flowactor.codec.payloads.input_shape import excess_in_payload
-from flowactor.codec.payloads.kinds import set_attributes, slots_of
+from flowactor.codec.payloads.kinds import set_attributes
 from flowactor.codec.truncation import shortened
 from flowactor.errors import CallerError, NonRetryableError, StepFailed
 from flowactor.levels import (
-    EXACT_VALUES,
     FAITHFUL_VALUES,
     LIBRARY_ERRORS,
     NESTED_ERRORS,
@@ -60,7 +59,6 @@ from flowactor.levels import (
 from flowactor.limits import (
     ERROR_TEXT_BYTES_MAX,
     FAILURE_BYTES_MAX,
-    LEVEL,
     OPERATION_BYTES_MAX,
     TEXT_BYTES_MAX,
 )
@@ -70,6 +68,7 @@ from flowactor.workflow.engine.errors import (
     failure_fields,
     library_errors,
     nested_errors,
+    old_failure_fields,
     tracebacks,
 )
 from flowactor.workflow.engine.errors.shown_parts import restore_shown, shown_parts
@@ -214,7 +213,7 @@ def _decode_if_small(plain: tuple[Any, ...]) -> Exception:
 
 
 def without_traceback(failure: Failure) -> Failure:
-    """The failure as versions below level ``TRACEBACKS`` know it."""
+    """The failure without any traceback, so that its size is the same in every replay."""
     details = failure.details
     if members := members_of(failure):
         fields = payloads.decode_payload(details, None, "fields")
@@ -297,8 +296,10 @@ class _Encoder:
         self._left = FAILURE_BYTES_MAX  # the remaining bytes, which can become negative
         self._level: Final = level
         self._keeps_tracebacks: Final = level >= TRACEBACKS
-        # Attributes are read without the class's code, and one bad field does not drop the others.
-        self._is_faithful: Final = level_in_effect(level) >= FAITHFUL_VALUES
+        is_old = level_in_effect(level) < FAITHFUL_VALUES
+        self._reader: Final = (
+            old_failure_fields.reader(level) if is_old else failure_fields.reader()
+        )
         # The details may include ``__restore__``.
         self._restores: Final = level_in_effect(level) >= LIBRARY_ERRORS
         self._enclosing: Final[list[BaseException]] = []  # whose fields are being encoded
@@ -342,15 +343,14 @@ class _Encoder:
         return text
 
     def _notes(self, error: BaseException) -> Iterator[str]:
-        own = vars(error).get("__notes__", ())  # ``getattr`` may call a ``__getattr__`` that fails
-        for note in own if self._is_faithful else getattr(error, "__notes__", ()):
+        for note in self._reader.notes(error):
             if self._left <= 0:
                 return
             yield self._text(str(note))
 
     def _details(self, error: BaseException, depth: int) -> bytes:
         """Encode the attributes of an error as ``Failure.details``."""
-        attributes = _all_fields(error) if self._is_faithful else _fields(error, self._level)
+        attributes = self._reader.attributes(error)
         original = {name: value for name, value in attributes.items() if not name.startswith("__")}
         # Groups and attrs classes get their ``args`` back from their members or fields.
         is_group = isinstance(error, BaseExceptionGroup)
@@ -358,10 +358,9 @@ class _Encoder:
             args = self._args(error)
             if args != [_message(error)]:  # the decoder's default
                 original[_ARGS] = args
-        fit = failure_fields.fitting if self._is_faithful else failure_fields.fitting_or_none
         restore = self._library_parts(error, original) if self._restores else {}
-        fields, size = fit(original, max(0, self._left), self._level)
-        may_be_reduced = fields is not original  # ``fit`` returns the same dict if all of it fits
+        fields, size = self._reader.fitting(original, max(0, self._left), self._level)
+        may_be_reduced = fields is not original  # it is the same dict if all of it fits
         self._left -= size
         if self._restores and (lost := _not_stored(original, fields)):
             restore["lost"] = lost
@@ -496,7 +495,7 @@ class _Encoder:
         # The ``args`` of an OSError lack its file names; ``__reduce__`` has them.
         if not isinstance(error, OSError):
             return list(error.args)
-        reduced = OSError.__reduce__(error) if self._is_faithful else error.__reduce__()
+        reduced = self._reader.reduced_os_error(error)
         return list(reduced[1] if isinstance(reduced, tuple) else error.args)
 
     def _members(self, group: BaseExceptionGroup[Any], depth: int) -> Iterator[bytes]:
@@ -560,37 +559,6 @@ def _message(error: BaseException) -> str:
     except Exception:  # noqa: BLE001  # a broken __str__ must not hide the error
         text = f"<{type(error).__name__} without a readable message>"
     return _ADDRESS.sub("", text)
-
-
-def _all_fields(error: BaseException) -> dict[str, Any]:
-    """The attributes of an exception. Calls no code of its class, which might fail."""
-    cls: type = type(error)
-    if attrs.has(cls):
-        return _fields(error, LEVEL)
-    fields = {}
-    for name, slot in slots_of(cls).items():
-        with suppress(AttributeError):  # it is not set
-            fields[name] = slot.__get__(error)
-    for base in (ImportError, AttributeError, NameError):  # theirs are not in ``__dict__``
-        if isinstance(error, base):
-            names = (name for name in ("name", "path") if name in vars(base))
-            fields.update((name, vars(base)[name].__get__(error)) for name in names)
-    return {**fields, **vars(error)}
-
-
-def _fields(error: BaseException, level: int) -> dict[str, Any]:
-    """Like ``_all_fields``, for runs below level ``FAITHFUL_VALUES``. It misses private slots."""
-    cls: type = type(error)
-    if attrs.has(cls):
-        return {field.name: getattr(error, field.name, None) for field in attrs.fields(cls)}
-    if level < EXACT_VALUES:
-        return vars(error)
-    slots = (name for base in cls.__mro__ for name in base.__dict__.get("__slots__", ()))
-    fields = {name: getattr(error, name) for name in slots if hasattr(error, name)}
-    if isinstance(error, ImportError | AttributeError | NameError):
-        names = filter(partial(hasattr, error), ("name", "path"))  # they are not in ``__dict__``
-        fields.update((name, getattr(error, name)) for name in names)
-    return {**fields, **vars(error)}
 
 
 def _rebuilt(failure: Failure, file_of: Callable[[Frame], str], nesting: int = 0) -> Exception:
@@ -666,7 +634,7 @@ def _restore_parts(error: Exception, message: str, restore: dict[str, Any], nest
     if nesting >= nested_errors.NESTING_MAX:
         return
     for name, marked in nested.items():
-        before = error.args if name == _ARGS else _all_fields(error).get(name)
+        before = error.args if name == _ARGS else failure_fields.attributes_of(error).get(name)
         # ``_message`` calls the class's ``__str__``, which must not run for an untrusted caller.
         had_message = not CALL.source and _message(error) == message
         with suppress(TypeError, ValueError):  # a marker was too large, and is only a description
