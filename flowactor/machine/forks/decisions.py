@@ -9,6 +9,7 @@ So the constants below are a stored format: rewording them would break runs that
 """
 
 import re
+from collections.abc import Sequence
 from typing import Final
 
 from flowactor.machine.events import Subject
@@ -16,6 +17,15 @@ from flowactor.machine.events import Subject
 _ASKS: Final = "the retry needs a decision about "
 _OFFERS: Final = "Choose reuse to give it the result of "
 _ACCEPTS: Final = "Choose reuse to accept that and let the retry complete."
+_CONTINUES: Final = "Choose reuse to let the retry continue, if nothing was undone or replaced."
+_UNDONE: Final = (
+    "If a finished step was undone, terminate the retry, and fork it with before= that step. A step"
+    ' that undoes and replaces nothing needs no answer if you give it after_repair="rerun".'
+)
+KEY_CONFLICT: Final = "the retry has not run "
+"""Begins the reason of a retry that needs a deploy or other options, rather than a choice."""
+START: Final = "its start"
+"""Takes the place of a call's key in the question whether a retry may begin. Since level 13."""
 _MAY_REPEAT: Final = "It has not run, because it may repeat a call whose outcome is unknown."
 _OFFERS_KEY: Final = "Choose reuse to keep the idempotency key,"
 END: Final = "its end"
@@ -39,6 +49,18 @@ def question_about_end(left_out: str) -> str:
         " That work has happened, but the result of the retry would not include it.\n"
         f"{_ACCEPTS} If the work should not have happened, undo it first, or terminate the retry."
     )
+
+
+def question_about_start(cautions: Sequence[str]) -> str:
+    """The reason for parking a retry whose work may have been undone, or done in another way."""
+    why = "It has made no call, because work that it keeps or repeats may be undone or replaced."
+    return "\n".join((f"{_ASKS}{START}", why, *cautions, _CONTINUES, _UNDONE))
+
+
+def with_cautions(reason: str, cautions: Sequence[str]) -> str:
+    """Add the cautions of a retry to its first question."""
+    why = "Before you answer, also check that no other work was undone or replaced."
+    return "\n".join((reason, why, *cautions, _UNDONE))
 
 
 def question_about_key(call: str, why: str, values: str = "", *, offers_key: bool) -> str:
@@ -68,6 +90,21 @@ def is_about_end(reason: str) -> bool:
     return doubtful_call(reason) == END and f"\n{_ACCEPTS}" in reason
 
 
+def is_about_start(reason: str) -> bool:
+    """True for the result of ``question_about_start``."""
+    return doubtful_call(reason) == START and f"\n{_CONTINUES}" in reason
+
+
+def is_confirmation(reason: str) -> bool:
+    """True if the question is about the whole retry, so that there is no call to rerun."""
+    return is_about_start(reason) or is_about_end(reason)
+
+
+def needs_a_person(reason: str) -> bool:
+    """True if a run is parked because it is a retry that must not guess."""
+    return reason.startswith((_ASKS, KEY_CONFLICT))
+
+
 def doubtful_call(reason: str) -> str:
     """The call about which a parked run asks. Empty if it is parked for another reason."""
     return reason.removeprefix(_ASKS).partition("\n")[0] if reason.startswith(_ASKS) else ""
@@ -91,6 +128,6 @@ def offers_reuse(reason: str) -> bool:
     """True if there is an earlier result or key for the doubtful call, or work to accept."""
     if (subject := subject_of(reason)) is not Subject.RESULT:
         return subject is Subject.KEY
-    if is_about_end(reason):
+    if is_confirmation(reason):
         return True
     return bool(doubtful_call(reason)) and f"\n{_OFFERS}" in reason
