@@ -20,6 +20,7 @@ from flowactor._support.python_exit import at_start_of_exit
 from flowactor._support.thread_errors import keep_running
 from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.cli.exit_codes import Exit
+from flowactor.cli.stop_requests import StopRequests
 from flowactor.limits import EXIT_SECONDS
 
 _EXIT_SECONDS_MIN: Final = 0.5
@@ -61,17 +62,21 @@ class ForcedEnd:
         self._order = _Order(seconds, code, reason)
         self._changes.put(None)
 
-    def follow(self, signals: Iterable[int], seconds: Iterable[float | None]) -> None:
-        """Start a time limit whenever one of the signals arrives, and then call its existing
-        handler.
+    def follow(
+        self, signals: Iterable[int], seconds: Iterable[float | None], requests: StopRequests
+    ) -> None:
+        """Start a time limit for each request to stop, and then call the existing handler of its
+        signal. Further copies of a request reach no handler.
 
-        For example, ``seconds=(30, 5)`` allows 30 seconds after the first signal, and 5 seconds
-        after the second. A value of None, or any further signal, leaves the limit unchanged.
+        For example, ``seconds=(30, 5)`` allows 30 seconds after the first request, and 5 seconds
+        after the second. A value of None, or any further request, leaves the limit unchanged.
         """
         limits = iter(seconds)
         handlers = {number: signal.getsignal(number) for number in signals}
 
         def handle(number: int, frame: FrameType | None) -> None:
+            if not requests.is_new():
+                return
             limit = next(limits, None)
             if limit is not None:
                 reason = f"the node did not stop within {limit:g} s of a signal: exiting now"

@@ -11,6 +11,7 @@ from attrs import evolve
 from flowactor.cli.cluster_tables import print_cluster
 from flowactor.cli.commands.groups import MEANINGS
 from flowactor.cli.commands.members import is_gone
+from flowactor.cli.cores.supervisor import ECHO_SECONDS
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.output import Output
 from flowactor.client.views.cluster import cluster, groups
@@ -251,6 +252,7 @@ def test_a_second_signal_ends_a_node_that_leaves(start_node):
     frozen.send(signal.SIGSTOP)
     leaving.send(signal.SIGTERM)
     leaving.wait_log("another signal stops it immediately")
+    time.sleep(ECHO_SECONDS)
     assert leaving.stop(signal.SIGTERM) == Exit.UNAVAILABLE
     assert "stopped before it had left" in leaving.log_text()
     frozen.send(signal.SIGCONT)

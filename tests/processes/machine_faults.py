@@ -30,6 +30,7 @@ from random import Random
 import trio
 
 import flowactor as fa
+from flowactor.cli.cores.supervisor import ECHO_SECONDS
 from flowactor.transport.addresses import parse_address, shifted
 from tests.processes import fragile
 from tests.processes.machines import Machine, Sales, free_ports, has_ended, settled, until
@@ -243,6 +244,7 @@ class Life:
         if fault == "kill":
             send(victim, signal.SIGKILL)
         elif fault == "second signal":
+            await trio.sleep(ECHO_SECONDS)
             machine.send(signal.SIGTERM)
         code = await self._wait_end(LEAVE_SECONDS if self.plan.leaves else STOP_SECONDS)
         assert code in ({0, 3, 5} if fault else {0}), f"exit code {code}"

@@ -2,6 +2,7 @@
 notices.
 """
 
+import signal
 import time
 
 import pytest
@@ -105,14 +106,16 @@ async def test_a_blocked_node_ends_by_force(alone):
 @pytest.mark.long
 async def test_a_drained_node_lets_its_steps_finish(alone):
     """The step that runs ends and is recorded, so nobody executes it again; then the node stops at
-    once.
+    once. A copy of the signal, as ``uv run`` forwards it, does not end the wait.
     """
     node = alone.nodes[1]
     alone.start(app=UNRULY)
     async with alone.client() as client:
         await client.start(Sleeps.run, 2.0, id="drained")
         await until(lambda: alone.outside.executions("drained"))
-    node.send(15)
+    node.send(signal.SIGINT)
+    await trio.sleep(0.2)
+    node.send(signal.SIGINT)
     assert node.wait_end(2 + EXIT_SECONDS + SLACK_SECONDS) == 0
     alone.start()
     async with alone.client() as client:

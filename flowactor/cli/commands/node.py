@@ -17,7 +17,6 @@ the same command line once for each core, and in those processes ``supervised`` 
 import importlib
 import logging
 import os
-import signal
 import sys
 import traceback
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -56,6 +55,7 @@ from flowactor.cli.options import (
     keys_option,
 )
 from flowactor.cli.output import Output, to_json
+from flowactor.cli.stop_requests import StopRequests
 from flowactor.cli.wrapping_tools import wrapping_tool
 from flowactor.client.connection.options import parse_addresses
 from flowactor.codec.escaping import escaped
@@ -475,14 +475,11 @@ async def serve(
         node.task_wait = default_task_wait(app, forced_end.postpone)
     try:
         with trio.open_signal_receiver(*SIGNALS) as signals, ExitStack() as stack:
-            if supervised is None:
-                forced_end.follow(SIGNALS, (stop_limit, STOP_SECONDS))
-            else:
-                forced_end.follow([signal.SIGTERM], [stop_limit])
-                forced_end.follow([signal.SIGINT], [STOP_SECONDS])
+            is_urgent = None if supervised is None else supervised.is_stop_urgent
+            forced_end.follow(SIGNALS, (stop_limit, STOP_SECONDS), StopRequests(is_urgent))
             release_signals()
             async with trio.open_nursery() as nursery:
-                handle = partial(handle_signals, is_supervised=supervised is not None)
+                handle = partial(handle_signals, is_urgent=is_urgent)
                 nursery.start_soon(handle, signals, serving, stop, nursery.cancel_scope)
                 async with node as running:
                     stack.enter_context(managed_garbage_collector())
@@ -536,14 +533,13 @@ async def handle_signals(
     stop: trio.Event,
     everything: trio.CancelScope,
     *,
-    is_supervised: bool = False,
+    is_urgent: Callable[[], bool] | None = None,
 ) -> None:
-    """The first signal stops a serving node cleanly. A second one, or one before it serves, cancels
-    everything. The supervisor of ``--cores`` sends SIGINT as the second signal.
+    """The first request stops a serving node cleanly. A second one, or one before it serves,
+    cancels everything. So does an order of the supervisor of ``--cores``; see ``StopRequests``.
     """
-    async for number in signals:
-        is_second = number == signal.SIGINT if is_supervised else stop.is_set()
-        if is_second or not serving.is_set():
+    async for _ in signals:
+        if stop.is_set() or not serving.is_set() or (is_urgent is not None and is_urgent()):
             everything.cancel()
         stop.set()
 

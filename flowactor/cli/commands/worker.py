@@ -42,6 +42,7 @@ from flowactor.cli.options import (
     token_option,
 )
 from flowactor.cli.output import Output
+from flowactor.cli.stop_requests import StopRequests
 from flowactor.concurrency import single_error
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import FlowactorError, Unavailable
@@ -174,7 +175,8 @@ async def _serve(
     serving = trio.Event()
     stop = trio.Event()
     with trio.open_signal_receiver(*SIGNALS) as signals, single_error(), ExitStack() as stack:
-        forced_end.follow(SIGNALS, (None if isinf(drain) else drain + STOP_SECONDS, STOP_SECONDS))
+        stop_limit = None if isinf(drain) else drain + STOP_SECONDS
+        forced_end.follow(SIGNALS, (stop_limit, STOP_SECONDS), StopRequests())
         release_signals()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(handle_signals, signals, serving, stop, nursery.cancel_scope)

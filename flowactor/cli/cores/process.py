@@ -154,7 +154,7 @@ class Supervised:
             wait=self._wait,
             token=plan.get("token", ""),  # the supervisor may be older than this process
         )
-        self._may_start = False
+        self._may_start = self._is_stop_urgent = False
         self._link: Final = socket.socket(fileno=plan["link"])
         for file in (plan["link"], plan["table"], plan["causes"]):
             os.set_inheritable(file, False)
@@ -163,11 +163,19 @@ class Supervised:
         ).start()
 
     def _end_with_supervisor(self) -> None:
-        """Receive the permission to start, and kill this process when the link closes."""
+        """Receive the supervisor's orders, and kill this process when the link closes."""
         with suppress(OSError):
-            while self._link.recv(1):
-                self._may_start = True
+            while order := self._link.recv(1):
+                if order == supervisor.STOP_AT_ONCE:
+                    self._is_stop_urgent = True
+                    os.kill(os.getpid(), signal.SIGINT)
+                else:
+                    self._may_start = True
         os.kill(os.getpid(), signal.SIGKILL)
+
+    def is_stop_urgent(self) -> bool:
+        """True once the supervisor has ordered this process to stop without a drain."""
+        return self._is_stop_urgent
 
     async def _wait(self) -> None:
         """Tell the supervisor that this process could start, and wait for its permission."""

@@ -6,8 +6,8 @@ reports on a socket, in lines of JSON, and ends when that socket closes.
 
 The processes have their own sessions, so that Ctrl-C reaches them only through the supervisor. A
 process group would not do: a terminal suspends a whole background group as soon as a step's program
-reads from the terminal or changes its mode. A process takes any number of SIGTERMs as one, because
-systemd signals them all.
+reads from the terminal or changes its mode. A process takes any number of signals as one, because
+systemd signals them all. It skips its drain only if the supervisor says so on the socket.
 
 **Starting.** No process touches the cluster before all have imported the app, entered its lifespan
 and bound their ports. Until then, any error ends the command. Later, the command ends only for a
@@ -33,7 +33,7 @@ cluster permanently before it stops. ``_State`` describes the states of the supe
     LEAVING    STOPPING   another signal arrives, or the first process ends
 
 Each signal is more urgent than the previous one: the first lets steps finish, the second stops the
-processes at once, and the third kills them.
+processes at once, and the third kills them. Copies of a signal that arrive together count as one.
 """
 
 import json
@@ -58,6 +58,10 @@ VARIABLE: Final = "FLOWACTOR_CORE"
 """Has the plan for the supervisor, and the plan with the keys of ``_start`` for a process."""
 ROW_LENGTH: Final = 3
 """The 64-bit numbers of each process in the table of ``steps.shared_slots``."""
+ECHO_SECONDS: Final = 1.0
+"""Signals that follow a request to stop within this time are copies of it. uv needs 0.2 s."""
+STOP_AT_ONCE: Final = b"!"
+"""The order to stop without a drain. Any other byte on the socket permits the start."""
 _STARVING_COLUMN: Final = 1
 _WITH_TASKS: Final = -2
 """In that column: the process drains, and waits for background tasks."""
@@ -204,6 +208,7 @@ class Supervisor:
         self._plan: Final = plan
         self._state = _State.RUNNING
         self._next_urgency = _DRAIN  # how the next SIGTERM or SIGINT stops the processes
+        self._echo_until = float("-inf")  # until then, a signal is a copy of the previous one
         self._exit_code = 0
         self._running: Final[dict[int, Process]] = {}  # by process id
         self._restarts: Final[dict[int, int]] = {}  # the second at which each index is due
@@ -444,7 +449,9 @@ class Supervisor:
 
     def _on_signals(self, numbers: bytes) -> None:
         for number in numbers:
-            if number != signal.SIGCHLD:  # which only wakes the loop, so that it calls ``_reap``
+            # SIGCHLD only wakes the loop, so that it calls ``_reap``.
+            if number != signal.SIGCHLD and time.monotonic() >= self._echo_until:
+                self._echo_until = time.monotonic() + ECHO_SECONDS
                 self._stop(self._next_urgency)
 
     def _stop(self, urgency: int) -> None:
@@ -466,6 +473,9 @@ class Supervisor:
             self._restarts.clear()
         for pid, process in self._running.items():
             if process.index in serving or self._is_shutting_down:
+                if urgency == _AT_ONCE:
+                    with suppress(OSError):
+                        process.link.send(STOP_AT_ONCE)
                 os.kill(pid, _STOP_SIGNALS[min(urgency, _KILL)])
 
     def _reap(self) -> None:

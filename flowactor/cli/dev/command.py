@@ -40,6 +40,7 @@ from flowactor.cli.dev.watcher import Watcher
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import DEFAULT_ADDRESS, run_to_exit
 from flowactor.cli.output import Output
+from flowactor.cli.stop_requests import StopRequests
 from flowactor.client import connect
 from flowactor.errors import ConfigurationError, WorldError
 from flowactor.machine.replies import RunStatus
@@ -96,7 +97,10 @@ class DevSupervisor:
         self, signals: AsyncIterator[int], reloading: trio.CancelScope
     ) -> None:
         """The first signal stops the node cleanly, and a second signal kills it."""
+        requests = StopRequests()
         async for _ in signals:
+            if not requests.is_new():
+                continue
             if reloading.cancel_called and self._process is not None:
                 self._process.kill()
             reloading.cancel()

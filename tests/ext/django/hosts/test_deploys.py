@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from flowactor.cli.cores.supervisor import ECHO_SECONDS
 from flowactor.limits import DRAIN_SECONDS, WORKER_DRAIN_SECONDS
 from tests.processes.services import descendants, signal_each
 
@@ -96,6 +97,7 @@ def test_an_interrupted_task_runs_again_unless_it_is_at_most_once(make_site, end
     node.terminate()
     if end != "--drain":
         site.until(lambda: "or until a second signal" in site.read("console"))
+        time.sleep(ECHO_SECONDS if end == "second signal" else 0)
         node.kill() if end == "kill" else node.terminate()
     node.wait(60)
     for name in ("ordinary", "once"):
