@@ -45,14 +45,14 @@ from pydantic_ai.models import Model, ModelRequestParameters
 from pydantic_ai.toolsets import AbstractToolset
 
 import flowactor as fa
-from flowactor.ext.pydantic_ai.answers import Answers, Body
+from flowactor.ext.pydantic_ai.answers import Answers
 from flowactor.ext.pydantic_ai.errors import (
-    check_mcp_result,
     is_final,
     is_from_provider,
     is_graph_signal,
     retry_after,
 )
+from flowactor.ext.pydantic_ai.mcp_answers import answer_of_tool
 from flowactor.ext.pydantic_ai.mcp_sessions import mcp_toolset, with_live_session
 from flowactor.ext.pydantic_ai.records import (
     AgentRecords,
@@ -139,12 +139,6 @@ def _answers_of(agent: str) -> Answers | None:
     return run.answers if run.answers.scope == scope else None
 
 
-async def _call_mcp_tool(body: Body, tool: str | None) -> object:
-    result = await body()
-    check_mcp_result(tool or "a tool", result)
-    return result
-
-
 class _Backend(JournalCallableOperationBackend[None]):
     """Executes each of the library's durable units as one ``fa.compute``."""
 
@@ -179,7 +173,7 @@ class _Backend(JournalCallableOperationBackend[None]):
             name = checkpoint_name(name, context.tool_call_id or str(context.run_step))
         # A dynamic toolset may turn out to be an MCP server.
         if isinstance(operation_id, ToolsetCallToolId) and operation_id.toolset_kind != "function":
-            body = partial(_call_mcp_tool, body, context.tool_name if context else None)
+            body = partial(answer_of_tool, body, (context and context.tool_name) or "a tool")
         if (
             isinstance(operation_id, ToolsetCallToolId | ToolsetGetToolsId)
             and operation_id.toolset_kind == "mcp"

@@ -1,6 +1,5 @@
 """Sorts the errors of a pydantic-ai agent by whether and when a retry can succeed."""
 
-import re
 from http import HTTPStatus
 from typing import Final
 
@@ -29,34 +28,6 @@ _REJECTED: Final = (
     HTTPStatus.UNPROCESSABLE_ENTITY,
 )
 """The statuses that are final if the library has not put the error into a category."""
-_LOST_MCP_CALL: Final = re.compile(
-    r"Connection closed"
-    r"|SSE stream (ended|failed).*"
-    r"|HTTP request failed: \w+"
-    r"|Failed to parse (JSON response|SSE message): .*"
-    r"|Failed to send a response that the server is waiting for"
-    r"|Server returned an error response"
-    r"|Unexpected content type: .*"
-    r"|Error handling POST request"
-    r"|Request cancelled"
-    r"|Session (not found|terminated( before the request completed)?)"
-    r"|Not Found: (Session has been terminated|Invalid or expired session ID)"
-    r"|Request '[\w/]+' timed out"
-    r"|Timed out while waiting for response.*",
-    re.DOTALL,
-)
-"""What the MCP SDK reports if a request has no answer from the tool. pydantic-ai passes on only the
-message. The error codes would not help anyway, because servers use the same ones for real errors.
-"""
-
-
-def check_mcp_result(tool: str, result: object) -> None:
-    """Raise if this recordable result of an MCP tool says only that its answer was lost. The model
-    would call the tool again, with a new idempotency key.
-    """
-    match result:
-        case {"kind": "model_retry", "message": str(message)} if _LOST_MCP_CALL.fullmatch(message):
-            raise ConnectionError(f"the MCP server did not answer the call of {tool}: {message}")
 
 
 def is_from_provider(error: BaseException) -> bool:

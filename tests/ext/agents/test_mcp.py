@@ -2,17 +2,23 @@
 
 import asyncio
 import secrets
+import socket
 import sys
 import threading
+from contextlib import contextmanager
 
 import pytest
+import uvicorn
 from fastmcp.client.transports import StdioTransport
-from mcp.server.mcpserver import MCPServer
+from mcp.server.mcpserver import Context, MCPServer
+from mcp.shared.exceptions import MCPError
+from mcp.types import CallToolResult, TextContent
 from pydantic_ai import Agent
 from pydantic_ai.mcp import MCPToolset
 from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.toolsets import DynamicToolset
+from starlette.responses import JSONResponse, PlainTextResponse
 
 import flowactor as fa
 from flowactor.ext.pydantic_ai import Durable, agent_workflow
@@ -144,3 +150,79 @@ def test_a_toolset_can_be_used_by_one_node_after_another(tmp_path):
         config = fa.NodeConfig(data=tmp_path / name, listen="127.0.0.1:0", bootstrap=True)
         with fa.sync.Node(fa.App([workflow]), config) as node:
             assert "450" in node.client.execute(workflow.run, "Is there any tea?")
+
+
+def rpc_error(status, code):
+    error = {"code": code, "message": "upstream connect error"}
+    return JSONResponse({"jsonrpc": "2.0", "id": None, "error": error}, status)
+
+
+FROM_THE_PROXY = {
+    "404": PlainTextResponse("no backend", 404),
+    "202": PlainTextResponse("", 202),
+    "502 with a JSON-RPC error": rpc_error(502, -32603),
+    "400 for a session": rpc_error(400, -32000),
+    "a page with 200": PlainTextResponse("maintenance"),
+    "broken JSON": PlainTextResponse("{", media_type="application/json"),
+}
+FROM_THE_TOOL = {
+    "internal error": MCPError(-32603, "the ledger is closed"),
+    "invalid arguments": MCPError(-32602, "no such order"),
+    "a text of the SDK": CallToolResult(
+        content=[TextContent(type="text", text="Session not found")], is_error=True
+    ),
+}
+
+
+@contextmanager
+def shop_behind_a_proxy(trouble, keys):
+    """Yield the URL of a server whose first refund meets this trouble."""
+    server = MCPServer("shop")
+
+    @server.tool(structured_output=False)
+    async def refund(context: Context):
+        keys.append(context.request_context.meta["idempotency_key"])
+        answer = FROM_THE_TOOL.get(trouble, "refunded") if len(keys) == 1 else "refunded"
+        if isinstance(answer, MCPError):
+            raise answer
+        return answer
+
+    backend = server.streamable_http_app(json_response=True)
+
+    async def proxy(scope, receive, send):
+        if scope.get("method") != "POST" or keys or trouble not in FROM_THE_PROXY:
+            return await backend(scope, receive, send)
+
+        async def send_unless_refunded(message):
+            if not keys:
+                await send(message)
+
+        await backend(scope, receive, send_unless_refunded)
+        return await FROM_THE_PROXY[trouble](scope, receive, send) if keys else None
+
+    web = uvicorn.Server(uvicorn.Config(proxy, log_config=None, ws="none"))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/mcp"
+        thread = threading.Thread(target=web.run, args=([listener],))
+        thread.start()
+        try:
+            yield url
+        finally:
+            web.should_exit = True
+            thread.join()
+
+
+@pytest.mark.parametrize("trouble", [*FROM_THE_PROXY, *FROM_THE_TOOL])
+def test_only_the_tools_own_answer_is_recorded(trouble, tmp_path):
+    """Whatever a proxy says in the tool's place, the call is repeated with its key."""
+    keys = []
+    with shop_behind_a_proxy(trouble, keys) as url:
+        shop = MCPToolset(url, id="shop", process_tool_call=with_key, init_timeout=60)
+        agent = Agent(FunctionModel(respond), name="a", toolsets=[shop], capabilities=[Durable()])
+        workflow = agent_workflow(
+            agent, retry=fa.RetryPolicy(initial_interval=0.01, maximum_attempts=2)
+        )
+        config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+        with fa.sync.Node(fa.App([workflow]), config) as node:
+            assert node.client.execute(workflow.run, "Refund my order") == "done"
+    assert (len(keys), len(set(keys))) == (2, 1 if trouble in FROM_THE_PROXY else 2)
