@@ -5,10 +5,9 @@ import trio
 
 import flowactor as fa
 from flowactor.levels import EXPIRING_DEBOUNCES
-from flowactor.limits import LEVEL
 from flowactor.machine import TABLES
 from tests.cluster.harness import cluster
-from tests.cluster.upgrading import upgrade
+from tests.released.recordings import recording
 
 DAY = 86_400
 
@@ -35,16 +34,23 @@ def rows_of_runs(c):
     return {name: len(rows) for name in ("workflows", *tables) if (rows := state.scan(name))}
 
 
+@recording(APP, level=EXPIRING_DEBOUNCES - 1)
+async def idle_debounces(c):
+    for number in range(5):
+        run = await c.client(1).debounce(fa.call(index, "ann"), id=f"user-{number}", quiet=1)
+        await run.result()
+    await trio.sleep(20)
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("level", [EXPIRING_DEBOUNCES - 1, LEVEL])
-async def test_nothing_remains_of_a_debounce(tmp_path, autojump_clock, level):
+@pytest.mark.parametrize("is_old", [True, False])
+async def test_nothing_remains_of_a_debounce(tmp_path, autojump_clock, is_old):
     """That includes the actors that became idle before the upgrade. The id can be used again."""
-    async with cluster(tmp_path, APP, 1, level=level, seconds=9 * DAY) as c:
-        for number in range(5):
-            run = await c.client(1).debounce(fa.call(index, "ann"), id=f"user-{number}", quiet=1)
-            await run.result()
-        await trio.sleep(20)
-        await upgrade(c, 1)
+    new = cluster(tmp_path, APP, 1, seconds=9 * DAY)
+    async with idle_debounces.upgraded(tmp_path, seconds=9 * DAY) if is_old else new as c:
+        if not is_old:
+            await idle_debounces.record(c)
+        await trio.sleep(2)
         await pass_days(autojump_clock, 2)
         assert rows_of_runs(c) == {}
         run = await c.client(1).debounce(fa.call(index, "bob"), id="user-0", quiet=1)

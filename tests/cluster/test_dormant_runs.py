@@ -33,6 +33,7 @@ from flowactor.stores import MemoryStore
 from flowactor.testing import check_deployment, skipping_time
 from tests.cluster.dormancy import DAY, hot, machines, until_dormant
 from tests.cluster.harness import InlineDisk, Member, SeededEntropy, cluster
+from tests.released.recordings import recording
 
 pytestmark = pytest.mark.long
 
@@ -335,33 +336,35 @@ async def test_unfinished_code_stays_loaded(tmp_path, autojump_clock, monkeypatc
         assert (await run.describe()).position > 1
 
 
+async def owners(c):
+    await trio.sleep(5)
+    return Counter([(x.workflow_id[0], x.owner) async for x in c.client(1).select()])
+
+
+@recording(APP, level=DORMANT_RUNS - 1, waiting_runs=5)
+async def eleven_loaded_runs(c):
+    await c.client(1).start(hot, id="hot")
+    for number in range(10):
+        await c.client(1).start(Waiter.run, "signal", id=f"w{number}")
+    assert await owners(c) == {("h", 1): 1, ("w", 1): 10}
+
+
+@recording(APP, level=DORMANT_RUNS - 1, waiting_runs=0)
+async def forty_loaded_runs(c):
+    for _ in range(40):
+        await c.client(1).start(Waiter.run, "signal")
+
+
 async def test_only_the_surplus_is_unloaded(tmp_path, autojump_clock):
-    """Runs with hot standbys stay, and so do all runs until the cluster is upgraded."""
-
-    async def owners():
-        await trio.sleep(5)
-        return Counter([(x.workflow_id[0], x.owner) async for x in c.client(1).select()])
-
-    async with cluster(tmp_path, APP, 1, waiting_runs=5, level=DORMANT_RUNS - 1) as c:
-        await c.client(1).start(hot, id="hot")
-        for number in range(10):
-            await c.client(1).start(Waiter.run, "signal", id=f"w{number}")
-        assert await owners() == {("h", 1): 1, ("w", 1): 10}
-        await c.stop()
-        c.members[1].level = DORMANT_RUNS
-        await c.start()
-        assert await owners() == {("h", 1): 1, ("w", 1): 4, ("w", 0): 6}
+    """Runs with hot standbys stay. The others are unloaded although they are from an old level."""
+    async with eleven_loaded_runs.upgraded(tmp_path) as c:
+        assert await owners(c) == {("h", 1): 1, ("w", 1): 4, ("w", 0): 6}
 
 
 async def test_an_upgrade_unloads_its_backlog_slowly(tmp_path, autojump_clock, monkeypatch):
     """Runs that start meanwhile still do not add to those in memory."""
     monkeypatch.setattr(unloading, "BACKLOG_UNLOADS_PER_TICK", 1)
-    async with cluster(tmp_path, APP, 1, waiting_runs=0, level=DORMANT_RUNS - 1) as c:
-        for _ in range(40):
-            await c.client(1).start(Waiter.run, "signal")
-        await c.stop()
-        c.members[1].level = DORMANT_RUNS
-        await c.start()
+    async with forty_loaded_runs.upgraded(tmp_path) as c:
         await c.until(lambda: machines(c)[0].dormant.count)
         await trio.sleep(1)
         [machine] = machines(c)

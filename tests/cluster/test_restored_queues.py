@@ -7,16 +7,17 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.backups.catalog import find_backup
 from flowactor.identity import QUEUE_TYPE, slot_of
 from flowactor.levels import RESTORED_QUEUES
-from flowactor.limits import LEVEL
 from flowactor.placement.operations import ChangeSettings, CreateGroup, MoveSlots
-from flowactor.stores import MemoryStore
+from flowactor.stores import MemoryStore, open_store
 from flowactor.transport.memory import MemoryNetwork
 from tests.backups.restoring import new_node, restore
 from tests.cluster.harness import InlineDisk, cluster
 from tests.cluster.restoring import run_restore
 from tests.features.messages.conftest import add_group
+from tests.released.recordings import recording
 
 QUEUES = [fa.Queue(f"serial-{number}", concurrency=1) for number in range(6)]
 DONE = {}
@@ -44,19 +45,29 @@ def _reset():
     IS_RESTORED.clear()
 
 
+@recording(APP, level=RESTORED_QUEUES - 1)
+async def backup_of_busy_queues(c):
+    await add_group(c)
+    for number in range(3):
+        for queue in QUEUES:
+            await c.client(1).start(job.run, queue.name, number, queue=queue)
+    await trio.sleep(1)
+    store = open_store(c.members[1].folder / "backups")
+    store.blocks = False  # virtual time would run ahead of a thread
+    await c.client(1).backup(store)
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("level", [RESTORED_QUEUES - 1, LEVEL])
-async def test_serial_queues_keep_their_order(tmp_path, autojump_clock, level):
+@pytest.mark.parametrize("is_old", [True, False])
+async def test_serial_queues_keep_their_order(tmp_path, autojump_clock, is_old):
     """The job that was running is still the first, also if an older release took the backup."""
-    store = MemoryStore()
-    async with cluster(tmp_path / "old", APP, 1, level=level) as c:
-        await add_group(c)
-        for number in range(3):
-            for queue in QUEUES:
-                await c.client(1).start(job.run, queue.name, number, queue=queue)
-        await trio.sleep(1)
-        backup = await c.client(1).backup(store)
-    restore(store, backup, InlineDisk(tmp_path / "1"))
+    if is_old:
+        backup_of_busy_queues.unpack(tmp_path / "old")
+    else:
+        async with cluster(tmp_path / "old", APP, 1) as c:
+            await backup_of_busy_queues.record(c)
+    store = open_store(tmp_path / "old" / "backups")
+    restore(store, find_backup(store, None), InlineDisk(tmp_path / "1"))
     IS_RESTORED.append(True)
     async with new_node(MemoryNetwork(), tmp_path, 1, APP):
         await trio.sleep(10)

@@ -9,12 +9,13 @@ from contextlib import suppress
 import anyio
 import pytest
 import trio
+from attrs import evolve
 
 import flowactor as fa
 from flowactor.levels import ONLY_FAILURES_COUNT
-from tests.cluster.harness import InlineDisk, TrioClock, cluster
-from tests.cluster.upgrading import upgrade
+from tests.cluster.harness import InlineDisk, TrioClock
 from tests.cluster.wires import Wires
+from tests.released.recordings import recording
 from tests.steps.computing import kills_its_process
 
 pytestmark = pytest.mark.long
@@ -267,18 +268,22 @@ def test_cancelling_all_tasks_does_not_use_up_an_attempt(tmp_path, wraps):
     assert (result_after_a_restart(tmp_path), attempts) == ("done", [1, 2])
 
 
+@recording(app("trio"), level=ONLY_FAILURES_COUNT - 1)
+async def jobs_that_count_every_attempt(nodes):
+    await nodes.client(1).start(Later.run, True, id="old-once")
+    await nodes.client(1).start(Later.run, False, id="old")
+
+
 def test_cancelling_all_tasks_uses_up_an_attempt_of_an_older_run(tmp_path):
     """The run keeps its rules although the cluster was upgraded."""
-    older = fa.World(level=ONLY_FAILURES_COUNT - 1)
-    with fa.sync.Node(app(), config(tmp_path), older) as node:
-        node.client.start(Later.run, True, id="job")
+    settings = evolve(config(tmp_path), data=jobs_that_count_every_attempt.unpack(tmp_path))
 
     async def main():
-        async with fa.Node(app(), config(tmp_path)) as node:
+        async with fa.Node(app(), settings) as node:
             await node.client.execute(plain.run)  # starts only when the level has risen
             attempts.clear()
             began.clear()
-            run = node.client.get_handle("job")
+            run = node.client.get_handle("old-once")
             await run.signal("release")
             assert await anyio.to_thread.run_sync(began.wait, 20)
             for task in asyncio.all_tasks() - {asyncio.current_task()}:
@@ -289,19 +294,18 @@ def test_cancelling_all_tasks_uses_up_an_attempt_of_an_older_run(tmp_path):
         asyncio.run(main())
 
 
-@pytest.mark.parametrize(("is_older", "expected"), [(True, [1, 2]), (False, [1, 2, 3])])
+@pytest.mark.parametrize(("name", "expected"), [("old", [1, 2]), ("new", [1, 2, 3])])
 async def test_a_restart_uses_up_an_attempt_only_in_an_older_run(
-    tmp_path, autojump_clock, is_older, expected
+    tmp_path, autojump_clock, name, expected
 ):
     """What counts is the level at which the run started, not the current level of the cluster."""
-    async with cluster(tmp_path, app("trio"), 1, level=ONLY_FAILURES_COUNT - is_older) as nodes:
-        await nodes.client(1).start(Later.run, False, id="job")
-        await upgrade(nodes, 1)
-        await nodes.client(1).get_handle("job").signal("release")
+    async with jobs_that_count_every_attempt.upgraded(tmp_path) as nodes:
+        await nodes.client(1).start(Later.run, False, id="new")
+        await nodes.client(1).get_handle(name).signal("release")
         await nodes.until(began.is_set)
         await nodes.stop(1)
         await nodes.start(1)
-        await nodes.client(1).get_handle("job").wait()
+        await nodes.client(1).get_handle(name).wait()
     assert attempts == expected
 
 

@@ -16,6 +16,7 @@ from attrs import frozen
 
 import flowactor as fa
 from flowactor.codec import records
+from flowactor.limits import LEVEL
 from flowactor.protocol.views import ClusterView
 from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 from tests.cluster.harness import InlineDisk, SeededEntropy, TrioClock
@@ -113,6 +114,15 @@ async def opened(kept: Kept, app: fa.App, now_ns: int = 0) -> AsyncIterator[Open
             for number, address in enumerate(kept.addresses, 1)
         ]
         yield Opened(nodes, network)
+
+
+async def risen(nodes: Sequence[fa.Node]) -> None:
+    """Return once every replica of an execution group follows today's rules."""
+
+    def levels() -> set[int]:
+        return {each.machine.level for node in nodes for key, each in node.groups.items() if key}
+
+    await until(lambda: levels() == {LEVEL}, "the level has risen")
 
 
 def node_at(

@@ -9,12 +9,12 @@ import trio
 import flowactor as fa
 from flowactor.cluster.service import statistics
 from flowactor.identity import slot_of
-from flowactor.limits import LEVEL
 from flowactor.security import Account, Role
 from flowactor.web.charts import PERIODS, chart_of
 from flowactor.web.site import build_site
 from flowactor.web.visitors import TrustedVisitors
 from tests.cluster.harness import cluster
+from tests.released.recordings import recording
 from tests.security.access_checks import access
 from tests.web.clocks import page_clock
 from tests.web.reading import check_numbers, get, section, words
@@ -170,14 +170,15 @@ async def test_all_nodes_show_the_same_figures_and_name_a_missing_group(tmp_path
         assert "There are no runs yet" not in page
 
 
+@recording(APP, level=5, size=3)
+async def runs_before_statistics(group):
+    await work(group.client(1))
+
+
 @pytest.mark.long
-async def test_the_page_works_during_an_upgrade(tmp_path, autojump_clock):
-    """An upgraded node counts the runs that older nodes wrote."""
-    async with cluster(tmp_path, APP, 3, level=5) as group:
-        await work(group.client(1))
-        await group.stop(3)
-        group.members[3].level = LEVEL
-        await group.start(3)
+async def test_the_page_counts_the_runs_of_an_old_level(tmp_path, autojump_clock):
+    """They were stored before there were statistics."""
+    async with runs_before_statistics.upgraded(tmp_path) as group:
         await trio.sleep(5)
         assert "Started 10 Completed 4 Failed 5" in words(await get(group.client(3)))
 

@@ -6,7 +6,7 @@ Nothing here needs Django: a task is a run of ``django_task`` with the attribute
 from collections import Counter
 from datetime import UTC, datetime
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from random import Random
 
 import pytest
@@ -30,6 +30,7 @@ from flowactor.web.task_rows import short_ids
 from flowactor.web.visit import Site
 from tests.cluster.harness import TrioClock, cluster
 from tests.features.messages.conftest import add_group
+from tests.released.recordings import recording
 from tests.web.reading import browser, check_numbers, get, section, words
 
 pytestmark = pytest.mark.long
@@ -133,31 +134,30 @@ async def test_every_task_is_counted_under_its_name(tmp_path, autojump_clock, cl
         assert lengths == [SECONDS[each.task]] * each.completed
 
 
+async def add_and_count(c, added, total):
+    """Returns the number of SQLite instructions that it takes to count the tasks."""
+    ids = (name for name in map(str, count()) if slot_of(name) == 0)
+    for name in islice(ids, total - added, total):
+        options = {"id": name, "attributes": {"task": "shop.mail"}, "delay": 9000}
+        await c.client(1).start(task, "delayed", 1, queue="default", **options)
+    await trio.sleep(30)
+    state, instructions = c.node(1).group.state, []
+    state._reader.set_progress_handler(lambda: bool(instructions.append(1)), 1)
+    counts = {x.state: x.count for x in count_open_tasks(state.select)}
+    assert counts == {"delayed": total, "executing": 1}
+    return len(instructions)
+
+
+@recording(APP, level=DORMANT_TASK_TOTALS - 1, waiting_runs=0)
+async def tasks_before_totals(c):
+    await c.client(1).start(task, "executing", 1, queue="heavy", attributes={"task": "crm.sync"})
+    await add_and_count(c, 3, 3)
+
+
 async def test_counting_does_not_read_dormant_tasks(tmp_path, autojump_clock):
     """SQLite works equally hard for any number in a hash slot, also after an upgrade."""
-    ids = (name for name in map(str, count()) if slot_of(name) == 0)
-
-    async def add_and_count(added, total):
-        for _ in range(added):
-            options = {"id": next(ids), "attributes": {"task": "shop.mail"}, "delay": 9000}
-            await c.client(1).start(task, "delayed", 1, queue="default", **options)
-        await trio.sleep(30)
-        state, instructions = c.node(1).group.state, []
-        state._reader.set_progress_handler(lambda: bool(instructions.append(1)), 1)
-        counts = {x.state: x.count for x in count_open_tasks(state.select)}
-        assert counts == {"delayed": total, "executing": 1}
-        return len(instructions)
-
-    level = DORMANT_TASK_TOTALS - 1
-    async with cluster(tmp_path, APP, 1, seconds=500, waiting_runs=0, level=level) as c:
-        await c.client(1).start(
-            task, "executing", 1, queue="heavy", attributes={"task": "crm.sync"}
-        )
-        await add_and_count(3, 3)
-        await c.stop()
-        c.members[1].level += 1
-        await c.start()
-        assert await add_and_count(0, 3) >= await add_and_count(20, 23)
+    async with tasks_before_totals.upgraded(tmp_path) as c:
+        assert await add_and_count(c, 0, 3) >= await add_and_count(c, 20, 23)
 
 
 async def test_pages_metrics_and_spans_name_the_task(tmp_path, autojump_clock, monkeypatch):

@@ -10,6 +10,7 @@ from flowactor.levels import AT_MOST_ONCE
 from flowactor.machine.operations import ParkRun
 from flowactor.observability.events import ActorFailed
 from tests.cluster.harness import OUTSIDE, cluster
+from tests.released.recordings import recording
 
 PROGRESS = fa.Stream("progress", str)
 
@@ -321,18 +322,20 @@ async def test_a_deploy_can_make_a_running_step_at_most_once(tmp_path, autojump_
     assert OUTSIDE.attempts("wire") == [1]
 
 
+@recording(APP, level=AT_MOST_ONCE - 1)
+async def transfer_before_its_level(nodes):
+    OUTSIDE.open("bank")
+    run = await nodes.client(1).start(Transfer.run, id="run")
+    await trio.sleep(3)
+    assert f"needs level {AT_MOST_ONCE}" in (await run.describe()).reason
+    assert not OUTSIDE.done
+
+
 @pytest.mark.long
 async def test_the_run_waits_until_the_cluster_is_upgraded(tmp_path, autojump_clock):
-    """Nodes of the level before would run the body again, so it does not start among them."""
-    async with cluster(tmp_path, APP, 1, level=AT_MOST_ONCE - 1) as nodes:
-        OUTSIDE.open("bank")
-        run = await nodes.client(1).start(Transfer.run, id="run")
-        await trio.sleep(3)
-        assert f"needs level {AT_MOST_ONCE}" in (await run.describe()).reason
-        assert not OUTSIDE.done
-        await nodes.stop()
-        nodes.members[1].level = AT_MOST_ONCE
-        await nodes.start()
+    """A run that was parked because its group had no at-most-once steps executes the body once."""
+    OUTSIDE.open("bank")
+    async with transfer_before_its_level.upgraded(tmp_path) as nodes:
         assert await result(nodes) == "wired"
     assert OUTSIDE.attempts("wire") == [1]
 

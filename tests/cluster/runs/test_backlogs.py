@@ -11,7 +11,7 @@ from flowactor.concurrency import Mailbox
 from flowactor.levels import CHILDREN_IN_PORTIONS
 from flowactor.limits import ACTIVATION_CHILDREN_MAX, PASS_SECONDS
 from flowactor.machine.notices import Advanced
-from tests.cluster.harness import cluster
+from tests.released.recordings import recording
 
 
 async def test_other_tasks_run_while_many_runs_get_their_turns(autojump_clock, nursery):
@@ -48,12 +48,20 @@ async def parent(count: int) -> None:
     await fa.gather(*(fa.start_child(child) for _ in range(count)))
 
 
+MANY_CHILDREN = ACTIVATION_CHILDREN_MAX + 10
+
+
+@recording(fa.App([parent, child]), level=CHILDREN_IN_PORTIONS - 1)
+async def parent_before_portions(c):
+    await c.client(1).start(parent, MANY_CHILDREN, id="old", delay=60)
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("level", [CHILDREN_IN_PORTIONS - 1, CHILDREN_IN_PORTIONS])
-async def test_an_activation_starts_a_limited_number_of_children(tmp_path, autojump_clock, level):
+@pytest.mark.parametrize("is_old", [True, False])
+async def test_an_activation_starts_a_limited_number_of_children(tmp_path, autojump_clock, is_old):
     """Older runs start them all at once, as their histories say."""
-    count, sizes = ACTIVATION_CHILDREN_MAX + 10, []
-    async with cluster(tmp_path, fa.App([parent, child]), size=1, level=level) as c:
+    sizes = []
+    async with parent_before_portions.upgraded(tmp_path) as c:
         machine = c.node(1).group.machine
         apply = machine.apply
 
@@ -63,7 +71,8 @@ async def test_an_activation_starts_a_limited_number_of_children(tmp_path, autoj
             return applied
 
         machine.apply = noted
-        await c.client(1).execute(parent, count)
-    assert (
-        max(sizes) <= ACTIVATION_CHILDREN_MAX if level == CHILDREN_IN_PORTIONS else count in sizes
-    )
+        if is_old:
+            await c.client(1).get_handle("old").result()
+        else:
+            await c.client(1).execute(parent, MANY_CHILDREN)
+    assert MANY_CHILDREN in sizes if is_old else max(sizes) <= ACTIVATION_CHILDREN_MAX

@@ -6,6 +6,7 @@ import flowactor as fa
 from flowactor.errors import EndlessLoop
 from flowactor.machine.replies import RunStatus
 from tests.cluster.harness import cluster
+from tests.released.recordings import recording
 
 
 @fa.workflow(version=1)
@@ -105,26 +106,22 @@ async def test_a_run_can_be_terminated_in_its_loop(tmp_path, autojump_clock):
         await c.converge()
 
 
+@recording(APP, level=1, size=3)
+async def parked_endless_loop(c):
+    run = await c.client(1).start(Polls.run, id="polls")
+    await c.until(lambda: c.node(1).group.machine.runs[run.run_id].reason, "it is parked")
+
+
 @pytest.mark.long
-async def test_a_loop_in_an_old_group_is_parked(tmp_path, autojump_clock):
-    """Nodes of the first release would follow such an end into the same loop. After the upgrade the
-    run can be resumed, and fails.
-    """
-    async with cluster(tmp_path, APP, level=1) as c:
-        run = await c.client(1).start(Polls.run)
-        await c.until(lambda: c.node(1).group.machine.runs[run.run_id].reason, "it is parked")
+async def test_a_loop_that_an_old_group_has_parked_fails(tmp_path, autojump_clock):
+    """After the upgrade the run can be resumed, and fails."""
+    async with parked_endless_loop.upgraded(tmp_path) as c:
+        run = c.client(1).get_handle("polls")
         view = await run.describe()
         assert view.status is RunStatus.PARKED
-        assert f"{__file__}:" in view.reason
+        assert "test_endless_loops.py:" in view.reason
         assert "endless loop" in view.reason
         assert await c.client(2).execute(Other.run) == 1
-        for number in (1, 2, 3):
-            await c.stop(number)
-            c.members[number].level = 2
-            await c.start(number)
-            await c.settle()
-        await c.until(lambda: c.node(1).group.machine.level == 2, "the group has risen")
-        run = c.client(1).get_handle(run.id)
         await run.resume()
         await has_failed(run)
         await c.converge()

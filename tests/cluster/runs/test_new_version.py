@@ -5,12 +5,12 @@ import trio
 
 import flowactor as fa
 from flowactor.levels import CONTINUE_IN_NEW_VERSION
-from flowactor.limits import LEVEL
 from flowactor.observability.events import RunDiverged
 from flowactor.testing import assert_replays
 from tests.cluster.group.compaction import EAGER
 from tests.cluster.harness import OUTSIDE, cluster
 from tests.cluster.workflows import gated
+from tests.released.recordings import recording
 
 
 class Notes:
@@ -131,30 +131,35 @@ async def test_the_owner_lacks_the_new_version(tmp_path, autojump_clock, size):
         await finish(c)
 
 
+@recording(BOTH, level=CONTINUE_IN_NEW_VERSION - 1)
+async def move_before_its_level(c):
+    run = await moving(c)
+    await trio.sleep(5)
+    view = await run.describe()
+    assert (view.version, view.status) == (1, fa.RunStatus.PARKED)
+    assert f"needs level {CONTINUE_IN_NEW_VERSION}" in view.reason
+
+
 @pytest.mark.long
 async def test_a_move_waits_for_the_upgrade(tmp_path, autojump_clock):
     """A run from before the upgrade moves as soon as the group has the level."""
-    async with cluster(tmp_path, BOTH, 1, level=CONTINUE_IN_NEW_VERSION - 1) as c:
-        run = await moving(c)
-        await trio.sleep(5)
-        view = await run.describe()
-        assert (view.version, view.status) == (1, fa.RunStatus.PARKED)
-        assert f"needs level {CONTINUE_IN_NEW_VERSION}" in view.reason
-        await c.stop()
-        c.members[1].level = LEVEL
-        await c.start()
+    OUTSIDE.open("ANN")
+    OUTSIDE.open("leave")
+    async with move_before_its_level.upgraded(tmp_path) as c:
         await finish(c)
+
+
+@recording(fa.App([CaughtBefore]), level=CONTINUE_IN_NEW_VERSION - 1)
+async def caught_refusal_of_a_move(c):
+    OUTSIDE.open("refused")
+    await c.client(1).execute(CaughtBefore.run, id="old")
 
 
 @pytest.mark.long
 async def test_an_old_history_keeps_its_refusal(tmp_path, autojump_clock):
     """A run that has caught the error of an earlier release still gets that error in a replay."""
-    level = CONTINUE_IN_NEW_VERSION - 1
-    async with cluster(tmp_path, fa.App([CaughtBefore]), 1, level=level) as c:
-        OUTSIDE.open("refused")
-        run = await c.client(1).start(CaughtBefore.run)
-        await run.result()
-        assert_replays(fa.App([Catches, DiaryV2]), await run.export())
+    async with caught_refusal_of_a_move.upgraded(tmp_path) as c:
+        assert_replays(fa.App([Catches, DiaryV2]), await c.client(1).get_handle("old").export())
 
 
 @pytest.mark.long

@@ -5,10 +5,10 @@ import trio
 
 import flowactor as fa
 from flowactor.levels import PARKED_RUNS_RECOVER
-from flowactor.limits import LEVEL
 from flowactor.machine.notices import RunParked
 from tests.cluster.harness import OUTSIDE, cluster
 from tests.cluster.workflows import Chain, gated
+from tests.released.recordings import recording
 
 
 def order(first: str, standby="warm") -> fa.App:
@@ -166,17 +166,18 @@ async def test_a_paused_run_waits_for_its_operator(tmp_path, autojump_clock):
         await finish(c)
 
 
+@recording(GOOD, level=PARKED_RUNS_RECOVER - 1, size=3)
+async def parked_before_recovery(c):
+    await shipping(c)
+    await deploy(c, BAD)
+    await deploy(c, GOOD, 1, 2)
+    assert await status(c) is fa.RunStatus.PARKED
+
+
 @pytest.mark.long
 async def test_a_run_from_an_older_level_recovers_after_the_upgrade(tmp_path, autojump_clock):
-    """It waits while one node is old, and then goes to a node that has had the code all along."""
-    async with cluster(tmp_path, GOOD, level=PARKED_RUNS_RECOVER - 1) as c:
-        await shipping(c)
-        await deploy(c, BAD)
-        c.members[1].level = c.members[2].level = LEVEL
-        await deploy(c, GOOD, 1, 2)
-        assert await status(c) is fa.RunStatus.PARKED
-        c.members[3].level = LEVEL
-        await deploy(c, BAD, 3)
+    """It is parked by the node with the bad code, and then goes to a node with the good code."""
+    async with parked_before_recovery.upgraded(tmp_path, {1: GOOD, 2: GOOD, 3: BAD}) as c:
         await trio.sleep(10)
         await finish(c)
         await c.converge()

@@ -14,7 +14,7 @@ from flowactor.workflow import definition_of
 from flowactor.workflow.keyed.collections import UnreadableState
 from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.keyed.state import ActorObject
-from tests.cluster.harness import cluster
+from tests.released.recordings import recording
 
 
 class Color(enum.StrEnum):
@@ -193,22 +193,26 @@ class Wardrobe:
         return text
 
 
+async def begin_describing(c, name):
+    with pytest.raises(fa.DeadlineExceeded):
+        await c.client(1).get_actor(Wardrobe, "k").update("describe", 60, id=name, timeout=1)
+
+
+@recording(fa.App([Wardrobe, echo]), level=5)
+async def message_with_plain_keys(c):
+    await begin_describing(c, "old")
+
+
 @pytest.mark.long
 async def test_a_message_keeps_the_rules_under_which_it_began(autojump_clock, tmp_path):
     """A message that waits during the upgrade replays with plain keys; the next has typed ones."""
-    async with cluster(tmp_path, fa.App([Wardrobe, echo]), 1, level=5) as c:
-        with pytest.raises(fa.DeadlineExceeded):
-            await c.client(1).get_actor(Wardrobe, "k").update("describe", 60, id="old", timeout=1)
-        for waiting, expected, following in (
-            ("old", "'L'", "new"),
-            ("new", repr(Size.LARGE), "last"),
-        ):
-            c.kill(1)
-            await c.dead(1)
-            c.members[1].level = 6
-            await c.start()
-            await c.settle()
-            actor = c.client(1).get_actor(Wardrobe, "k")
-            assert await actor.update("describe", 60, id=waiting) == expected
-            with pytest.raises(fa.DeadlineExceeded):
-                await actor.update("describe", 60, id=following, timeout=1)
+    async with message_with_plain_keys.upgraded(tmp_path) as c:
+        actor = c.client(1).get_actor(Wardrobe, "k")
+        assert await actor.update("describe", 60, id="old") == "'L'"
+        await begin_describing(c, "new")
+        c.kill(1)
+        await c.dead(1)
+        await c.start()
+        await c.settle()
+        actor = c.client(1).get_actor(Wardrobe, "k")
+        assert await actor.update("describe", 60, id="new") == repr(Size.LARGE)

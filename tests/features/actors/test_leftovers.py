@@ -21,6 +21,8 @@ from tests.cluster.harness import cluster
 from tests.cluster.moving import topology
 from tests.features.messages.conftest import add_group
 from tests.machine.rows import Rows
+from tests.released.applying import check_rows
+from tests.released.recordings import recording
 
 SECOND_NS = 10**9
 
@@ -197,24 +199,43 @@ async def test_a_long_history_is_deleted_in_pieces(autojump_clock, tmp_path, slo
     assert_replays(APP, seen[-1])
 
 
-@pytest.mark.parametrize("level", [4, 5])
-async def test_answers_of_old_histories_are_forgotten(autojump_clock, tmp_path, monkeypatch, level):
-    """Not while they are young or of the present history, and not below level 5."""
-    monkeypatch.setattr("flowactor.machine.retention.old_answers.ANSWER_NS", 5 * SECOND_NS)
-    async with cluster(tmp_path, APP, 1, level=level) as c:
-        client = c.client(1)
-        desk = await client.start(Desk.run, id="desk")
-        await next_shift(client)
-        assert await desk.update(Desk.ask, id="old") == 1
-        await trio.sleep(6)
-        assert [await desk.update(Desk.ask, id=name) for name in ("young", "old")] == [2, 1]
-        token = await next_shift(client)
-        assert [await desk.update(Desk.ask, id=name) for name in ("new", "young")] == [3, 2]
-        assert not await client.resolve(token, True)
-        await trio.sleep(6)
-        await desk.update(Desk.ask)
-        kept = rows_in(c, "update_answers"), rows_in(c, "settled_promises")
-        assert kept == ((2, 1) if level == 5 else (4, 2))
+SHORT_MEMORY = "flowactor.machine.retention.old_answers.ANSWER_NS", 5 * SECOND_NS
+
+
+async def ask_in_three_shifts(c):
+    """Returns the numbers of answers and of promises that are still stored."""
+    client = c.client(1)
+    desk = await client.start(Desk.run, id="desk")
+    await next_shift(client)
+    assert await desk.update(Desk.ask, id="old") == 1
+    await trio.sleep(6)
+    assert [await desk.update(Desk.ask, id=name) for name in ("young", "old")] == [2, 1]
+    token = await next_shift(client)
+    assert [await desk.update(Desk.ask, id=name) for name in ("new", "young")] == [3, 2]
+    assert not await client.resolve(token, True)
+    await trio.sleep(6)
+    await desk.update(Desk.ask)
+    return rows_in(c, "update_answers"), rows_in(c, "settled_promises")
+
+
+answers_of_three_shifts = recording(APP, 4, name="answers_of_three_shifts")(ask_in_three_shifts)
+
+
+@pytest.mark.long
+async def test_answers_of_old_histories_are_forgotten(autojump_clock, tmp_path, monkeypatch):
+    """Not while they are young or of the present history."""
+    monkeypatch.setattr(*SHORT_MEMORY)
+    async with cluster(tmp_path, APP, 1) as c:
+        assert await ask_in_three_shifts(c) == (2, 1)
+
+
+@pytest.mark.long
+async def test_a_log_of_level_4_forgets_no_answers(autojump_clock, tmp_path, monkeypatch):
+    """They are still there after the upgrade, also if the node has to apply the whole log."""
+    monkeypatch.setattr(*SHORT_MEMORY)
+    check_rows(answers_of_three_shifts.unpack(tmp_path / "old"), 1, tmp_path / "again")
+    async with answers_of_three_shifts.upgraded(tmp_path) as c:
+        assert (rows_in(c, "update_answers"), rows_in(c, "settled_promises")) == (4, 2)
 
 
 @pytest.mark.long

@@ -7,6 +7,7 @@ import trio
 
 import flowactor as fa
 from tests.cluster.harness import cluster
+from tests.released.recordings import recording
 
 
 @fa.actor(idle=1)
@@ -83,12 +84,19 @@ async def test_nothing_is_deleted_unless_a_handler_succeeds(autojump_clock, tmp_
         assert await session.update(Session.visit, "/") == 2
 
 
-async def test_an_older_cluster_has_only_the_function(autojump_clock, tmp_path):
-    """A message to itself is refused there, as its older nodes would do in a replay."""
-    async with cluster(tmp_path, APP, 1, level=5) as c:
+@recording(APP, level=5)
+async def refused_self_deletion(c):
+    session = c.client(1).get_actor(Session, "ann")
+    await session.update(Session.visit, "/")
+    with pytest.raises(fa.UpdateFailed, match="a message to itself"):
+        await session.update(Session.leave, "by reference", id="old")
+
+
+async def test_an_old_message_has_only_the_function(autojump_clock, tmp_path):
+    """Its message to itself was refused, and it keeps that answer after the upgrade."""
+    async with refused_self_deletion.upgraded(tmp_path) as c:
         session = c.client(1).get_actor(Session, "ann")
-        await session.update(Session.visit, "/")
         with pytest.raises(fa.UpdateFailed, match="a message to itself"):
-            await session.update(Session.leave, "by reference")
+            await session.update(Session.leave, "by reference", id="old")
         await session.update(Session.leave, "by function")
         assert (await session.describe()).reason == "deleted"

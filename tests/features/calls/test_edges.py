@@ -3,11 +3,11 @@
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 import flowactor as fa
 from flowactor.cluster.api.access import Access
 from flowactor.identity import slot_of
-from flowactor.limits import LEVEL
 from flowactor.machine.requests import UpdateRun
 from flowactor.observability import ignore
 from flowactor.protocol.calls import CallsView
@@ -19,6 +19,7 @@ from tests.cluster.moving import topology, two_groups
 from tests.features.calls.reading_streams import COUNTED, read
 from tests.features.calls.together import after, together
 from tests.features.calls.workflows import Account, Count, Decision, Purchase, app, flood
+from tests.released.recordings import recording
 
 
 def server_of(c):
@@ -90,20 +91,18 @@ async def test_roles_and_old_clients(tmp_path, autojump_clock):
         assert await buyer.resolve(token, Decision(True))
 
 
+@recording(app, level=3)
+async def calls_before_their_level(c):
+    await c.client(1).start(Account.run, id="a")
+    purchase = await c.client(1).start(Purchase.run, id="p")
+    await trio.sleep(1)
+    assert (await purchase.describe()).status is fa.RunStatus.PARKED
+
+
 @pytest.mark.long
-async def test_nothing_new_enters_the_log_of_old_nodes(tmp_path, autojump_clock):
-    """Requests are refused and runs are parked. After the upgrade the same runs go on."""
-    async with cluster(tmp_path, app, 1, level=3) as c:
-        account = await c.client(1).start(Account.run, id="a")
-        purchase = await c.client(1).start(Purchase.run, id="p")
-        with pytest.raises(fa.Refused, match="upgrade all nodes"):
-            await account.update(Account.deposit)
-        with pytest.raises(fa.WorkflowFailed, match="upgrade all nodes"):
-            await c.client(1).execute(flood.run, 1, 1)
-        assert (await purchase.describe()).status is fa.RunStatus.PARKED
-        await c.stop(1)
-        c.members[1].level = LEVEL
-        await c.start(1)
+async def test_runs_from_before_updates_and_promises_can_use_them(tmp_path, autojump_clock):
+    """One of them was parked at its promise, and continues after the upgrade."""
+    async with calls_before_their_level.upgraded(tmp_path) as c:
         assert await c.client(1).get_handle("a").update(Account.deposit) == 1
         purchase = c.client(1).get_handle("p")
         await c.client(1).resolve(await purchase.query(Purchase.token), Decision(True, "Ada"))

@@ -7,8 +7,8 @@ import trio
 
 import flowactor as fa
 from flowactor.testing import assert_replays
-from tests.cluster.upgrading import upgrade
 from tests.features.sealing.vaults import K1, SECRET
+from tests.released.recordings import recording
 
 ALERTS: list[tuple[fa.FailedRun, dict[str, str], float]] = []
 DEPLOYED: set[str] = set()
@@ -168,14 +168,17 @@ async def test_a_restart_of_the_cluster_starts_no_alert(nodes, autojump_clock):
         assert not ALERTS
 
 
+@recording(APP, level=7, size=3)
+async def failures_before_alerts(c):
+    with fa.context(tenant="acme"):
+        await (await c.client(1).start(job, "fails")).wait()
+        await c.client(1).start(job, "waits", id="old", timeout=40)
+
+
 @pytest.mark.long
-async def test_alerts_begin_with_the_upgrade(nodes, autojump_clock):
-    """Below the level, the options have no effect. A run that started there is reported later."""
-    async with nodes(3, app=APP, level=7) as c:
-        with fa.context(tenant="acme"):
-            await (await c.client(1).start(job, "fails")).wait()
-            await c.client(1).start(job, "waits", id="old", timeout=40)
-        await upgrade(c, 1, 2, 3)
+async def test_alerts_begin_with_the_upgrade(tmp_path, autojump_clock):
+    """An earlier failure is not reported, but a run that times out after the upgrade is."""
+    async with failures_before_alerts.upgraded(tmp_path):
         await trio.sleep(40)
         assert Counter(run.workflow_id for run, _, _ in ALERTS) == {"old": 1}
 

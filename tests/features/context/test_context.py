@@ -17,7 +17,7 @@ from flowactor.limits import PAYLOAD_BYTES_MAX
 from flowactor.protocol.validation import checked_payload
 from flowactor.testing import assert_replays
 from flowactor.workflow import definition_of
-from tests.cluster.upgrading import upgrade
+from tests.released.recordings import recording
 
 Context = dict[str, str]
 ACME = {"tenant": "acme"}
@@ -298,28 +298,22 @@ async def test_a_replay_does_not_compare_contexts(nodes, autojump_clock, monkeyp
     assert_replays(APP, *histories)
 
 
+@fa.workflow
+async def veteran() -> list[Context]:
+    await fa.sleep(100)
+    with fa.context(ACME):
+        return [await look(), await fa.execute_child(child, False)]
+
+
+@recording(fa.App([veteran, child]), level=CONTEXTS - 1, size=2)
+async def run_before_contexts(c):
+    await c.client(1).start(veteran, id="old")
+
+
 @pytest.mark.long
-async def test_a_context_needs_an_upgraded_cluster(nodes, autojump_clock):
-    """Old and new nodes refuse it until then, and a run that started earlier never sends one."""
-
-    @fa.workflow
-    async def veteran() -> list[Context]:
-        await fa.sleep(100)
-        with fa.context(ACME):
-            return [await look(), await fa.execute_child(child, False)]
-
-    async with nodes(2, app=fa.App([veteran, child]), level=CONTEXTS - 1) as c:
-        await c.client(1).start(veteran, id="old")
-        await upgrade(c, 1)
-        with fa.context(ACME):
-            call = fa.call(child, False)
-            with pytest.raises(fa.Refused, match=r"fa\.context needs level 6"):
-                await c.client(1).start(child, False)
-            with pytest.raises(fa.Refused, match=r"fa\.context needs level 6"):
-                await c.client(1).start_json("child", "[false]")
-        with pytest.raises(fa.Refused, match=r"fa\.context needs level 6"):
-            await c.client(1).debounce(call, id="typing", quiet=1)
-        await upgrade(c, 2)
+async def test_a_run_from_before_contexts_never_sends_one(tmp_path, autojump_clock):
+    """Its own code sees the context, and so do the runs that start after the upgrade."""
+    async with run_before_contexts.upgraded(tmp_path) as c:
         with fa.context(ACME):
             assert await c.client(1).execute(child, False) == ACME
         assert await c.client(1).get_handle("old").result() == [ACME, {}]

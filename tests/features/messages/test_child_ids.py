@@ -8,9 +8,11 @@ import trio
 
 import flowactor as fa
 from flowactor.levels import CHILD_IDS_REUSED
+from flowactor.testing.replay import replay_histories
 from tests.cluster.harness import cluster
-from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group
+from tests.released.applying import check_rows
+from tests.released.recordings import recording
 
 
 @fa.workflow
@@ -120,18 +122,30 @@ async def test_open_runs_and_other_types_are_never_replaced(node, autojump_clock
         assert "if_closed is 'again', but it must be one of 'attach'" in wrong
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("level", [CHILD_IDS_REUSED - 1, CHILD_IDS_REUSED])
-async def test_the_refusal_suggests_the_option(tmp_path, autojump_clock, level):
-    """Only where it would help, and not while older nodes must compute the same reply."""
-    async with cluster(tmp_path, APP, 1, level=level) as c:
-        client = c.client(1)
-        run = await client.start(Sync.run, 1, 5, id="sync")
-        assert (await client.execute(Manager.run, "method", 1, {})).endswith("running)")
-        await run.result()
-        assert (await client.execute(Manager.run, "step", 1, {})).endswith("completed)")
-        refusal = await client.execute(Manager.run, "method", 1, {})
-        assert ("if_closed=" in refusal) == (level >= CHILD_IDS_REUSED)
+async def refusal_of_a_closed_id(c):
+    client = c.client(1)
+    run = await client.start(Sync.run, 1, 5, id="sync")
+    assert (await client.execute(Manager.run, "method", 1, {})).endswith("running)")
+    await run.result()
+    assert (await client.execute(Manager.run, "step", 1, {})).endswith("completed)")
+    return await client.execute(Manager.run, "method", 1, {})
+
+
+@recording(APP, level=CHILD_IDS_REUSED - 1)
+async def old_refusal_of_a_child(c):
+    return await refusal_of_a_closed_id(c)
+
+
+async def test_the_refusal_suggests_the_option(tmp_path, autojump_clock):
+    """Only where it would help."""
+    async with cluster(tmp_path, APP, 1) as c:
+        assert "if_closed=" in await refusal_of_a_closed_id(c)
+
+
+def test_an_old_log_gives_the_old_refusal(tmp_path):
+    """Replicas that apply it after the upgrade must compute the same reply."""
+    assert "if_closed=" not in old_refusal_of_a_child.facts()["result"]
+    check_rows(old_refusal_of_a_child.unpack(tmp_path), 1, tmp_path / "again")
 
 
 @pytest.mark.long
@@ -145,14 +159,19 @@ async def test_on_end_gets_the_outcome_of_an_attached_run(node, autojump_clock):
         assert await keeper.query(Keeper.read) == [1, 1, 3]
 
 
+@recording(APP, level=CHILD_IDS_REUSED - 1)
+async def child_option_before_its_level(c):
+    await c.client(1).execute(Manager.run, "method", 1, {"nope": ""}, id="wrong")
+    run = await c.client(1).start(Manager.run, "method", 1, {"if_closed": "retry"}, id="m")
+    with pytest.raises(fa.DeadlineExceeded):
+        await run.result(2)
+
+
 @pytest.mark.long
 async def test_the_option_waits_for_the_upgrade(tmp_path, autojump_clock):
     """The error about an unknown option keeps its text in old runs, as replays compare it."""
-    async with cluster(tmp_path, APP, 1, level=CHILD_IDS_REUSED - 1) as c:
-        wrong = await c.client(1).execute(Manager.run, "method", 1, {"nope": ""})
-        assert "on_parent_close, on_end. Pass" in wrong
-        run = await c.client(1).start(Manager.run, "method", 1, {"if_closed": "retry"}, id="m")
-        with pytest.raises(fa.DeadlineExceeded):
-            await run.result(2)
-        await upgrade(c, 1)
+    async with child_option_before_its_level.upgraded(tmp_path) as c:
+        wrong = c.client(1).get_handle("wrong")
+        assert "on_parent_close, on_end. Pass" in await wrong.result()
+        replay_histories(APP, [await wrong.export()]).check()
         assert await c.client(1).get_handle("m").result(30) == "1"

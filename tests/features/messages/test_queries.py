@@ -12,8 +12,8 @@ import flowactor as fa
 from flowactor.codec.payloads.api import decode_payload
 from flowactor.identity import slot_of
 from flowactor.levels import RUN_QUERIES
-from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group
+from tests.released.recordings import recording
 
 
 @dataclass
@@ -176,20 +176,23 @@ async def test_a_query_waits_for_another_group(nodes, autojump_clock):
         assert (await buyer.result()).count == 5
 
 
+@fa.workflow
+class Late:
+    async def run(self) -> None:
+        await fa.sleep(60)
+        await fa.get_handle("shelf").query(Shelf.stock, "tea")
+
+
+@recording(fa.App([Late, Shelf, Buyer]), level=RUN_QUERIES - 1)
+async def run_before_queries(c):
+    await c.client(1).start(Shelf.run, id="shelf")
+    await c.client(1).start(Late.run, id="late")
+
+
 @pytest.mark.long
-async def test_older_runs_keep_their_error(nodes, autojump_clock):
+async def test_older_runs_keep_their_error(tmp_path, autojump_clock):
     """A run that started before the upgrade may have recorded it."""
-
-    @fa.workflow
-    class Late:
-        async def run(self) -> None:
-            await fa.sleep(60)
-            await fa.get_handle("shelf").query(Shelf.stock, "tea")
-
-    async with nodes(app=fa.App([Late, Shelf, Buyer]), level=RUN_QUERIES - 1) as c:
-        await c.client(1).start(Shelf.run, id="shelf")
-        await c.client(1).start(Late.run, id="late")
-        await upgrade(c, 1)
+    async with run_before_queries.upgraded(tmp_path) as c:
         with pytest.raises(fa.WorkflowFailed, match="would not be recorded: use an update") as info:
             await c.client(1).get_handle("late").result()
         assert "Upgrade all nodes" in info.value.__cause__.__notes__[0]

@@ -10,10 +10,10 @@ from flowactor.cli.cluster_tables import print_cluster
 from flowactor.cli.output import Output
 from flowactor.cli.run_tables import print_family
 from flowactor.concurrency import Promise
-from flowactor.limits import LEVEL
 from tests.features.messages import family, scenarios
-from tests.features.messages.conftest import add_group
+from tests.features.messages.conftest import APP, add_group
 from tests.features.messages.delivery import drained, name_in
+from tests.released.recordings import recording
 
 
 @pytest.mark.long
@@ -121,13 +121,14 @@ async def test_more_children_than_the_outbox_holds_run_at_once(nodes, autojump_c
         await drained(c)
 
 
-async def test_a_parent_waits_until_all_nodes_are_upgraded(nodes, autojump_clock):
-    """It is parked until then, and goes on without an operator."""
-    async with nodes(level=3) as c:
-        run = await c.client(1).start(family.Races.run, id="r")
-        with pytest.raises(fa.DeadlineExceeded, match="parked: its code needs level 4"):
-            await run.result(1)
-        await c.stop()
-        c.members[1].level = LEVEL
-        await c.start()
+@recording(APP, level=3)
+async def parent_before_children(c):
+    run = await c.client(1).start(family.Races.run, id="r")
+    with pytest.raises(fa.DeadlineExceeded, match="parked: its code needs level 4"):
+        await run.result(1)
+
+
+async def test_a_parent_waits_until_all_nodes_are_upgraded(tmp_path, autojump_clock):
+    """It is parked until then, and continues without an operator."""
+    async with parent_before_children.upgraded(tmp_path) as c:
         assert await c.client(1).get_handle("r").result() == 9

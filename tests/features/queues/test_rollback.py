@@ -11,6 +11,7 @@ from flowactor.identity import SCHEDULE_TYPE, slot_of
 from flowactor.levels import APP_ROLLBACKS
 from tests.cluster.harness import cluster
 from tests.cluster.pasts import own_queues
+from tests.released.recordings import recording
 
 
 @fa.workflow(name="Digest", version=1)
@@ -131,14 +132,17 @@ async def test_a_schedule_takes_the_release_of_the_group_that_it_moves_to(tmp_pa
         assert await declared(client) == (1, 20)
 
 
+@recording(release(2), level=APP_ROLLBACKS - 1)
+async def ignored_rollback(c):
+    await deploy(c, release(1), 1)
+    assert await declared(c.client(1)) == (2, 20)
+
+
 @pytest.mark.long
 async def test_a_rollback_takes_effect_when_the_level_rises(tmp_path, autojump_clock):
-    """Below the level, older nodes could not read the report of a release."""
-    async with cluster(tmp_path, release(2), 1, level=APP_ROLLBACKS - 1) as c:
-        await deploy(c, release(1), 1)
-        assert await declared(c.client(1)) == (2, 20)
-        c.members[1].level = APP_ROLLBACKS
-        await deploy(c, release(1), 1)
+    """Below the level, the release of a declaration never decreased."""
+    async with ignored_rollback.upgraded(tmp_path, release(1)) as c:
+        await trio.sleep(1)
         assert await declared(c.client(1)) == (1, 10)
 
 

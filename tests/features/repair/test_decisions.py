@@ -19,6 +19,7 @@ from tests.features.repair.invoice_jobs import (
 from tests.features.repair.payroll_jobs import KEYS, failed, node, payroll
 from tests.features.repair.retrying import settled
 from tests.features.repair.workflows import BROKEN, counts
+from tests.released.recordings import recording
 
 __all__ = ["node"]
 LONG = pytest.mark.long
@@ -134,23 +135,26 @@ async def test_matching_by_arguments_never_asks(node, autojump_clock):
         assert sorted(numbers, key=numbers.get) == list("abc")
 
 
+@recording(APP, level=CHECKED_RETRIES - 1)
+async def failures_without_notes(c):
+    await failed(c.client(1), "b", tenants, list("abc"), id="old")
+    await failed(c.client(1), "x", payroll, list("xyz"), id="named")
+    return counts("abc")
+
+
 @LONG
-async def test_the_retry_of_an_older_run_is_safe(node, autojump_clock):
-    """Its history has no contexts, so the retry asks. It needs the new level."""
-    async with node(APP, level=CHECKED_RETRIES - 1) as client:
-        run = await failed(client, "b", tenants, list("abc"), id="old")
-        await failed(client, "x", payroll, list("xyz"), id="named")
-        with pytest.raises(fa.Refused, match=r'matching="arguments" needs level 9'):
-            await run.fork()
-    async with node(APP) as client:
-        await trio.sleep(30)
+async def test_the_retry_of_an_older_run_is_safe(tmp_path, autojump_clock):
+    """Its history has no contexts, so the retry asks."""
+    async with failures_without_notes.upgraded(tmp_path) as c:
+        client = c.client(1)
         assert await (await client.get_handle("named").fork()).result() == list("XYZ")
         run = await client.get_handle("old").fork()
         for choice in ("rerun", "reuse"):
             await question(run)
             await run.decide(choice)
         assert await run.result() == {"a": "A", "b": "B", "c": "C"}
-        assert counts("abc") == [1] * 3
+        before = failures_without_notes.facts()["result"]
+        assert [sum(both) for both in zip(before, counts("abc"), strict=True)] == [1] * 3
 
 
 @pytest.mark.parametrize("broken", ["b", pytest.param("a", marks=LONG)])

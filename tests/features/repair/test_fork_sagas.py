@@ -2,6 +2,7 @@
 
 import logging
 from contextlib import asynccontextmanager
+from itertools import product
 
 import pytest
 import trio
@@ -18,9 +19,14 @@ from tests.features.repair.sagas import (
     Rounds,
     assert_everything_once,
 )
+from tests.released.recordings import recording
 
 LONG = pytest.mark.long
-OLD = FAITHFUL_FORKS - 1
+OLD_WAYS = (
+    *("registered_later", "nested", "branches", "side_by_side", "with_children"),
+    *("through_a_helper", "paid_before_the_block", "started_above", "spawned_above"),
+)
+CLEANUP_WAYS = ("reported", "reported_child", "reported_sleep")
 
 
 @pytest.fixture
@@ -37,12 +43,48 @@ def node(tmp_path):
     return start
 
 
-async def compensated(client, way, *more):
+async def compensated(client, way, *more, name="order"):
     DOWN.update(["ship", *more])
-    run = await client.start(Order.run, way, id="order")
+    run = await client.start(Order.run, way, id=name)
     assert (await run.wait()).status is fa.RunStatus.FAILED
     DOWN.clear()
     return run
+
+
+async def interrupted(client, way, is_cancelled):
+    run = await client.start(Order.run, way, id=f"{way}-{is_cancelled}")
+    await trio.sleep(0.7)
+    if is_cancelled:
+        await run.cancel()
+    await run.wait()
+
+
+@recording(APP, level=FAITHFUL_FORKS - 1)
+async def sagas_without_marks(c):
+    """Returns the effects of each run that a test needs."""
+    client, effects = c.client(1), {}
+
+    async def note(name, work):
+        EFFECTS.clear()
+        await work
+        effects[name] = EFFECTS.copy()
+
+    for way in ("plain", "reported_elsewhere", *OLD_WAYS):
+        await note(way, compensated(client, way, name=way))
+    await note("nested-True", interrupted(client, "nested", True))
+    DOWN.add("ship")
+    for way, is_cancelled in product(CLEANUP_WAYS, (False, True)):
+        await note(f"{way}-{is_cancelled}", interrupted(client, way, is_cancelled))
+    return effects
+
+
+@asynccontextmanager
+async def old_saga(folder, name):
+    """One of those runs after the upgrade, with its effects so far."""
+    DOWN.clear()
+    EFFECTS[:] = sagas_without_marks.facts()["result"][name]
+    async with sagas_without_marks.upgraded(folder) as c:
+        yield c.client(1).get_handle(name)
 
 
 @pytest.mark.long
@@ -130,7 +172,7 @@ def warnings_of_forks(caplog):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("level", [FAITHFUL_FORKS, OLD])
+@pytest.mark.parametrize("is_old", [False, True])
 @pytest.mark.parametrize(
     ("before", "effects", "is_warned"),
     [
@@ -142,44 +184,28 @@ def warnings_of_forks(caplog):
     ],
 )
 async def test_an_explicit_point_is_kept(
-    node, autojump_clock, caplog, level, before, effects, is_warned
+    node, tmp_path, autojump_clock, caplog, is_old, before, effects, is_warned
 ):
     """An operator may have repeated the payment by hand, so skipping it is only a warning."""
-    async with node(level=level) as client:
-        await (await (await compensated(client, "plain")).fork(before)).wait()
+    async with old_saga(tmp_path, "plain") if is_old else node() as found:
+        run = found if is_old else await compensated(found, "plain")
+        await (await run.fork(before)).wait()
         assert ["look", "validate", *effects] == EFFECTS
     assert len(warnings_of_forks(caplog)) == is_warned
 
 
-@pytest.mark.parametrize(
-    "way",
-    [
-        "plain",
-        *(
-            pytest.param(way, marks=LONG)
-            for way in (
-                *("registered_later", "nested", "branches", "side_by_side", "with_children"),
-                *("through_a_helper", "paid_before_the_block", "started_above", "spawned_above"),
-            )
-        ),
-    ],
-)
-async def test_an_old_saga_is_not_forked_by_default(node, autojump_clock, way):
+@pytest.mark.parametrize("way", ["plain", *(pytest.param(way, marks=LONG) for way in OLD_WAYS)])
+async def test_an_old_saga_is_not_forked_by_default(tmp_path, autojump_clock, way):
     """Its history has no marks, so the caller must name the first compensated step."""
-    async with node(level=OLD) as client:
-        run = await compensated(client, way)
+    async with old_saga(tmp_path, way) as run:
         with pytest.raises(fa.InvalidInput, match=r"called .*undo#0.* may have compensated"):
             await run.fork()
 
 
 @LONG
-async def test_an_old_cancelled_saga_is_not_forked_by_default(node, autojump_clock):
+async def test_an_old_cancelled_saga_is_not_forked_by_default(tmp_path, autojump_clock):
     """The refusal names the steps of the block, and a fork before the first of them is right."""
-    async with node(level=OLD) as client:
-        run = await client.start(Order.run, "nested")
-        await trio.sleep(0.7)
-        await run.cancel()
-        await run.wait()
+    async with old_saga(tmp_path, "nested-True") as run:
         with pytest.raises(fa.InvalidInput, match="may have compensated do#1, do#2, do#3"):
             await run.fork()
         await (await run.fork("do#1")).result()
@@ -188,26 +214,18 @@ async def test_an_old_cancelled_saga_is_not_forked_by_default(node, autojump_clo
 
 @LONG
 @pytest.mark.parametrize("is_cancelled", [False, True])
-@pytest.mark.parametrize("way", ["reported", "reported_child", "reported_sleep"])
-async def test_old_cleanup_is_not_taken_for_a_saga(node, autojump_clock, way, is_cancelled):
+@pytest.mark.parametrize("way", CLEANUP_WAYS)
+async def test_old_cleanup_is_not_taken_for_a_saga(tmp_path, autojump_clock, way, is_cancelled):
     """A step in the ``finally`` block of the interrupted function is no compensation."""
-    async with node(level=OLD) as client:
-        DOWN.add("ship")
-        run = await client.start(Order.run, way)
-        await trio.sleep(0.7)
-        if is_cancelled:
-            await run.cancel()
-        await run.wait()
-        DOWN.clear()
+    async with old_saga(tmp_path, f"{way}-{is_cancelled}") as run:
         await (await run.fork()).result()
         assert EFFECTS == ["look", "ship"]
 
 
 @LONG
-async def test_the_point_of_the_failure_can_be_chosen(node, autojump_clock):
+async def test_the_point_of_the_failure_can_be_chosen(tmp_path, autojump_clock):
     """No step names the point before a failed child, so the refusal offers ``@failure``."""
-    async with node(level=OLD) as client:
-        run = await compensated(client, "reported_elsewhere")
+    async with old_saga(tmp_path, "reported_elsewhere") as run:
         with pytest.raises(fa.InvalidInput, match="before='@failure' if nothing was compensated"):
             await run.fork()
         await (await run.fork("@failure")).result()

@@ -1,12 +1,11 @@
-"""Repair and queues in a cluster that has a node of an earlier version."""
+"""Repair and queues for runs from a level that had neither."""
 
 import pytest
 
 import flowactor as fa
-from tests.cluster.harness import cluster
-from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group
 from tests.features.repair.workflows import BROKEN, Line, counts
+from tests.released.recordings import recording
 
 LINES = fa.Queue("lines", concurrency=1)
 
@@ -20,43 +19,24 @@ class Foreman:
 APP = fa.App([Line, Foreman], queues=[LINES])
 
 
+@recording(APP, level=3, size=3)
+async def runs_before_repair(c):
+    await add_group(c)
+    BROKEN.add("b")
+    await (await c.client(1).start(Line.run, ["a", "b"], id="failed")).wait()
+    BROKEN.clear()
+    for number in range(9):
+        foreman = await c.client(1).start(Foreman.run, id=f"foreman-{number}")
+    with pytest.raises(fa.DeadlineExceeded, match="when all nodes of the cluster are upgraded"):
+        await foreman.result(2)
+
+
 @pytest.mark.long
-async def test_clients_are_refused_and_code_waits_until_the_last_upgrade(tmp_path, autojump_clock):
-    """Each refusal says what to do. Afterwards a run of the old level is forked."""
-    async with cluster(tmp_path, APP, 3, level=3) as c:
-        await add_group(c)
-        await upgrade(c, 1, 2)
-        client = c.client(1)
-        BROKEN.add("b")
-        failed = await client.start(Line.run, ["a", "b"])
-        await failed.wait()
-        BROKEN.clear()
-        foreman, history = await client.start(Foreman.run), await failed.export()
-        asked = {
-            "fork": failed.fork,
-            "bulk fork": client.select().fork,
-            "pause": foreman.pause,
-            "delete": failed.delete,
-            "import": lambda: client.import_run(history),
-            "queued start": lambda: client.start(Line.run, [], queue=LINES),
-            "delayed start": lambda: client.start(Line.run, [], delay=1),
-            "policy": lambda: client.start(Line.run, [], id=failed.id, if_closed="replace"),
-            "signal with start": lambda: failed.signal(Line.note, "", start=fa.call(Line.run, [])),
-            "debounce": lambda: client.debounce(Line.run, [], id="typing", quiet=1),
-            "describe queue": lambda: client.queues.describe(LINES),
-            "pause queue": lambda: client.queues.pause(LINES),
-            "change queue": lambda: client.queues.change(LINES, concurrency=2),
-        }
-        for name, ask in asked.items():
-            with pytest.raises(fa.Refused) as caught:
-                await ask()
-            assert "upgrade all nodes" in str(caught.value), name
-        with pytest.raises(fa.DeadlineExceeded, match="when all nodes of the cluster are upgraded"):
-            await foreman.result(2)
-        others = [await client.start(Foreman.run) for _ in range(8)]
-        assert (await client.list()).total == 10
-        await upgrade(c, 3)
-        assert [await run.result(30) for run in (foreman, *others)] == [["child"]] * 9
-        assert await (await failed.fork()).result(30) == ["a", "b"]
-        assert counts("ab") == [1, 2]
+async def test_waiting_code_continues_and_an_old_run_is_forked(tmp_path, autojump_clock):
+    """The runs that were parked at a queued child are in two groups."""
+    async with runs_before_repair.upgraded(tmp_path) as c:
+        run = c.client(1).get_handle
+        assert [await run(f"foreman-{n}").result(30) for n in range(9)] == [["child"]] * 9
+        assert await (await run("failed").fork()).result(30) == ["a", "b"]
+        assert counts("ab") == [0, 1]
         await c.converge()

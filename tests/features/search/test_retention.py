@@ -7,10 +7,11 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.limits import LEVEL, SWEEP_ROWS, SWEEP_RUNS
+from flowactor.limits import SWEEP_ROWS, SWEEP_RUNS
 from flowactor.machine import TABLES
 from tests.cluster.harness import cluster
 from tests.features.search.workflows import Pallet, Parcel, app, forgetful
+from tests.released.recordings import recording
 
 
 @pytest.fixture
@@ -68,22 +69,16 @@ async def test_retention_is_fixed_at_the_start(tmp_path, autojump_clock):
         assert await ids(c.client(1)) == ["after", "before"]
 
 
+@recording(forgetful, level=3, size=3)
+async def run_before_retention(c):
+    await c.client(1).execute(Parcel.run, id="early")
+    assert not c.node(1).group.machine.retention.declared
+
+
 @pytest.mark.long
-async def test_nothing_is_filed_while_a_node_is_old(tmp_path, autojump_clock):
-    """The retention of the app begins with the last upgrade."""
-    async with cluster(tmp_path, forgetful, level=3) as c:
-        for number in (1, 2, 3):
-            if number == 3:
-                await c.client(1).execute(Parcel.run, id="early")
-                with pytest.raises(fa.Refused, match="upgrade all nodes"):
-                    await c.client(1).start(Parcel.run, attributes={"a": 1})
-                with pytest.raises(fa.Refused, match="upgrade all nodes"):
-                    await c.client(1).get_handle("early").delete()
-                assert not c.node(1).group.machine.retention.declared
-            await c.stop(number)
-            c.members[number].level = LEVEL
-            await c.start(number)
-            await c.settle()
+async def test_the_retention_of_the_app_begins_with_the_upgrade(tmp_path, autojump_clock):
+    """A run that had ended before is kept."""
+    async with run_before_retention.upgraded(tmp_path) as c:
         await c.until(lambda: len(c.node(1).group.machine.retention.declared) == 3)
         await c.client(1).execute(Parcel.run, id="late")
         await trio.sleep(7)

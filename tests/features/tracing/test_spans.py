@@ -13,6 +13,7 @@ from opentelemetry.sdk.trace import SpanProcessor, sampling
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 import flowactor as fa
+from flowactor.client.connection.system import SystemEntropy
 from flowactor.cluster.api.router import Router
 from flowactor.identity import slot_of
 from flowactor.machine.execution.traces import TraceContext
@@ -31,6 +32,7 @@ from tests.features.tracing.traced import (
     Stuck,
     copy_rows,
 )
+from tests.released.recordings import recording
 
 __all__ = ["provider", "spans"]
 
@@ -210,12 +212,19 @@ async def test_sampling_keeps_whole_traces(
     assert paths == Counter(whole * paths["run Batch"])
 
 
-async def test_an_older_group_stores_no_trace(spans, tmp_path, autojump_clock):
-    """Its runs have traces of their own."""
-    async with cluster(tmp_path, APP, 1, level=3) as group:
-        run = await order(group.client(1))
-        assert group.node(1).group.machine.trace_of(run.run_id) == ""
-    assert spans.paths() == sorted([*RUN, "signal packed", "start Order"])
+@recording(APP, level=3)
+async def run_before_traces(group):
+    await group.client(1).start(Order.run, id="old")
+
+
+async def test_a_run_from_before_traces_has_a_trace_of_its_own(spans, tmp_path, autojump_clock):
+    """Its group has stored none."""
+    async with run_before_traces.upgraded(tmp_path, entropy=SystemEntropy()) as group:
+        run = group.client(1).get_handle("old")
+        assert group.node(1).group.machine.trace_of((await run.describe()).run_id) == ""
+        await run.signal(Order.packed)
+        await run.result()
+    assert set(spans.paths()) == {*RUN, "signal packed"}
 
 
 @pytest.mark.long

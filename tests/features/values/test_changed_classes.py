@@ -8,6 +8,7 @@ from flowactor.testing import check_deployment
 from tests.cluster.harness import cluster
 from tests.codec.edited_classes import HEADER, deployed
 from tests.features.values.deploying import deploy
+from tests.released.recordings import recording
 
 PROGRAM = """
 Status = enum.IntEnum("Status", "NEW PAID")
@@ -200,19 +201,23 @@ async def test_the_check_reads_variables_and_schedules(tmp_path, autojump_clock,
         assert (await client.variable(names[0], list[new.Wallet]).get())[0].balance == 5
 
 
+@recording(fa.App([]), level=6)
+async def values_without_descriptions(c):
+    old = deployed(HEADER + PROGRAM, pytest.MonkeyPatch())
+    client = await deploy(c, old)
+    await client.start(old.later, old.Wallet(cents=7), id="later", delay=60)
+    await client.get_actor("Account", "ann").update("add", 5000)
+
+
 @pytest.mark.long
 async def test_values_of_level_6_open_as_before_and_are_reported(tmp_path, autojump_clock, load):
     """The check finds the change, and nothing is parked. A declaration also helps these values."""
-    old = load(PROGRAM)
-    async with cluster(tmp_path, old.app, 1, level=6) as c:
-        await c.client(1).start(old.later, old.Wallet(cents=7), id="later", delay=60)
-        await c.client(1).get_actor("Account", "ann").update("add", 5000)
+    async with values_without_descriptions.upgraded(tmp_path, load(PROGRAM).app) as c:
         report = await check_deployment(
             load(RENAMED_ATTRIBUTES.replace("cents", "euros")).app, c.client(1)
         )
         assert (report.is_safe, report.would_park) == (False, ())
         assert {text.partition(":")[0] for text in report.ambiguous} == {"later", "Account/ann"}
-        c.members[1].level = 7
         client = await deploy(c, load(DECLARED_ATTRIBUTES.replace("cents", "euros")))
         assert await client.get_handle("later").result() == 0
         assert await client.get_actor("Account", "ann").update("add", 1) == [5001, 5000, 1]

@@ -12,6 +12,7 @@ from flowactor.testing import check_deployment
 from tests.cluster.harness import cluster
 from tests.codec.edited_classes import HEADER, deployed
 from tests.features.values.deploying import deploy
+from tests.released.recordings import recording
 
 
 @pytest.fixture
@@ -227,14 +228,23 @@ async def test_a_rollback_does_not_erase_a_field(tmp_path, autojump_clock, load)
         assert (await client.get_handle("forever").describe()).status is fa.RunStatus.RUNNING
 
 
+async def add_customer(c):
+    client = await deploy(c, deployed(HEADER + PROFILES, pytest.MonkeyPatch()))
+    await client.get_actor("Customer", "a").update("ping")
+
+
+OLD_CUSTOMERS = {
+    level: recording(fa.App([]), level, name=f"customer_of_level_{level}")(add_customer)
+    for level in (7, 8)
+}
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(("level", "source"), [(8, REMOVED), (7, ROLLED_BACK)], ids=["8", "7"])
 async def test_a_removed_field_is_dropped(tmp_path, autojump_clock, load, level, source):
     """If it is declared, or if the value is from level 7: an upgrade must not park its actor."""
-    async with cluster(tmp_path, load(PROFILES).app, 1, level=level) as c:
-        await c.client(1).get_actor("Customer", "a").update("ping")
+    async with OLD_CUSTOMERS[level].upgraded(tmp_path, load(PROFILES).app) as c:
         assert (await check_deployment(load(source).app, c.client(1))).is_safe
-        c.members[1].level = 8
         customer = (await deploy(c, load(source))).get_actor("Customer", "a")
         await customer.update("visit")
         assert await customer.query("read") == [{"visits": 1}, {"visits": 0}]

@@ -8,6 +8,7 @@ from flowactor.levels import DELTAS
 from flowactor.machine.history import HISTORY
 from flowactor.testing.replay import replay_histories
 from tests.cluster.harness import cluster
+from tests.released.recordings import recording
 
 SIZE = 5000
 
@@ -69,23 +70,36 @@ async def arguments(run):
     return [each.payload for each in await run.history() if each.kind == "step_scheduled"]
 
 
-@pytest.mark.parametrize(
-    ("level", "stored"),
-    [(DELTAS, [1, 0, 0, 0]), (DELTAS - 1, [2, 4, 5, 1])],
-    ids=["shared", "below"],
-)
-async def test_recorded_values_are_not_stored_again(tmp_path, autojump_clock, level, stored):
-    """From level 8 on, only the input is stored whole, and readers do not notice."""
-    async with cluster(tmp_path, APP, 1, level=level) as c:
-        run = await c.client(1).start(Editor.run, text("a"), "note")
-        await run.signal(Editor.approve)
-        assert await run.result() == RESULT
-        assert list(copies(c, run).values()) == stored
-        written = c.node(1)._parts.replicas.writer.statistics().bytes
-        assert written < (sum(stored) + 2) * SIZE
-        found = [[x for x in "abcz" if text(x).encode() in each] for each in await arguments(run)]
-        assert list(map("".join, found)) == ["a", "b", "c", "bc", "c", "z", "b"]
-        replay_histories(APP, [await run.export()]).check()
+async def edit(c):
+    run = await c.client(1).start(Editor.run, text("a"), "note", id="editor")
+    await run.signal(Editor.approve)
+    await run.result()
+
+
+values_before_deltas = recording(APP, level=DELTAS - 1, name="values_before_deltas")(edit)
+
+
+async def check_edited(c, stored):
+    run = c.client(1).get_handle("editor", workflow=Editor.run)
+    assert await run.result() == RESULT
+    assert list(copies(c, await run.describe()).values()) == stored
+    found = [[x for x in "abcz" if text(x).encode() in each] for each in await arguments(run)]
+    assert list(map("".join, found)) == ["a", "b", "c", "bc", "c", "z", "b"]
+    replay_histories(APP, [await run.export()]).check()
+
+
+async def test_recorded_values_are_not_stored_again(tmp_path, autojump_clock):
+    """Only the input is stored whole, and readers do not notice."""
+    async with cluster(tmp_path, APP, 1) as c:
+        await edit(c)
+        await check_edited(c, [1, 0, 0, 0])
+        assert c.node(1)._parts.replicas.writer.statistics().bytes < 3 * SIZE
+
+
+async def test_values_from_before_deltas_read_the_same(tmp_path, autojump_clock):
+    """Each of them was stored whole."""
+    async with values_before_deltas.upgraded(tmp_path) as c:
+        await check_edited(c, [2, 4, 5, 1])
 
 
 @pytest.mark.long

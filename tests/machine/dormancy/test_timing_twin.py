@@ -6,6 +6,7 @@ whole nodes, because the order depends on the queues' own code and on messages b
 """
 
 from collections import defaultdict
+from functools import partial
 from random import Random
 
 import pytest
@@ -18,12 +19,14 @@ from flowactor.limits import LEVEL, QUEUE_KEY_BYTES_MAX, WAKE_NS_MAX
 from flowactor.machine.dormancy import pace
 from flowactor.placement.operations import CreateGroup
 from tests.cluster.harness import cluster
+from tests.released.recordings import recording
 
 pytestmark = pytest.mark.long
 
 KEYED = fa.Queue("keyed", concurrency=5, per_key=1)
 SERIAL = fa.Queue("serial", concurrency=1)
 PLAIN = fa.Queue("plain", concurrency=5)
+NAMES = [f"job {number}" for number in range(24)]
 BEGUN = defaultdict(list)
 
 
@@ -72,41 +75,52 @@ async def add_group(c):
     await c.until(lambda: not c.node(1).controller.topology.moves)
 
 
+async def start_runs(seed, c):
+    """Returns the time at which it began, ten seconds ago."""
+    random, client, began = Random(seed), c.client(1), trio.current_time()
+
+    def until(seconds):
+        return began + seconds - trio.current_time()
+
+    await start_storm(client, until(29))
+    for name, step in zip(NAMES, random.sample(range(40), len(NAMES)), strict=True):
+        # The keys of a serial queue take turns, which keeps the order only if they all differ.
+        keys = ["", name][seed % 2], random.choice(["a", "b" * QUEUE_KEY_BYTES_MAX])
+        line = random.choice(list(zip((SERIAL, KEYED), keys, strict=True)))
+        await enqueue(client, name, *line, until(30 + step / 20))
+    for number, timeout in enumerate([2, 2, 12, 12]):
+        second = 20 * (number % 2)
+        await client.start(nap, 0, second, id=f"a{number}", delay=until(30), timeout=timeout)
+        await client.start(nap, 30, second, id=f"b{number}", timeout=30 + timeout)
+    await client.start(fail_once.run, id="retry")
+    await trio.sleep(10)
+    return began
+
+
+OLD_TWINS = {
+    seed: recording(APP, DUE_ORDER - 1, name=f"dormant_twin_{seed}", waiting_runs=0)(
+        partial(start_runs, seed)
+    )
+    for seed in (0, 2, 3)
+}
+
+
 async def outcomes(folder, seed, events, waiting_runs):
     """Returns the order in which the runs of each line began, and how each run has ended."""
     BEGUN.clear()
-    random = Random(seed)
-    level = DUE_ORDER - 1 if "upgrade" in events else LEVEL
-    async with cluster(folder, APP, 1, waiting_runs=waiting_runs, level=level) as c:
-        client = c.client(1)
-        began = trio.current_time()
+    old = OLD_TWINS[seed] if "upgrade" in events and waiting_runs == 0 else None
+    new = cluster(folder, APP, 1, waiting_runs=waiting_runs, level=LEVEL)
+    async with old.upgraded(folder) if old else new as c:
+        began = old.facts()["result"] if old else await start_runs(seed, c)
 
         def until(seconds):
             return began + seconds - trio.current_time()
 
-        await start_storm(client, until(29))
-        names = []
-        for number, step in enumerate(random.sample(range(40), 24)):
-            names.append(name := f"job {number}")
-            # The keys of a serial queue take turns, which keeps the order only if they all differ.
-            keys = ["", name][seed % 2], random.choice(["a", "b" * QUEUE_KEY_BYTES_MAX])
-            line = random.choice(list(zip((SERIAL, KEYED), keys, strict=True)))
-            await enqueue(client, name, *line, until(30 + step / 20))
-        for number, timeout in enumerate([2, 2, 12, 12]):
-            second = 20 * (number % 2)
-            await client.start(nap, 0, second, id=f"a{number}", delay=until(30), timeout=timeout)
-            await client.start(nap, 30, second, id=f"b{number}", timeout=30 + timeout)
-        await client.start(fail_once.run, id="retry")
-        await trio.sleep(10)
-
         if "upgrade" in events:
-            await c.stop()
-            c.members[1].level = LEVEL
-            await c.start()
             await trio.sleep(3)
         if "move" in events:
             await add_group(c)
-        paused, resumed, ended, early, *loaded = map(c.client(1).get_handle, names[:12])
+        paused, resumed, ended, early, *loaded = map(c.client(1).get_handle, NAMES[:12])
         for action in (paused.pause, resumed.pause, resumed.resume, ended.cancel, early.retry_now):
             await action()
         await trio.sleep(until(28))
