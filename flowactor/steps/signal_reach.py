@@ -45,6 +45,9 @@ _SIGNAL_VALID_SECONDS: Final = 120.0
 """If no stop follows a signal within this time, the signal was not part of one. A web server first
 finishes its requests, and only then stops an embedded node.
 """
+_RESTART_SECONDS_MIN: Final = 1.0
+_RESTART_SECONDS_MAX: Final = 60.0
+"""The bounds of the interval between two starts of the canary, which doubles with each start."""
 _IDLE_CODE: Final = "import posix; posix.closerange(3, 4096); posix.read(0, 1)  # flowactor canary"
 """It closes the files that it has inherited, such as the listening socket of a web server."""
 
@@ -90,7 +93,8 @@ class Canary:
         # Recent values of ``ended_children``, with their times. The first is the newest one that
         # is older than ``SAME_MOMENT_SECONDS``, if there is such a sample.
         self._samples: Final[deque[tuple[float, object]]] = deque()
-        self._hit_at = -math.inf
+        self._hit_at = self._started_at = -math.inf
+        self._restart_seconds = 0.0
         # Weak, because finished jobs would pile up between samples, and cause garbage collections.
         self._jobs: list[weakref.ref[Job]] = []
         self._has_jobs = trio.Event()
@@ -117,7 +121,9 @@ class Canary:
                     self._has_jobs = trio.Event()
         finally:
             with self._lock:
-                self._end_process()
+                if self._process is not None:
+                    self._process.end()
+                    self._process = None
 
     def has_hit_programs(self) -> bool:
         """True if a signal can have hit a program of this process. Any thread may call this."""
@@ -129,23 +135,29 @@ class Canary:
                 samples.popleft()
             if self._process is not None and self._process.has_ended():
                 # In this order, a program is seen even if it is waited for in between.
-                if has_programs() or ended_children() != samples[0][1]:
+                had_programs = has_programs() or ended_children() != samples[0][1]
+                was_signalled = self._process.end()
+                self._process = None
+                if had_programs and was_signalled:
                     self._hit_at = max(self._hit_at, now)
-                self._end_process()
                 samples.clear()  # the canary now counts as an ended child too
             return now - self._hit_at < _SIGNAL_VALID_SECONDS
 
     def _restart(self) -> None:
         """Start the canary, unless it is running. It ends by itself when this process does."""
-        # If the system has no room for another process, the next sample tries again.
-        with self._lock, suppress(OSError):
-            if self._process is None:
+        with self._lock:
+            if self._process is not None:
+                return
+            now = monotonic()
+            seconds = now - self._started_at
+            if seconds < self._restart_seconds:
+                return
+            doubled = min(2 * self._restart_seconds, _RESTART_SECONDS_MAX)
+            has_lived_long = seconds > 2 * _RESTART_SECONDS_MAX
+            self._restart_seconds = _RESTART_SECONDS_MIN if has_lived_long else doubled
+            self._started_at = now
+            with suppress(OSError):  # the system has no room for another process
                 self._process = _IdleProcess()
-
-    def _end_process(self) -> None:
-        if self._process is not None:
-            self._process.end()
-            self._process = None
 
 
 def _is_in_progress(reference: "weakref.ref[Job]") -> bool:
@@ -165,7 +177,12 @@ class _IdleProcess:
         with theirs, ExitStack() as on_failure:
             on_failure.callback(ours.close)
             command = _idle_command()
-            streams = [(os.POSIX_SPAWN_DUP2, theirs.fileno(), number) for number in (0, 1, 2)]
+            streams = [
+                (os.POSIX_SPAWN_DUP2, theirs.fileno(), 0),
+                # Even an idle process may print something, such as a warning of the dynamic loader.
+                (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
+                (os.POSIX_SPAWN_DUP2, 1, 2),
+            ]
             self._id: Final = posix.posix_spawnp(
                 command[0], command, os.environ, file_actions=streams
             )
@@ -174,18 +191,23 @@ class _IdleProcess:
         OWN_CHILDREN.add(self._id)
 
     def has_ended(self) -> bool:
-        """The process writes nothing, so the socket becomes readable only when the process ends."""
+        """The socket becomes readable only when the process ends."""
         poll = select.poll()
         poll.register(self._socket, select.POLLIN)
         return bool(poll.poll(0))
 
-    def end(self) -> None:
+    def end(self) -> bool:
+        """End the process. Return False if it has exited by itself, rather than by a signal."""
+        is_signalled = True
         with suppress(ChildProcessError):  # users' code has waited for it
-            if posix.waitpid(self._id, os.WNOHANG) == (0, 0):
+            ended, status = posix.waitpid(self._id, os.WNOHANG)
+            if not ended:
                 os.kill(self._id, signal.SIGKILL)
-                posix.waitpid(self._id, 0)
+                _, status = posix.waitpid(self._id, 0)
+            is_signalled = os.WIFSIGNALED(status)
         self._socket.close()
         OWN_CHILDREN.discard(self._id)
+        return is_signalled
 
 
 def _idle_command() -> list[str]:
