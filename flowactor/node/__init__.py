@@ -78,6 +78,7 @@ from flowactor.placement.state import NodeState
 from flowactor.security.key_file import read_ring
 from flowactor.steps import StepExecutor
 from flowactor.steps.task_wait import TaskWait
+from flowactor.steps.worker import HAS_STARTED_HOST
 from flowactor.storage import DirectoryDisk
 from flowactor.transport.websocket import WebSocketTransport
 from flowactor.workflow import App, Resources
@@ -323,6 +324,7 @@ class Node:
     async def serve(self, host: EventLoop | None) -> AsyncIterator[None]:
         """Run the node in this Trio event loop. ``host`` is the loop of the surrounding program."""
         notice_fork()
+        HAS_STARTED_HOST.set()
         refuse_starved_threads()
         with self._serving():
             await self._check_sockets()

@@ -178,6 +178,7 @@ def open_steps(
     executors: Mapping[str, Callable[[], Executor]] = MappingProxyType({}),
     recycling: Recycling | None = None,
     is_stopping: Callable[[], bool] | None = None,
+    share: Callable[[int], int] | None = None,
 ) -> Iterator[StepExecutor]:
     """Return the executor of a node in this event loop, until the block is left. Its bodies get the
     caller's context variables, and the resources that the caller has shared.
@@ -194,6 +195,7 @@ def open_steps(
         executors: see ``App``.
         recycling: when worker processes are replaced.
         is_stopping: returns whether a drain has begun. By default, the slots know that.
+        share: returns how many of the machine's CPUs belong to this node. By default, all do.
     """
     own_slots = slots if isinstance(slots, Slots) else Slots(slots)
     variables = StepVariables()
@@ -238,8 +240,9 @@ def open_steps(
             external[label] = ExternalExecutor(label, create, default_loop, back)
             closing.callback(external[label].close)
         stop = StopReview(is_stopping or (lambda: own_slots.is_draining))
-        pool = WorkerProcesses(tasks, processes, recycling or Recycling(), stop.is_stopping)
+        pool = WorkerProcesses(tasks, processes, recycling or Recycling(), stop.is_stopping, share)
         own_slots.on_drain = pool.wake
+        own_slots.process_waits = pool.waits
         yield IsolatedSteps(
             own_slots,
             watch,

@@ -45,6 +45,8 @@ class Slots:
         """True while flowactor's own steps may begin, although the node drains."""
         self.on_drain: Callable[[], None] = lambda: None
         """Called when the node or worker begins to drain."""
+        self.process_waits: Callable[[], list[tuple[int, str]]] = list
+        """Describes the bodies that have their slots, but no process (``WorkerProcesses``)."""
 
     @property
     def taken(self) -> int:

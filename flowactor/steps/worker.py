@@ -1,8 +1,10 @@
 """The code of a worker process: it takes jobs from the node and runs one at a time.
 
 It serves the steps with ``process=True``. The node sends ``preparation()``, and then pickled
-``WorkerJob`` objects (``processes.tickets``). For each, the worker reports ``READY`` after the
-imports, which starts the timeout, and then its ``Ending``.
+``WorkerJob`` objects (``processes.tickets``). The first job for each module only loads the code,
+and is answered with ``LOADED``. For an attempt, the worker reports ``READY``, which starts the
+timeout, and then its ``Ending``. If anything fails before ``READY``, it reports ``SETUP_FAILED``
+and exits.
 
 Like a thread of the node, the worker passes Django's database sessions on from one attempt to the
 next, after a reset.
@@ -14,6 +16,7 @@ import os
 import pickle
 import resource
 import sys
+import traceback
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from contextvars import copy_context
@@ -33,7 +36,7 @@ from flowactor._support.garbage import GrowthCollector, share_one_arena
 from flowactor._support.lazy_classes import frozen
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.concurrency.trio_runs import run_trio
-from flowactor.errors import ConfigurationError
+from flowactor.errors import ConfigurationError, Unavailable, WorkflowMisuse
 from flowactor.machine.failures import Failure
 from flowactor.steps.connection_users import add_user
 from flowactor.steps.django_connections import (
@@ -46,6 +49,7 @@ from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.steps.processes.logs import LogForwarder, LogLevels, current_levels
 from flowactor.steps.processes.reports import PipeReporter, ReportKind, ReportWriter
+from flowactor.steps.processes.setups import SetupFailure
 from flowactor.steps.processes.signals import StopSignals
 from flowactor.steps.processes.tickets import received_jobs
 from flowactor.steps.shared_loop import SHARED_LOOP, LoopOfProcess
@@ -73,6 +77,12 @@ WORKER_SETUP: Final = "FLOWACTOR_WORKER_SETUP"
 """An environment variable: ``MODULE:FUNCTION`` that each worker process calls at its start."""
 IMPORTING_MAIN: Final = Event()
 """Set while this process is a worker that imports the main script of its node."""
+HAS_STARTED_HOST: Final = Event()
+"""Set once this process has begun to start a node or a worker."""
+MAIN_GUARD_ADVICE: Final = (
+    "A worker process imports the main module again, so a script must start its node under"
+    ' `if __name__ == "__main__":`'
+)
 _MEASURE_SECONDS: Final = 0.02
 """The size of the process is measured at most this often. That is a tenth of a tiny attempt."""
 _RAISED_BY_HANDLERS: Final = ("builtins.SystemExit", "builtins.KeyboardInterrupt")
@@ -120,6 +130,7 @@ class WorkerJob:
         hooks: the result of ``pickled_hooks``.
         shares_task_module: the sender has imported the module of the Django task too.
         decimals: the settings of the sender's decimal context.
+        only_loads: the worker must import the code, but not call it.
     """
 
     module: str
@@ -133,6 +144,7 @@ class WorkerJob:
     hooks: bytes
     shares_task_module: bool
     decimals: str
+    only_loads: bool = False
 
     @classmethod
     def of(cls, call: StepCall, info: StepInfo) -> Self:
@@ -210,28 +222,80 @@ def serve(
     logs = LogForwarder(partial(reports.write, ReportKind.LOG))
     with open(jobs_descriptor, "rb") as jobs, suppress(EOFError, BrokenPipeError):
         descendants = _Descendants(notify_guard)
-        with logs.importing(), descendants.importing():
-            data, recycling, share = pickle.load(jobs)  # noqa: S301  # from the node
-            join_share(share)
-            _prepare(data)
-        collector = GrowthCollector()
-        measure_at = 0.0
-        for number, pickled in enumerate(received_jobs(tickets_descriptor, jobs), start=1):
-            job = pickle.loads(pickled)  # noqa: S301  # from the node
-            with descendants.attempt():
-                ending = _perform(job, reports, logs, descendants, signals, is_first=number == 1)
-            for stream in (sys.stdout, sys.stderr):
-                with suppress(OSError, ValueError, AttributeError):  # closed by the body
-                    stream.flush()
-            ending = ending._replace(is_last=recycling.is_due(number))
-            reports.write(ReportKind.OUTCOME, pickle.dumps(ending))
-            if ending.is_last:
-                break
-            # Here it counts toward no time limit. A thread for it would make forking unsafe.
-            if monotonic() >= measure_at:
-                measure_at = monotonic() + _MEASURE_SECONDS
-                collector.collect_if_grown()
+        data, recycling, share = pickle.load(jobs)  # noqa: S301  # from the node
+        try:
+            with logs.importing(), descendants.importing(), _setting_up():
+                join_share(share)
+                _prepare(data)
+            pickled_jobs = received_jobs(tickets_descriptor, jobs)
+            _run_jobs(pickled_jobs, recycling, reports, logs, descendants, signals)
+        except _SetupError as error:
+            _flush_output()
+            reports.write(ReportKind.SETUP_FAILED, pickle.dumps(error.failure))
     close_spare_connections()
+
+
+def _run_jobs(
+    pickled_jobs: Iterator[bytes],
+    recycling: Recycling,
+    reports: ReportWriter,
+    logs: LogForwarder,
+    descendants: "_Descendants",
+    signals: StopSignals,
+) -> None:
+    collector = GrowthCollector()
+    measure_at = 0.0
+    attempts = 0
+    for number, pickled in enumerate(pickled_jobs):
+        job = pickle.loads(pickled)  # noqa: S301  # from the node
+        with descendants.attempt():
+            function, hooks = _load(job, logs, descendants, is_first=number == 0)
+            if job.only_loads:
+                reports.write(ReportKind.LOADED)
+                continue
+            ending = _perform(function, hooks, job, reports, logs, signals)
+        _flush_output()
+        attempts += 1
+        ending = ending._replace(is_last=recycling.is_due(attempts))
+        reports.write(ReportKind.OUTCOME, pickle.dumps(ending))
+        if ending.is_last:
+            return
+        # Here it counts toward no time limit. A thread for it would make forking unsafe.
+        if monotonic() >= measure_at:
+            measure_at = monotonic() + _MEASURE_SECONDS
+            collector.collect_if_grown()
+
+
+def _flush_output() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(OSError, ValueError, AttributeError):  # closed by the body
+            stream.flush()
+
+
+class _SetupError(Exception):
+    """The worker cannot load what it needs, and must exit."""
+
+    def __init__(self, failure: SetupFailure) -> None:
+        self.failure: Final = failure
+
+
+@contextmanager
+def _setting_up() -> Iterator[None]:
+    """Raise any error of the block as a ``_SetupError``."""
+    try:
+        yield
+    except BaseException as error:  # users' modules may raise anything
+        summary = " ".join("".join(traceback.format_exception_only(error)).split())
+        final = None
+        lacks_guard = HAS_STARTED_HOST.is_set() or isinstance(error, WorkflowMisuse)  # ``fa.run``
+        # Any other module that lacks a step may be in the middle of a deploy.
+        if isinstance(error, AttributeError) and error.obj is sys.modules["__main__"]:
+            final = encode_failure(error)
+        elif IMPORTING_MAIN.is_set() and lacks_guard:
+            text = f"the process of a step could not start ({summary}). {MAIN_GUARD_ADVICE}"
+            final = encode_failure(Unavailable(text))
+        details = "".join(traceback.format_exception(error))
+        raise _SetupError(SetupFailure(summary, details, final)) from error
 
 
 def _resident_bytes() -> int:
@@ -319,16 +383,11 @@ def _may_have_children() -> bool:
     return True
 
 
-def _perform(
-    job: WorkerJob,
-    reports: ReportWriter,
-    logs: LogForwarder,
-    descendants: _Descendants,
-    signals: StopSignals,
-    *,
-    is_first: bool,
-) -> Ending:
-    try:
+def _load(
+    job: WorkerJob, logs: LogForwarder, descendants: _Descendants, *, is_first: bool
+) -> tuple[Callable[..., Any], tuple[Hook, ...]]:
+    """Import whatever the job still needs, and return its function and hooks."""
+    with _setting_up():
         with ExitStack() as stack:
             if is_first or job.module not in sys.modules:
                 stack.enter_context(logs.importing())
@@ -342,8 +401,17 @@ def _perform(
                 descendants.importing(),
             ):
                 import_task(job.info, hooks)
-    except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
-        return Ending(encode_failure(error, level=job.info.level))
+    return function, hooks
+
+
+def _perform(
+    function: Callable[..., Any],
+    hooks: tuple[Hook, ...],
+    job: WorkerJob,
+    reports: ReportWriter,
+    logs: LogForwarder,
+    signals: StopSignals,
+) -> Ending:
     logs.adopt(job.levels)
     reports.write(ReportKind.READY)
     reporter = PipeReporter(reports, job.last_details or b"")
@@ -412,7 +480,8 @@ def _found(module: str, name: str) -> Callable[..., Any]:
         raise AttributeError(
             f"a worker process cannot find the step {name} in the module {module}. Define a step"
             " with process=True at the top level of a .py file, not in a notebook or the REPL. For"
-            " an executor, that file must be a module that the executor's processes can import"
+            " an executor, that file must be a module that the executor's processes can import",
+            obj=sys.modules[module],
         ) from None
     function: Callable[..., Any] = found.function if isinstance(found, Step) else found
     return function

@@ -28,7 +28,7 @@ from typing import Final, NoReturn
 
 __all__: list[str] = []
 
-PROTOCOL: Final = "protocol-3"
+PROTOCOL: Final = "protocol-4"
 """Raise the number if a node of the last release cannot use this version's worker processes."""
 
 _PR_SET_CHILD_SUBREAPER: Final = 36

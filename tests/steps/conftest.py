@@ -1,12 +1,14 @@
 """A node in this process, with real threads and the real clock."""
 
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
 import flowactor as fa
 from flowactor.observability import ObservedEvent
 from flowactor.steps import stopping
+from tests.steps.pools import entered_pool
 
 
 @pytest.fixture(autouse=True)
@@ -41,3 +43,9 @@ def node_of(tmp_path, events):
             yield node
 
     return enter
+
+
+@pytest.fixture
+def pool_of(tmp_path, monkeypatch):
+    """Enters a pool of processes, without a node."""
+    return partial(entered_pool, tmp_path, monkeypatch)

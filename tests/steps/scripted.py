@@ -17,6 +17,9 @@ def act(folder: str, name: str, padding: str = "") -> int:
             time.sleep(0.005)
     if "shout" in name:
         logging.getLogger(__name__).error(name)
+    while "chatter" in name:
+        logging.getLogger(__name__).error("reconnecting")
+        time.sleep(0.1)
     if "nap" in name:
         time.sleep(0.05)
     if "crash" in name:

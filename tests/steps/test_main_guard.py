@@ -29,3 +29,12 @@ def test_a_script_without_the_guard_is_told_to_add_it(tmp_path, shared):
         command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
     )
     assert 'under `if __name__ == "__main__"' in ended.stderr.splitlines()[-1]
+
+
+def test_a_step_that_no_process_can_find_fails(tmp_path):
+    """A program without a file is like a notebook, so waiting for a deploy would not help."""
+    command = [sys.executable, "-c", SCRIPT.format(shared=False)]
+    ended = subprocess.run(
+        command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
+    )
+    assert "not in a notebook" in ended.stderr.splitlines()[-1]

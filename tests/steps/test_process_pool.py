@@ -5,97 +5,21 @@ import random
 import threading
 import time
 from collections import Counter
-from contextlib import asynccontextmanager
 
 import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.system_clock import SystemClock
-from flowactor.codec.payloads.api import decode_payload, encode_payload
-from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure
-from flowactor.machine.start_policy import QueuePlace
-from flowactor.steps import open_steps
 from flowactor.steps.processes import Recycling
 from flowactor.steps.processes import pool as process_pool
 from flowactor.steps.processes.order import ProcessOrder
 from flowactor.storage.log_store import LogStore
-from flowactor.workflow import StepInfo
-from flowactor.workflow.steps.definition import call_of
 from tests.concurrency.gil.paced import until
+from tests.steps.pools import eventually
 from tests.steps.scripted import act, act_briskly, act_once, act_twice
 
 pytestmark = pytest.mark.processes
-
-
-class Pool:
-    """Runs ``act`` on the executor of a node, without the node."""
-
-    def __init__(self, steps, tasks, folder):
-        self.steps, self.tasks, self.folder = steps, tasks, folder
-        self.outcomes, self.scopes, self.ended = {}, {}, Counter()
-
-    async def start(self, *names, seconds=None, queue="q", priority=0, padding=0, once=False):
-        for name in names:
-            arguments = encode_payload([str(self.folder), name, "x" * padding], None, "test")
-            call = call_of(act, arguments, LEVEL, {}, ())
-            place = QueuePlace(queue, priority=priority)
-            about = {"level": LEVEL, "task": "act", "place": place, "is_at_most_once": once}
-            info = StepInfo(name, name, ((), "act", 0), 1, name, **about)
-            self.scopes[name] = trio.CancelScope()
-            self.tasks.start_soon(self._run, name, call, info, seconds)
-            for _ in range(3):  # it reaches the pool, which hands it out
-                await trio.lowlevel.checkpoint()
-
-    async def _run(self, name, call, info, seconds):
-        outcome = "cancelled"
-        with self.scopes[name]:
-            outcome = await self.steps.run(call, info, seconds, lambda: self.ended.update([name]))
-        is_result = isinstance(outcome, bytes)
-        self.outcomes[name] = decode_payload(outcome, None, "test") if is_result else outcome
-
-    async def results(self, *names):
-        await eventually(lambda: set(names) <= set(self.outcomes))
-        return [self.outcomes[name] for name in names]
-
-    async def occupy(self, name, **options):
-        await self.start(name, **options)
-        await eventually(lambda: name in self.log())
-
-    def release(self, name):
-        (self.folder / name).touch()
-
-    def log(self):
-        lines = (self.folder / "log").read_text().split()
-        return [line for line in lines if not line.startswith("warm")]
-
-
-async def eventually(condition):
-    with trio.fail_after(60):
-        while not condition():  # noqa: ASYNC110
-            await trio.sleep(0.005)
-
-
-@pytest.fixture
-def pool_of(tmp_path, monkeypatch):
-    """Enters a pool whose processes have started. It takes all attempts for short, by default."""
-
-    @asynccontextmanager
-    async def enter(size, *, short_seconds=60, recycling=None):
-        monkeypatch.setattr(process_pool, "_SHORT_SECONDS", short_seconds)
-        async with trio.open_nursery() as tasks:
-            given = (tasks, 100, "trio", SystemClock(), lambda _: None, None, size)
-            with open_steps(*given, recycling=recycling) as steps:
-                pool = Pool(steps, tasks, tmp_path)
-                names = [f"warm-{number}" for number in range(size or 1)]
-                await pool.start(*names)
-                await pool.results(*names)
-                yield pool
-                tasks.cancel_scope.cancel()
-        assert pool.ended == Counter(list(pool.scopes)), "each attempt returns its slots once"
-
-    return enter
 
 
 class HangingHandler(logging.Handler):
@@ -204,6 +128,15 @@ async def test_a_slow_log_handler_causes_no_heartbeat_timeout(
         await trio.sleep(2.5)
         handler.works.set()
         assert isinstance(await handle.result(), int)
+
+
+@pytest.mark.long
+async def test_a_log_record_is_not_a_heartbeat(node_of, tmp_path_factory):
+    """A body that only logs exceeds its heartbeat timeout."""
+    folder = str(tmp_path_factory.mktemp("steps"))
+    async with node_of(fa.App([act_briskly]), embedded=True) as node:
+        with trio.fail_after(60), pytest.raises(fa.WorkflowFailed, match="heartbeat"):
+            await node.client.execute(act_briskly.run, folder, "chatter", 0)
 
 
 @pytest.mark.long

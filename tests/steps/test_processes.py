@@ -172,15 +172,6 @@ async def test_recycling_warns_of_a_thread(node_of, caplog, limit):
 
 
 @pytest.mark.long
-async def test_a_worker_that_ends_during_its_imports_gets_advice(node_of, monkeypatch):
-    """The usual cause is a script that starts its node again when the worker imports it."""
-    monkeypatch.setenv("FAILS_AT_IMPORT", "1")
-    async with node_of(with_helper.app, embedded=True) as node:
-        with pytest.raises(fa.WorkflowFailed, match=r'code 3 before .*__name__ == "__main__"'):
-            await node.client.execute(with_helper.helper_id.run)
-
-
-@pytest.mark.long
 async def test_a_process_step_can_use_multiprocessing(node_of, caplog):
     """Pools work, and a fork that leaves the body can log but reports no outcome of its own."""
     async with node_of(app, embedded=True) as node:

@@ -14,8 +14,6 @@ ONCE = fa.RetryPolicy(maximum_attempts=1)
 SLEEPS = ["/bin/sleep", "60"]
 
 if multiprocessing.current_process().name == "flowactor worker":
-    if os.environ.get("FAILS_AT_IMPORT"):
-        os._exit(3)
     helper = subprocess.Popen(SLEEPS)
 
 

@@ -6,8 +6,10 @@ four channels. ``_jobs`` and ``_tickets`` carry attempts to the worker (``ticket
 node shuts it or dies, the guard kills the worker, and answers with its exit code. Programs that
 finished attempts have left running are *spared*.
 
-A worker imports the function by name, and exchanges only bytes and log records with the node. The
-timeout starts after the import. A worker exits after 10 idle minutes.
+A worker imports the function by name, and exchanges only bytes and log records with the node. It
+gets an attempt only after it has loaded the step's code (``setups``), and it reports ``READY``
+before it calls the body. So when a worker has died, the node knows whether the body may have begun.
+If it has not, the attempt goes back to the pool. A worker exits after 10 idle minutes.
 
 Log handlers may block, so they run in a thread while the node keeps reading. Otherwise one
 attempt's records would hide the heartbeats and outcomes of the next ones. An outcome waits for the
@@ -34,6 +36,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 import trio
+from attrs import evolve
 
 from flowactor._support.fork_safety import hide_from_forks
 from flowactor.concurrency import single_error
@@ -46,22 +49,20 @@ from flowactor.steps.jobs import Job
 from flowactor.steps.processes.logs import handle_records
 from flowactor.steps.processes.order import Entry
 from flowactor.steps.processes.reports import ReportKind, ReportReader
+from flowactor.steps.processes.setups import Code, SetupFailure
 from flowactor.steps.processes.tickets import framed, take_tickets, write_tickets
 from flowactor.steps.signal_reach import OWN_CHILDREN
 from flowactor.steps.stopping import Disturbed
+from flowactor.steps.task_modules import task_module
 from flowactor.steps.worker import Ending, Recycling, WorkerJob, preparation
 from flowactor.steps.worker_guard import PROTOCOL
-from flowactor.workflow import Cancelled, Reporter, StepInfo, encode_failure
+from flowactor.workflow import Cancelled, Reporter, encode_failure
 
 _GUARD: Final = Path(__file__).parent.with_name("worker_guard.py")
 _READ_BYTES: Final = 64 * 1024
 _PIPE_BYTES_MAX: Final = 1024 * 1024
 _RECORDS_BYTES_MAX: Final = 256 * 1024
 """A worker that is this far ahead of the log handlers has to wait for them."""
-_AT_START: Final = (
-    " before it had imported the step; see its error output. A worker process imports the main"
-    ' module again, so a script must start its node under `if __name__ == "__main__":`'
-)
 
 _CODES_OF_STOP_SIGNALS: Final = frozenset(
     code for number in (signal.SIGTERM, signal.SIGINT) for code in (-number, 128 + number)
@@ -79,6 +80,12 @@ class Pool(Protocol):
 
     def finish(self, entry: Entry[Job], ending: Ending) -> None:
         """An attempt has ended."""
+
+    def note_loaded(self, code: Code) -> None:
+        """The worker has loaded this code."""
+
+    def note_setup_failure(self, code: Code, failure: SetupFailure) -> None:
+        """The worker has ended instead of loading this code."""
 
     def next_reading(self, link: "ProcessLink") -> float:
         """Return when a link whose worker has more work should read its reports again."""
@@ -103,7 +110,10 @@ class ProcessLink:
     Attributes:
         entries: the attempts that were sent and have no outcome yet, in order. The first is the
             current one, as far as the node has read the reports.
-        since: when the first entry became the first.
+        loaded: the code that the worker has loaded.
+        loading: the code that it is loading. Meanwhile it has no entries.
+        held: the attempt for which it loads. It is not sent before the pool calls ``add``.
+        since: when the first entry became the first, or the loading began.
         finished: the attempts whose outcomes wait until their log records have been handled.
     """
 
@@ -127,6 +137,9 @@ class ProcessLink:
         self._pool: Final = pool
         self._recycling: Final = recycling
         self.entries: Final = deque[Entry[Job]]()
+        self.loaded: Final[set[Code]] = set()
+        self.loading: Code | None = None
+        self.held: Entry[Job] | None = None
         self.since = 0.0
         self.finished: Final[dict[Entry[Job], Ending]] = {}
         self._reading: Final = trio.CancelScope()
@@ -137,10 +150,10 @@ class ProcessLink:
         self._is_due_for_recycling = False
         # The jobs below the first number have tickets, and those below the second were added.
         self._offered = self._added = 0
-        self._trouble: Exception | None = None  # why the process could not be started or read
+        self._trouble: SetupFailure | None = None  # why the worker could not start or load
         self._is_killed = False  # ``_kill`` was called, although the process may still exist
         self._exit_code = -int(signal.SIGKILL)  # assumed unless the guard reports another
-        self._has_imported = False  # any report but a log shows that the main module was imported
+        self._has_begun = False  # the worker has reported ``READY`` for the first entry
         self._has_read_all = False
         self._records: list[_Record] = []  # not yet passed to the log handlers
         self._logging: trio.Event | None = None  # exists while ``_log`` runs, which then sets it
@@ -160,25 +173,46 @@ class ProcessLink:
         return not (self._is_killed or self._is_due_for_recycling or self._reading.cancel_called)
 
     @property
+    def is_idle(self) -> bool:
+        """True if the worker can begin a job at once."""
+        return not (self.entries or self.loading or self.held) and self.is_usable
+
+    @property
     def is_needed(self) -> bool:
-        """True if the worker can take another job, or the link still has attempts."""
-        return bool(self.entries or self.finished) or self.is_usable
+        """True if the worker can take another job, or the link still has work to account for."""
+        return bool(self.entries or self.finished or self.loading or self.held) or self.is_usable
 
     @property
     def is_ready_for_more(self) -> bool:
-        """True if the worker has started up, and is not behind with reading its jobs."""
-        return self._has_imported and self.is_usable and len(self._unsent) < _READ_BYTES
+        """True if the worker is not behind with reading its jobs."""
+        return self.is_usable and len(self._unsent) < _READ_BYTES
 
     # -- what the pool asks for -------------------------------------------------------------------
 
-    def add(self, entry: Entry[Job]) -> None:
-        """Append an attempt to the worker's jobs. Call ``flush`` before any other method."""
-        if not self.entries:
-            self._reading.deadline = math.inf
-            self.since = trio.current_time()
-        self.entries.append(entry)
+    def hold(self, entry: Entry[Job]) -> None:
+        """Reserve the idle worker for an attempt, and let it load the attempt's code if needed."""
+        self.held = entry
+        self._note_work()
         job = entry.item
-        self._unsent.extend(framed(self._added, pickle.dumps(WorkerJob.of(job.call, job.info))))
+        if code_of(job) not in self.loaded:
+            self.loading = code_of(job)
+            self._append(evolve(WorkerJob.of(job.call, job.info), arguments=b"", only_loads=True))
+            self.flush()
+
+    def add(self, entry: Entry[Job]) -> None:
+        """Append an attempt whose code is loaded. Call ``flush`` before any other method."""
+        self.held = None
+        if not self.entries:
+            self._note_work()
+        self.entries.append(entry)
+        self._append(WorkerJob.of(entry.item.call, entry.item.info))
+
+    def _note_work(self) -> None:
+        self._reading.deadline = math.inf
+        self.since = trio.current_time()
+
+    def _append(self, job: WorkerJob) -> None:
+        self._unsent.extend(framed(self._added, pickle.dumps(job)))
         self._added += 1
 
     def flush(self) -> None:
@@ -190,10 +224,32 @@ class ProcessLink:
 
     def take_back(self) -> None:
         """Return the attempts that have not begun to the pool."""
-        if self.entries and (count := take_tickets(self._unread_tickets.fileno())):
-            for _ in range(count):
+        if self.held is not None:
+            self._pool.put_back(self.held)
+            self.held = None
+        elif self.entries:
+            for _ in range(take_tickets(self._unread_tickets.fileno())):
                 self._pool.put_back(self.entries.pop())
-            self._rest_if_idle()
+        else:
+            return
+        self._rest_if_idle()
+
+    def discard_if_frozen(self) -> None:
+        """Kill the worker if it has not even read its current job. A new worker is exempt, because
+        it imports the main module first.
+        """
+        if self.entries and not self._has_begun:
+            self.take_back()
+            if not self.entries:
+                self.discard()
+        elif self.loading and self.loaded and take_tickets(self._unread_tickets.fileno()):
+            self.discard()
+
+    def discard(self) -> None:
+        """Kill a worker that has begun no attempt. This is not a failure of its set-up."""
+        self.take_back()
+        self.loading = None
+        self._kill()
 
     def deliver(self, entry: Entry[Job]) -> None:
         """Pass on the attempt's outcome now, if it is only waiting for the log handlers."""
@@ -204,8 +260,7 @@ class ProcessLink:
         """Kill the worker if it is running this attempt, and return whether that was the case."""
         # From here on, the worker can begin nothing else. If a later attempt remains, then that
         # one has begun, so the given attempt has ended and its outcome is on its way.
-        if self._has_imported:  # otherwise it has only this attempt, and may hang in an import
-            self.take_back()
+        self.take_back()
         if is_running := bool(self.entries) and self.entries[-1] is entry:
             self._kill()
         return is_running
@@ -218,7 +273,7 @@ class ProcessLink:
             self._reading.deadline = trio.current_time() + STEP_GRACE_SECONDS
 
     def _rest_if_idle(self) -> None:
-        if not self.entries and self.is_usable:
+        if self.is_idle:
             self._reading.deadline = trio.current_time() + WORKER_IDLE_SECONDS
 
     def _send(self) -> None:
@@ -251,14 +306,13 @@ class ProcessLink:
                     await self._wait_for_handlers()
                     nursery.cancel_scope.cancel()
         except (OSError, RuntimeError) as error:
-            self._trouble = error
+            self._trouble = self._trouble or not_started(error)
         finally:
             self._reading.cancel()
             # A slow log handler must not cost the finished attempts their outcomes.
             self._take_all(self._reports.read(_PIPE_BYTES_MAX) or b"")
             self._has_read_all = True
-            # A worker that cannot start fails its attempt, which would otherwise start the next.
-            if self._has_imported:
+            if self.entries:
                 self.take_back()
             self._pool.wake()
             self._tickets.close()
@@ -266,29 +320,53 @@ class ProcessLink:
                 with trio.CancelScope(shield=True):
                     await self._end(guard)
                 OWN_CHILDREN.discard(guard.pid)
+            # A worker that has outlived its guard may have begun its attempt in the meantime.
+            self._take_all(self._reports.read(_PIPE_BYTES_MAX) or b"")
             self._ours.close()
-            while self.entries:
-                seconds = trio.current_time() - self.since
-                self._note_end(Ending(self._failure(self.entries[0].item), seconds, seconds))
+            self._account_for_death()
             self._deliver_all()
             self._pool.wake()
 
-    def _failure(self, job: Job) -> Failure | Disturbed | None:
-        """Describe the death of the worker during a job. None if the node had given the job up."""
-        if job.is_given_up:
-            return None
-        if self._trouble is not None:
-            return not_started(job.info, self._trouble)
-        text = f"the process of step {job.info.name} ended with code {self._exit_code}"
-        failure = encode_failure(Unavailable(text if self._has_imported else text + _AT_START))
-        # A stop signal ends the process only before it has its handlers, or if it has lost them.
-        may_be_signalled = not self._has_imported or self._exit_code in _CODES_OF_STOP_SIGNALS
-        return Disturbed(failure) if may_be_signalled else failure
+    def _account_for_death(self) -> None:
+        """End the attempt that the dead worker had begun, or return the one that it had not."""
+        entry = self.entries[0] if self.entries else self.held
+        code = code_of(self.entries[0].item) if self.entries else self.loading
+        ended = f"ended with code {self._exit_code}"
+        trouble = self._trouble or SetupFailure(f"the process {ended}")
+        outcome: Failure | Disturbed | None = None
+        if entry is not None and entry.item.is_given_up:
+            outcome = None
+        elif entry is not None and self._has_begun:
+            text = f"the process of step {entry.item.info.name} {ended}"
+            outcome = failure = encode_failure(Unavailable(text))
+            # A stop signal ends the process only if it has lost its handlers.
+            if self._exit_code in _CODES_OF_STOP_SIGNALS:
+                outcome = Disturbed(failure)
+        elif trouble.final is not None:
+            outcome = trouble.final
+        else:
+            if code is not None:
+                self._pool.note_setup_failure(code, trouble)
+            if entry is not None:
+                self._pool.put_back(entry)
+            entry = None
+        self.entries.clear()
+        self.held = self.loading = None
+        if entry is not None:
+            self.entries.append(entry)
+            seconds = trio.current_time() - self.since
+            self._note_end(Ending(outcome, seconds, seconds))
 
     async def _start(self) -> trio.Process:
         """Start the guard with this interpreter's flags and import path, and return its process."""
-        interpreter = choose_interpreter()
-        data = preparation()
+        try:
+            interpreter = choose_interpreter()
+            data = preparation()
+        except RuntimeError as error:  # this program cannot have worker processes at all
+            trouble = not_started(error)
+            text = f"the process of a step could not start: {trouble.summary}"
+            self._trouble = trouble._replace(final=encode_failure(Unavailable(text)))
+            raise
         share = share_for_children()
         self._unsent[:0] = pickle.dumps((data, self._recycling, share))
         tracker = await trio.to_thread.run_sync(resource_tracker.getfd)
@@ -390,11 +468,20 @@ class ProcessLink:
                 job = self.entries[0].item if self.entries else None
                 reporter = None if job is None else job.info.reporter
                 self._records.append((payload, reporter))
-                if job is not None and reporter is not None and job.begun < math.inf:
-                    reporter.begin()  # like a heartbeat, a record restarts that timeout
+            elif kind is ReportKind.LOADED:
+                self._note_loaded()
+            elif kind is ReportKind.SETUP_FAILED:
+                self._trouble = pickle.loads(payload)  # noqa: S301  # from our own worker
+                self._kill()
             elif self.entries:
-                self._has_imported = True
                 self._take(self.entries[0], kind, payload)
+
+    def _note_loaded(self) -> None:
+        if self.loading is not None:  # otherwise the worker was discarded
+            self.loaded.add(self.loading)
+            self._pool.note_loaded(self.loading)
+            self.loading = None
+            self._rest_if_idle()
 
     def _take(self, entry: Entry[Job], kind: ReportKind, payload: bytes) -> None:
         """Handle one report about the current attempt."""
@@ -406,6 +493,7 @@ class ProcessLink:
             job.set_waiting(any(payload))
             return
         if kind is ReportKind.READY:
+            self._has_begun = True
             job.begun = trio.current_time()
         reporter = job.info.reporter
         if reporter is None or job.is_given_up or self._refusal is not None:
@@ -432,6 +520,7 @@ class ProcessLink:
             ending = ending._replace(outcome=self._refusal)
             self._refusal = None
         entry = self.entries.popleft()
+        self._has_begun = False
         self.finished[entry] = ending
         job = entry.item
         if job.call.heartbeat and job.info.reporter is not None:
@@ -445,10 +534,14 @@ class ProcessLink:
             self.deliver(entry)
 
 
-def not_started(info: StepInfo, error: Exception) -> Failure:
-    """The failure of an attempt whose process could not be started."""
-    text = f"the process of step {info.name} could not start: {' '.join(str(error).split())}"
-    return encode_failure(Unavailable(text))
+def code_of(job: Job) -> Code:
+    """What a worker must have loaded before it gets this attempt."""
+    return Code(job.call.function.__module__, task_module(job.info))
+
+
+def not_started(error: Exception) -> SetupFailure:
+    """Describe why the node could not start a process."""
+    return SetupFailure(" ".join(str(error).split()))
 
 
 def _pipe() -> tuple[FileIO, FileIO]:

@@ -12,7 +12,7 @@ report.
 import math
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import count
 from operator import attrgetter
 from typing import Final, Generic, TypeVar
@@ -39,6 +39,11 @@ class Line(Generic[T]):
     members: int = 0
     used_seconds: float = 0.0
     last_seconds: float = math.inf
+
+    @property
+    def is_starved(self) -> bool:
+        """True if it has attempts, and none of them has a process."""
+        return 0 < len(self.waiting) == self.members
 
     @property
     def charged_seconds(self) -> float:
@@ -74,14 +79,26 @@ class ProcessOrder(Generic[T]):
         self.put_back(entry)
         return entry
 
-    def first(self, occupying: Sequence[Line[T]] = ()) -> Entry[T] | None:
-        """Return the attempt whose turn it is. ``occupying`` has a line for each other process."""
-        line = min(
-            (each for each in self._lines.values() if each.waiting),
-            key=lambda each: (occupying.count(each), each.charged_seconds, each.waiting[0].rank),
+    def first(
+        self, occupying: Sequence[Line[T]] = (), accepts: Callable[[T], bool] | None = None
+    ) -> Entry[T] | None:
+        """Return the attempt whose turn it is, among those for which ``accepts`` returns True.
+        ``occupying`` has a line for each other process.
+        """
+        heads = (
+            next((each for each in line.waiting if accepts is None or accepts(each.item)), None)
+            for line in self._lines.values()
+            if line.waiting
+        )
+        return min(
+            filter(None, heads),
+            key=lambda each: (occupying.count(each.line), each.line.charged_seconds, each.rank),
             default=None,
         )
-        return None if line is None else line.waiting[0]
+
+    def lines(self) -> list[Line[T]]:
+        """Return the lines that have attempts."""
+        return [line for line in self._lines.values() if line.members]
 
     def waiting(self) -> list[Entry[T]]:
         """Return all waiting attempts."""

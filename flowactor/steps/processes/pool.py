@@ -5,6 +5,16 @@ Each process runs one attempt at a time, in its main thread (``link``). An attem
 an idle process, or to a new one while the pool has room. Otherwise it waits for its turn
 (``order``).
 
+**Extra processes.** Unless the user has chosen the size, a queue that has had no process for two
+seconds gets one beyond the size. Otherwise a few long reports would hold up every other queue. Such
+a process serves only queues that have no other, so there is less than one for each queue. Reserving
+a process instead would halve the rate of a single queue on two cores.
+
+**Trouble before the body.** An attempt that has not begun never fails because of its process. If
+the process cannot load the code (``setups``), dies or is frozen, the attempt waits for another one,
+and ``waits`` tells operators why. Imports have no time limit, because a large project may need
+minutes. The attempt is only offered to other processes as well.
+
 **Sending ahead.** The node's event loop may be busy for much longer than a short attempt takes. So
 short attempts are sent *ahead* to busy processes, which then continue without the node. Such an
 attempt has not begun: its time limit is not running, and the node can take it back
@@ -32,7 +42,8 @@ killed alone.
 
 import logging
 import math
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterator
 from functools import cached_property
 from itertools import islice
 from typing import Final
@@ -42,10 +53,11 @@ import trio
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome
-from flowactor.steps.processes.link import ProcessLink, not_started
-from flowactor.steps.processes.order import Entry, ProcessOrder, may_overtake
+from flowactor.steps.processes.link import ProcessLink, code_of, not_started
+from flowactor.steps.processes.order import Entry, Line, ProcessOrder, may_overtake
+from flowactor.steps.processes.setups import Code, FailedSetups, SetupFailure
 from flowactor.steps.stopping import Disturbed, withdrawal
-from flowactor.steps.worker import Ending, Recycling
+from flowactor.steps.worker import MAIN_GUARD_ADVICE, Ending, Recycling
 from flowactor.workflow import StepCall, StepInfo
 
 _LOGGER: Final = logging.getLogger("flowactor")
@@ -57,6 +69,12 @@ _COLLECTING_SECONDS: Final = 0.04
 """For how long the reports of a process may stay unread while it has more work."""
 _SENT_MAX: Final = 32
 """The attempts that one process may hold. Their tickets must fit into one atomic write."""
+_STARVED_SECONDS: Final = 2.0
+"""A queue that has had no process for this long gets an extra one, or is reported."""
+_FROZEN_SECONDS: Final = 5.0
+"""A process that has not read its job after this time is replaced."""
+_SLOW_LOADING_SECONDS: Final = 30.0
+"""After this time, an attempt no longer waits for the one process that is loading its code."""
 _ADVICE_SECONDS: Final = 20.0
 _ADVICE_CPU_SHARE: Final = 0.2
 """The pool is too small if attempts use less than this share of a core, over that much of their
@@ -70,9 +88,11 @@ class WorkerProcesses:
 
     Args:
         tasks: runs the pool's own task, and one for each worker, which ends it with the node.
-        size: how many workers there are at most. None means one for each usable CPU.
+        size: how many workers there are at most. None means one for each usable CPU, and
+            the extra ones.
         recycling: checked after each attempt.
         is_stopping: returns whether the node or worker has begun to drain. Call ``wake`` then.
+        share: returns how many of the machine's CPUs belong to this pool. None means all.
     """
 
     cancels = True
@@ -83,13 +103,17 @@ class WorkerProcesses:
         size: int | None,
         recycling: Recycling,
         is_stopping: Callable[[], bool],
+        share: Callable[[int], int] | None,
     ) -> None:
+        self._share: Final = share
         self._is_stopping: Final = is_stopping
         self._recycling: Final = recycling
         self._tasks: Final = tasks
         self._given_size: Final = size
         self._order: Final = ProcessOrder[Job]()
         self._links: list[ProcessLink] = []
+        self._setups: Final = FailedSetups()
+        self._starved_since: dict[Line[Job], float] = {}
         self._has_news = trio.Event()
         self._reading_at = -math.inf
         self._is_serving = self._is_closed = False
@@ -111,7 +135,9 @@ class WorkerProcesses:
 
     @cached_property
     def _size(self) -> int:
-        return self._given_size or usable_cpus()
+        if self._given_size is not None:
+            return self._given_size
+        return usable_cpus() if self._share is None else max(1, self._share(usable_cpus()))
 
     def begin(self, job: Job) -> None:
         """See ``BodyRunner``. The time limit begins when a process has imported the function."""
@@ -134,11 +160,33 @@ class WorkerProcesses:
         entry: Entry[Job] = job.running
         for link in self._links:
             link.deliver(entry)
-            if entry in link.entries and link.interrupt(entry):
+            if link.held is entry:
+                link.take_back()
+            elif entry in link.entries and link.interrupt(entry):
                 job.grace_seconds = math.inf  # its caller must not continue beside its programs
         if self._order.take(entry):
             self._settle_unbegun(entry, None)
         self.wake()
+
+    def waits(self) -> list[tuple[int, str]]:
+        """The waits that need an operator: how many attempts wait, and the error of their set-up.
+        Without an error, other queues occupy all processes.
+        """
+        now = trio.current_time()
+        slow = {link.loading for link in self._links if now >= link.since + _SLOW_LOADING_SECONDS}
+        counts = Counter[str]()
+        for entry in self._unsent_entries():
+            code = code_of(entry.item)
+            if error := self._setups.error_of(code):
+                counts[error] += 1
+            elif code in slow:
+                counts[f"loading {code} has taken over {_SLOW_LOADING_SECONDS:g} seconds"] += 1
+            elif now >= self._starved_since.get(entry.line, now) + _STARVED_SECONDS:
+                counts[""] += 1
+        return [(count, error) for error, count in counts.items()]
+
+    def _unsent_entries(self) -> list[Entry[Job]]:
+        return [*self._order.waiting(), *(link.held for link in self._links if link.held)]
 
     # -- what the links report --------------------------------------------------------------------
 
@@ -166,6 +214,26 @@ class WorkerProcesses:
         else:
             job.disturbances.rule_out()  # nothing in this process can have disturbed it
             job.settle(ending.outcome)
+
+    def note_loaded(self, code: Code) -> None:
+        """See ``Pool``."""
+        if self._setups.error_of(code):
+            _LOGGER.info("a process has loaded %s, so its steps and tasks run again", code)
+        self._setups.note_success(code)
+        self.wake()
+
+    def note_setup_failure(self, code: Code, failure: SetupFailure) -> None:
+        """See ``Pool``. A failure that repeats is logged only once."""
+        is_expected = self._is_closed or self._is_stopping()
+        if failure.summary != self._setups.error_of(code) and not is_expected:
+            _LOGGER.warning(
+                "a process could not load %s: %s. The steps and tasks that need it wait, and new"
+                " processes keep trying.\n%s",
+                code,
+                failure.summary,
+                failure.traceback or MAIN_GUARD_ADVICE,
+            )
+        self._setups.note_failure(code, failure.summary, trio.current_time())
 
     def next_reading(self, link: ProcessLink) -> float:
         """See ``Pool``. The links read at the same time, unless one would run out of work."""
@@ -213,55 +281,115 @@ class WorkerProcesses:
             self._is_closed = True
 
     def _hand_out(self) -> float:
-        """Return the time at which an attempt with others behind it will turn out to be slow."""
-        self._links = [link for link in self._links if link.is_needed]
-        slow_since = trio.current_time() - _SHORT_SECONDS
+        """Return the time at which this must be called again, even without news."""
+        now = trio.current_time()
         for link in self._links:
-            if len(link.entries) > 1 and link.since <= slow_since:
-                link.take_back()
+            self._take_back_if_slow(link, now)
+        self._links = [link for link in self._links if link.is_needed]
         if self._is_stopping():
             self._withdraw_tasks()
-        self._employ_free_processes()
-        quick = [link for link in self._links if link.entries and link.since > slow_since]
-        self._send_ahead(quick.copy())
+        self._employ_free_processes(now)
+        for link in self._links:
+            if link.held is not None and link.loading is None and link.is_usable:
+                link.add(link.held)
+        quick = [x for x in self._links if x.entries and now < x.since + _SHORT_SECONDS]
+        self._send_ahead(quick)
         for link in self._links:
             link.flush()
-        sinces = [link.since for link in quick if len(link.entries) > 1]
-        return min(sinces, default=math.inf) + _SHORT_SECONDS
+        starved = [line for line in self._order.lines() if line.is_starved]
+        self._starved_since = {line: self._starved_since.get(line, now) for line in starved}
+        return min((time for time in self._times_to_look() if time > now), default=math.inf)
+
+    def _times_to_look(self) -> Iterator[float]:
+        yield from self._setups.retry_times()
+        for since in self._starved_since.values():
+            yield since + _STARVED_SECONDS
+        for link in self._links:
+            if len(link.entries) > 1:
+                yield link.since + _SHORT_SECONDS
+            if link.entries or link.loading:
+                yield link.since + _FROZEN_SECONDS
+            if link.loading:
+                yield link.since + _SLOW_LOADING_SECONDS
+
+    def _take_back_if_slow(self, link: ProcessLink, now: float) -> None:
+        if len(link.entries) > 1 and now >= link.since + _SHORT_SECONDS:
+            link.take_back()
+        if now >= link.since + _FROZEN_SECONDS and link.is_usable:
+            link.discard_if_frozen()
+        if link.loading and now >= link.since + _SLOW_LOADING_SECONDS:
+            link.take_back()
+            # It may hang for good, and must not keep its place once nobody needs the code.
+            if all(code_of(each.item) != link.loading for each in self._unsent_entries()):
+                link.discard()
 
     def _withdraw_tasks(self) -> None:
         """Give back the tasks that have not begun, so that the drain does not wait for them."""
         for link in self._links:
-            if any(entry.item.info.task for entry in link.entries):
+            if any(entry and entry.item.info.task for entry in (*link.entries, link.held)):
                 link.take_back()
         for entry in self._order.waiting():
             job = entry.item
             if (failure := withdrawal(job.call, job.info)) and self._order.take(entry):
                 self._settle_unbegun(entry, failure)
 
-    def _employ_free_processes(self) -> None:
+    def _employ_free_processes(self, now: float) -> None:
         """Give an attempt to each idle process, and to new ones while the pool has room."""
         while True:
-            idle = [link for link in self._links if link.is_usable and not link.entries]
-            if not idle and len(self._links) >= self._size:
+            idle = [link for link in self._links if link.is_idle]
+            if len(self._links) - len(idle) < self._size:
+                entry = self._next_for(idle, now) or self._reclaim(idle, now)
+            else:
+                entry = self._next_beyond_size(idle, now)
+            if entry is None:
                 return
-            if (entry := self._first_for(None) or self._reclaim()) is None:
-                return
-            self._order.take(entry)
+            code = code_of(entry.item)
             try:
                 # The one that was used last is preferred, so that the others can exit.
-                link = max(idle, key=lambda each: each.since) if idle else self._start_process()
+                link = max(idle, key=lambda x: (code in x.loaded, x.since), default=None)
+                link = link or self._start_process()
             except OSError as error:  # too many open files
-                self._settle_unbegun(entry, not_started(entry.item.info, error))
+                self.note_setup_failure(code, not_started(error))
             else:
-                link.add(entry)
+                self._order.take(entry)
+                link.hold(entry)
 
-    def _reclaim(self) -> Entry[Job] | None:
-        """Take back what was sent ahead to the busiest process, and return the first attempt."""
+    def _next_for(self, idle: list[ProcessLink], now: float) -> Entry[Job] | None:
+        """Return the first attempt that one of these processes, or a new one, may get."""
+        if not self._setups:
+            return self._order.first(self._occupying())
+        loaded = {code for link in idle for code in link.loaded}
+        loading = {link.loading for link in self._links}
+
+        def accepts(job: Job) -> bool:
+            code = code_of(job)
+            is_being_loaded = code in loading
+            return code in loaded or self._setups.may_load(
+                code, now, is_being_loaded=is_being_loaded
+            )
+
+        return self._order.first(self._occupying(), accepts)
+
+    def _next_beyond_size(self, idle: list[ProcessLink], now: float) -> Entry[Job] | None:
+        """Return the attempt that gets an extra process, because its queue has none."""
+        if self._given_size is not None:
+            return None
+        if not idle:
+            has_room = len(self._links) < self._size + len(self._order.lines()) - 1
+            sinces = [since for line, since in self._starved_since.items() if line.is_starved]
+            if not has_room or now < min(sinces, default=now) + _STARVED_SECONDS:
+                return None
+        entry = self._next_for(idle, now)
+        return entry if entry is not None and entry.line.is_starved else None
+
+    def _reclaim(self, idle: list[ProcessLink], now: float) -> Entry[Job] | None:
+        """Take back what was sent ahead to the busiest process, or waits for code that an idle
+        process has loaded already. Return the first attempt.
+        """
         for link in sorted(self._links, key=lambda each: -len(each.entries)):
-            if len(link.entries) > 1:
+            if len(link.entries) > 1 or any(link.loading in each.loaded for each in idle):
                 link.take_back()
-                if entry := self._first_for(None):
+                if entry := self._next_for(idle, now):
                     return entry
         return None
 
@@ -275,22 +403,23 @@ class WorkerProcesses:
         """Deal the waiting attempts out to these busy processes, for as long as they are short."""
         while links:
             link = min(links, key=lambda each: len(each.entries))
-            entry = self._first_for(link)
+            entry = self._order.first(self._occupying(but=link))
             if entry is not None and _may_go_ahead(entry, link):
                 self._order.take(entry)
                 link.add(entry)
             else:
                 links.remove(link)
 
-    def _first_for(self, link: ProcessLink | None) -> Entry[Job] | None:
-        """Return the attempt that a process should get next. None stands for a free process."""
-        others = [each for each in self._links if each.entries and each is not link]
-        return self._order.first([each.entries[-1].line for each in others])
+    def _occupying(self, but: ProcessLink | None = None) -> list[Line[Job]]:
+        """Return a line for each busy process."""
+        lasts = (x.entries[-1] if x.entries else x.held for x in self._links if x is not but)
+        return [entry.line for entry in lasts if entry is not None]
 
 
 def _may_go_ahead(entry: Entry[Job], link: ProcessLink) -> bool:
     return (
         link.is_ready_for_more
+        and code_of(entry.item) in link.loaded
         and not entry.item.info.is_at_most_once
         and len(link.entries) < _SENT_MAX
         and entry.line.last_seconds < _SHORT_SECONDS

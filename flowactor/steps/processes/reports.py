@@ -32,11 +32,15 @@ class ReportKind(IntEnum):
     """The name of a stream and a payload."""
     LOG = 3
     READY = 4
-    """The function is imported, and its body begins."""
+    """The body begins."""
     OUTCOME = 5
     """A pickled ``Ending``."""
     WAITING = 6
     """One byte: 1 when the body begins to wait for a database connection, and 0 afterwards."""
+    LOADED = 7
+    """The code of a step is imported."""
+    SETUP_FAILED = 8
+    """A pickled ``SetupFailure``. The worker exits."""
 
 
 class ReportWriter:
