@@ -33,13 +33,13 @@ def state_of(disk: DirectoryDisk, group: int) -> StateStore:
 def applied(disk: DirectoryDisk, group: int, state: StateStore, last: int) -> Iterator[int]:
     """Apply the entries that ``state`` lacks, up to ``last``. Yields the index after each one.
 
-    The log on ``disk`` must be whole.
+    The log on ``disk`` must be whole. It may continue after ``last``.
     """
     restored = LogStore.open(disk).recover(GroupId(group), 0, 0)
-    assert len(restored.entries) == last
+    assert len(restored.entries) >= last
     make = ManagementMachine if group == MANAGEMENT_GROUP else machine_factory(restored, LEVEL)
     machine = make(state)
-    for entry in restored.entries[state.applied_index :]:
+    for entry in restored.entries[state.applied_index : last]:
         if entry.kind is EntryKind.PAYLOAD:
             machine.apply(entry.index, entry.term, decode_batch(entry.data))
         elif entry.kind is EntryKind.CONFIGURATION:

@@ -25,6 +25,8 @@ DATA = Path(__file__).parent / "data"
 KEYS = "keys.json"
 """The key file next to the directories of a cluster that encrypts."""
 PATIENCE_SECONDS = 60
+SETTLING_SECONDS = 2
+"""For the work that a new level begins, such as reindexing dormant runs."""
 
 
 @frozen(eq=False)
@@ -89,19 +91,20 @@ class Opened:
         return self.nodes[0].client
 
     def digests(self) -> dict[int, set[tuple[int, bytes]]]:
-        """Of each group: (applied index, digest of the state) on all nodes."""
-        return {
-            group: {
-                (node.groups[group].applied, node.groups[group].machine.digest())
-                for node in self.nodes
-            }
-            for group in self.nodes[0].groups
-        }
+        return digests(self.nodes)
+
+
+def digests(nodes: Sequence[fa.Node]) -> dict[int, set[tuple[int, bytes]]]:
+    """For each group, the applied index and the digest of the state on all nodes."""
+    return {
+        group: {(node.groups[group].applied, node.groups[group].machine.digest()) for node in nodes}
+        for group in nodes[0].groups
+    }
 
 
 @asynccontextmanager
 async def opened(kept: Kept, app: fa.App, now_ns: int = 0) -> AsyncIterator[Opened]:
-    """All nodes of the cluster, running again: at once, or at a later moment."""
+    """All nodes of the cluster, running again at today's level: at once, or at a later moment."""
     network, clock = MemoryNetwork(), LaterClock(now_ns or kept.now_ns)
     zones = {node.address: node.zone for node in kept.view.nodes}
     async with AsyncExitStack() as stack:
@@ -113,6 +116,8 @@ async def opened(kept: Kept, app: fa.App, now_ns: int = 0) -> AsyncIterator[Open
             )
             for number, address in enumerate(kept.addresses, 1)
         ]
+        await risen(nodes)
+        await trio.sleep(SETTLING_SECONDS)
         yield Opened(nodes, network)
 
 

@@ -76,7 +76,7 @@ async def test_all_is_as_it_was(cluster, lost, tmp_path, monkeypatch, autojump_c
         for name, then in kept.runs.items():
             run = c.client.get_handle(name)
             if name not in IN_MOTION:
-                assert comparable(await run.describe()) == comparable(then)
+                assert comparable(await run.describe(), 4) == comparable(then, 4)
             if not then.status.is_open:
                 assert await run.export() == histories[then.run_id]
         assert shape(await c.client.status()) == shape(kept.view)

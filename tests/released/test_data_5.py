@@ -23,7 +23,7 @@ async def test_all_is_as_it_was_and_goes_on(cluster, lost, tmp_path, autojump_cl
         run = c.client.get_handle
         assert {view.workflow_id async for view in c.client.select()} == kept.runs.keys()
         for name, then in kept.runs.items():
-            assert comparable(await run(name).describe()) == comparable(then)
+            assert comparable(await run(name).describe(), 5) == comparable(then, 5)
             if not then.status.is_open:
                 now, was = await run(name).export(), histories[then.run_id]
                 assert (now, now.stamps, now.details) == (was, was.stamps, was.details)

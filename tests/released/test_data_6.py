@@ -45,7 +45,7 @@ async def test_every_run_is_unchanged(cluster, lost, tmp_path, monkeypatch, auto
         for name, then in kept.runs.items():
             run = c.client.get_handle(name)
             if name not in INTERRUPTED:
-                assert comparable(await run.describe()) == comparable(then)
+                assert comparable(await run.describe(), 6) == comparable(then, 6)
             if not then.status.is_open:
                 assert await run.export() == histories[then.run_id]
 

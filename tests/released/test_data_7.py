@@ -55,7 +55,7 @@ async def test_every_run_is_unchanged(cluster, lost, tmp_path, monkeypatch, auto
         for name, then in kept.runs.items():
             run = c.client.get_handle(name)
             if name not in INTERRUPTED:
-                assert comparable(await run.describe()) == comparable(then)
+                assert comparable(await run.describe(), 7) == comparable(then, 7)
             if not then.status.is_open:
                 assert await run.export() == histories[then.run_id]
         view = await c.client.status()
