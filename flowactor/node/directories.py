@@ -69,7 +69,7 @@ def _own_files(data: Path) -> list[str]:
 
 def foreign_files(data: Path) -> list[str]:
     """Return the sorted names of the files and folders that no node has put into a new data
-    directory. Hidden ones, such as ``.gitkeep``, and those of the file system do not count.
+    directory. Hidden files, such as ``.gitkeep``, and the file system's own do not count.
     """
     own = {*_own_files(data), LOCK_FILE, f"{IDENTITY_FILE}-journal", SHARED_FOLDER, "lost+found"}
     names = sorted(path.name for path in data.iterdir())

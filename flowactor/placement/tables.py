@@ -128,7 +128,7 @@ TABLES: Final[tuple[Table, ...]] = (
 
 
 def rows_of(topology: Topology, clock_ns: int) -> Iterator[Row]:
-    """Yield all rows of the state, except those of sessions and of archived nodes."""
+    """Yield all rows of the state, except the rows of sessions and archived nodes."""
     yield (
         "meta",
         META_KEY,

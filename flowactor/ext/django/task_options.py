@@ -112,7 +112,7 @@ class TaskSettings:
 
 
 def with_durations(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Parse the durations that are written as text, including those of queues, tasks and schedules.
+    """Parse every duration that is written as a string, also in queues, tasks and schedules.
     Invalid values stay as they are, and are refused later.
     """
     return {name: _parsed(name, value) for name, value in options.items()}

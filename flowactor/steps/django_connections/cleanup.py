@@ -1,7 +1,7 @@
 """Keeps a step from inheriting anything through a connection of Django's ORM.
 
 Django keeps a connection for each thread, and the threads of steps are reused. So a step gives up
-its connections when it ends: those of its own thread, and those of its ``helper_threads``.
+the connections of its own thread and of its ``helper_threads`` when it ends.
 """
 
 import sys

@@ -89,8 +89,8 @@ def park(scheduler: Scheduler, problem: str, *, lacks_code: bool = False) -> Non
 
 
 def begin_context(scheduler: Scheduler, inherited_decimals: str = "") -> None:
-    """Give a run that starts its decimal context: the recorded one, or else that of the run that it
-    retries, or else the program's.
+    """Give a new run its decimal context: the recorded one, or else the context of the run that
+    it retries, or else the program's.
     """
     if scheduler.level < RUN_CONTEXTS:
         return
