@@ -26,7 +26,7 @@ end, with what happened during it.
     sudo apt-get install postgresql
     pip install -e '.[pydantic-ai]' 'django>=6' 'psycopg[binary]' 'gunicorn>=26'
 
-    python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from 0.8.0]
+    python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from 0.9.0]
 """
 
 import argparse

@@ -10,7 +10,7 @@ rolling restarts under load then bring today's version, ``--cores 2`` and releas
 Each minute, a line shows the memory and the disk space in use. A wrong result is printed at once,
 and the soak continues. The exit code is then 1, and the logs and the data are kept.
 
-    python benchmarks/bench_soak.py [--minutes 60] [--rate 0.5] [--upgrade-from 0.4.0]
+    python benchmarks/bench_soak.py [--minutes 60] [--rate 0.5] [--upgrade-from 0.9.0]
 """
 
 import argparse

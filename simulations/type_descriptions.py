@@ -1,7 +1,6 @@
 """A workload whose values need a description of their types, also while old nodes are upgraded.
 
-The checker ``descriptions`` fails if one enters a log that an old node may have to read. The
-workflow itself checks that its values keep their types and their meaning.
+The workflow checks that its values keep their types and their meaning.
 """
 
 import enum

@@ -40,7 +40,7 @@ def option_parser(description: str, *, rate: float) -> argparse.ArgumentParser:
     parser.add_argument("--rate", type=float, default=rate, help="orders per second")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--calm", type=float, default=30, help="mean seconds between outages")
-    parser.add_argument("--upgrade-from", metavar="VERSION", help="a release in tests/released")
+    parser.add_argument("--upgrade-from", metavar="VERSION", help="the previous release")
     parser.add_argument("--keep", action="store_true", help="always keep the logs and the data")
     return parser
 

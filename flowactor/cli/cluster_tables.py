@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from flowactor.cli.output import Output
+from flowactor.limits import OLDEST_LEVEL
 from flowactor.protocol.group_health import (
     GroupHealth,
     describe_placement,
@@ -62,6 +63,12 @@ def print_cluster(output: Output, view: ClusterView) -> None:
         output.text(
             f"held at level {view.level}, all nodes support level {view.level_supported};"
             " `flowactor level release` ends the hold"
+        )
+    if view.level < OLDEST_LEVEL and not all(node.reachable for node in view.nodes):
+        output.text(
+            f"the cluster's level stays at {view.level} until every node has started with this"
+            " version: start the missing nodes, or remove them. On upgraded nodes, new runs already"
+            f" have level {OLDEST_LEVEL}"
         )
     print_members(output, view)
     group_views: dict[int, GroupView] = {each.group: each for each in view.groups}

@@ -255,8 +255,8 @@ def _cut_off(job: Job, error: Failure | None = None) -> Failure:
     """The program cancelled the body or closed its event loop, as it does when it shuts down. The
     attempt does not count. ``error`` is what the body raised in response.
     """
-    # Every attempt counts if the group is at an older level, or if the run started at one.
-    if min(job.info.level, job.call.run_level) < ONLY_FAILURES_COUNT:
+    # Every attempt counts if the run started at an older level.
+    if job.call.run_level < ONLY_FAILURES_COUNT:
         return error or _lost_its_task(job)
     return evolve(_lost_its_task(job), cause=error, was_cut_off=True)
 

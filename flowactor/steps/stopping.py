@@ -138,7 +138,7 @@ class StopReview:
         self, call: StepCall, info: StepInfo, failure: Failure, disturbances: Disturbances
     ) -> bool:
         """True if the failure must go through ``review``."""
-        if failure.was_cut_off or not may_be_cut_off(call, info):
+        if failure.was_cut_off or not may_be_cut_off(call):
             return False
         is_final = (
             info.is_last_attempt
@@ -174,15 +174,15 @@ def withdrawal(call: StepCall, info: StepInfo) -> Failure | None:
     """The failure with which a stopping process gives back a task that has not begun, so that the
     stop does not wait for it. None for any other step, and if the attempt would count.
     """
-    if not info.task or min(info.level, call.run_level) < ONLY_FAILURES_COUNT:
+    if not info.task or call.run_level < ONLY_FAILURES_COUNT:
         return None
     text = f"the task {info.task} has not begun, because its node or worker is stopping"
     return evolve(encode_failure(RetryAfter(0, text)), was_cut_off=True)
 
 
-def may_be_cut_off(call: StepCall, info: StepInfo) -> bool:
+def may_be_cut_off(call: StepCall) -> bool:
     """False for an at-most-once step, and for a run so old that all its attempts count."""
-    return not call.at_most_once and min(info.level, call.run_level) >= ONLY_FAILURES_COUNT
+    return not call.at_most_once and call.run_level >= ONLY_FAILURES_COUNT
 
 
 async def _wait_until(condition: Callable[[], bool], seconds: float) -> None:

@@ -137,5 +137,5 @@ def _loop_for(job: Job, access: LoopAccess) -> Iterator[asyncio.AbstractEventLoo
 
 def _is_cut_off(job: Job, may_repeat: bool) -> bool:
     assert job.disturbances is not None, "threads are not simulated"
-    may_repeat = may_repeat and may_be_cut_off(job.call, job.info)
+    may_repeat = may_repeat and may_be_cut_off(job.call)
     return job.disturbances.is_cut_off(may_repeat, job.set_waiting)

@@ -391,7 +391,7 @@ class Bodies:
             with trio.move_on_after(begin.cleanup_ms / 1000):
                 await has_ended.wait()
         if outcome is None and body.is_cut_off:
-            outcome = evolve(cut_off(info), was_cut_off=may_be_cut_off(call, info))
+            outcome = evolve(cut_off(info), was_cut_off=may_be_cut_off(call))
         elif outcome is None:
             outcome = encode_failure(WorkerLost(f"another owner has cancelled step {info.name}"))
         self._finish(body, outcome)

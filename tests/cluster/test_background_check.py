@@ -7,8 +7,6 @@ import flowactor as fa
 from flowactor.client.views.cluster import cluster as status_json
 from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.runs import background_check
-from flowactor.levels import BACKGROUND_CHECKS
-from flowactor.limits import LEVEL
 from flowactor.machine.operations import Suspect
 from flowactor.placement.operations import CreateGroup
 from flowactor.protocol.group_health import describe_unchecked
@@ -58,12 +56,11 @@ async def unchecked(c):
     return status_json(await c.client(c.running[0]).status())["runs_unchecked"]
 
 
-@pytest.mark.parametrize("setup", ["plain", "two groups", "old level", "other app"])
+@pytest.mark.parametrize("setup", ["plain", "two groups", "other app"])
 async def test_only_the_broken_runs_are_touched(tmp_path, autojump_clock, setup):
     """A rolling deploy parks exactly those, and the others keep their epochs."""
-    level = BACKGROUND_CHECKS - 1 if setup == "old level" else LEVEL
     apps = {1: OTHER if setup == "other app" else GOOD, 2: GOOD, 3: GOOD}
-    async with cluster(tmp_path, apps, waiting_runs=0, level=level) as c:
+    async with cluster(tmp_path, apps, waiting_runs=0) as c:
         await start_trials(c)
         assert not await unchecked(c)
         if setup == "two groups":
@@ -74,7 +71,7 @@ async def test_only_the_broken_runs_are_touched(tmp_path, autojump_clock, setup)
         await deploy(c, app_that_breaks(3, 17, 30), *(n for n in apps if apps[n] is GOOD))
         changed = {int(x.workflow_id) async for x in c.client(1).select() if x not in before}
         assert await parked(c) == changed == {3, 17, 30}
-        assert await unchecked(c) == (None if setup == "old level" else 0)
+        assert await unchecked(c) == 0
 
 
 async def test_frequent_deploys_still_cover_every_run(tmp_path, autojump_clock, monkeypatch):

@@ -16,9 +16,9 @@ from flowactor.codec import encode_payload
 from flowactor.codec.records import encode, join
 from flowactor.errors import InternalError, Refused, Unavailable
 from flowactor.identity import RunId
-from flowactor.limits import CLIENT_REQUESTS_MAX
+from flowactor.limits import CLIENT_REQUESTS_MAX, LEVEL, OLDEST_LEVEL
 from flowactor.machine.replies import Done, Rejected
-from flowactor.machine.requests import RetryRun, SignalRun
+from flowactor.machine.requests import SignalRun
 from flowactor.observability.connection_events import RequestFailed
 from flowactor.observability.events import LinkDown, LinkUp
 from flowactor.protocol.requests import (
@@ -32,6 +32,7 @@ from flowactor.protocol.requests import (
     Response,
     StartJson,
 )
+from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.transport import message_batches as frames
 from flowactor.transport.hello import Hello, with_facts
 from tests.cluster.harness import TrioClock, cluster
@@ -306,16 +307,19 @@ async def test_old_peer_gets_no_new_requests():
     links = links_of(2, lambda _: None)
     links.set_members({1: "a:1", 2: "b:2"})
     peer = Pipe()
-    later = Request(0, 1000, "", 0, 0, RetryRun("run", ""))
+    later = Request(0, 1000, "", 0, 0, SelectRuns(Criteria(id_suffix="7"), 1, 1))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(links.use_incoming, 1, peer, None)
         await trio.testing.wait_all_tasks_blocked()
+        links.greeted(with_facts(Hello(node=1), level=OLDEST_LEVEL))
         heard = len(peer.heard)
-        with pytest.raises(Refused, match="retry-now needs level 2, node 1 knows level 1"):
+        with pytest.raises(
+            Refused, match=f"needs level {LEVEL}, node 1 knows level {OLDEST_LEVEL}"
+        ):
             await links.relay(1, later)
         await trio.testing.wait_all_tasks_blocked()
         assert len(peer.heard) == heard
-        links.greeted(with_facts(Hello(node=1), level=2))
+        links.greeted(with_facts(Hello(node=1), level=LEVEL))
         nursery.start_soon(links.relay, 1, later)
         await trio.testing.wait_all_tasks_blocked()
         assert len(peer.heard) == heard + 1

@@ -9,7 +9,7 @@ import trio
 
 import flowactor as fa
 from flowactor.errors import StorageRefused
-from flowactor.limits import LEVEL
+from flowactor.limits import LEVEL, OLDEST_LEVEL
 from flowactor.machine.events import RunStarted
 from flowactor.machine.history import Arrived
 from flowactor.observability.events import LevelNotRaised, LinkUp
@@ -25,13 +25,13 @@ def levels(c):
 
 @pytest.mark.long
 async def test_rolling_upgrade(tmp_path, autojump_clock):
-    """While one node is old, the group stays at level 1. An open run is not affected."""
+    """While one node is old, the group keeps its level. An open run is not affected."""
     OUTSIDE.reset()
-    async with cluster(tmp_path, APP, level=1) as c:
+    async with cluster(tmp_path, APP, level=OLDEST_LEVEL) as c:
         run = await c.client(1).start(Collect.run, 3)
         for number in (1, 2, 3):
             await trio.sleep(20)  # long enough for the groups to go quiet
-            assert levels(c) == {1}
+            assert levels(c) == {OLDEST_LEVEL}
             await c.stop(number)
             c.members[number].level = LEVEL
             await c.start(number)
@@ -45,7 +45,7 @@ async def test_rolling_upgrade(tmp_path, autojump_clock):
 @pytest.mark.long
 async def test_level_rises_when_the_last_old_node_is_removed(tmp_path, autojump_clock):
     """The level rises without a restart of the other nodes."""
-    async with cluster(tmp_path, APP, level=1) as c:
+    async with cluster(tmp_path, APP, level=OLDEST_LEVEL) as c:
         for number in (1, 2):
             await c.stop(number)
             c.members[number].level = LEVEL
@@ -53,7 +53,7 @@ async def test_level_rises_when_the_last_old_node_is_removed(tmp_path, autojump_
             await c.settle()
         await c.stop(3)
         await trio.sleep(20)
-        assert levels(c) == {1}
+        assert levels(c) == {OLDEST_LEVEL}
         await c.client(1).cluster.remove(3)
         await c.until(lambda: levels(c) == {LEVEL}, "the other nodes use the new level")
         await c.converge()
@@ -66,7 +66,7 @@ async def test_downgraded_node_is_refused(tmp_path, autojump_clock):
     async with cluster(tmp_path, APP) as c:
         await c.until(lambda: levels(c) == {LEVEL}, "all nodes use the new level")
         await c.stop(3)
-        c.members[3].level = 1
+        c.members[3].level = OLDEST_LEVEL
         await c.start(3)
         failure = c.members[3].failure
         assert isinstance(failure, StorageRefused)
@@ -116,21 +116,4 @@ async def test_a_slow_founder_does_not_keep_the_level_down(tmp_path, autojump_cl
         run = await c.client(1).start(Collect.run, 3)
         assert (await run.export()).rows[1].event.level == LEVEL
         assert not c.seen(LevelNotRaised)
-        await c.stop()
-
-
-@pytest.mark.long
-async def test_nodes_warn_if_an_older_founder_keeps_the_level_down(tmp_path, autojump_clock):
-    """It could not read the founders' agreement, and is cut off before it reports its version."""
-    async with trio.open_nursery() as nursery:
-        c = Cluster(nursery, tmp_path, APP, 3)
-        c.members[3].level = 8
-        await c.start(1, 2, 3)
-        await c.until(lambda: len(c.seen(LinkUp)) == 6, "the founders have met")
-        c.isolate(3)
-        await c.client(1).start(Collect.run, 3)
-        (warning,) = c.seen(LevelNotRaised, 1)
-        assert (warning.level, levels(c)) == (1, {1})
-        c.heal()
-        await c.until(lambda: levels(c) == {8}, "all nodes use the common level")
         await c.stop()

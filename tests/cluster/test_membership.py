@@ -10,7 +10,7 @@ import flowactor as fa
 from flowactor.codec import records
 from flowactor.errors import ConfigurationError, Refused, Unavailable
 from flowactor.identity import NodeId
-from flowactor.limits import CONNECT_TIMEOUT_SECONDS
+from flowactor.limits import CONNECT_TIMEOUT_SECONDS, LEVEL
 from flowactor.machine.operations import OpenSession
 from flowactor.observability.events import ForeignFiles, JoinIgnored, LinkDown
 from flowactor.placement.operations import AdmitNode
@@ -18,7 +18,7 @@ from flowactor.placement.replies import Admitted
 from flowactor.protocol.requests import Request, Response, SessionOpened
 from flowactor.protocol.views import ClusterView, NodeView
 from flowactor.transport import message_batches as frames
-from flowactor.transport.hello import PEER, Hello, greet
+from flowactor.transport.hello import PEER, Hello, greet, with_facts
 from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 from tests.cluster.harness import cluster
 
@@ -77,7 +77,8 @@ async def test_node_joins_through_a_lagging_seed(tmp_path, autojump_clock):
     network = MemoryNetwork()
 
     async def seed(connection):
-        await greet(connection, Hello(cluster="c", node=1, role=PEER))
+        hello = Hello(cluster="c", node=1, role=PEER, challenge="n")
+        await greet(connection, with_facts(hello, level=LEVEL))
         while True:
             for request in frames.unpack(await connection.receive(), Request):
                 match request.body:

@@ -10,7 +10,6 @@ import trio
 import flowactor as fa
 from flowactor.extending import as_job
 from flowactor.identity import slot_of
-from flowactor.levels import KEPT_TASKS, PLANNED_HANDOVERS
 from flowactor.limits import DRAIN_SECONDS
 from flowactor.observability.events import StepsCutOff
 from flowactor.placement.operations import AbortMove, CreateGroup, MoveSlots
@@ -176,10 +175,9 @@ async def test_idle_nodes_stop_at_once(draining_cluster, autojump_clock):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("level", [PLANNED_HANDOVERS - 1, PLANNED_HANDOVERS])
-async def test_a_long_step_is_cut_off_and_reported(draining_cluster, autojump_clock, level):
-    """The short step beside it finishes, also before the cluster is upgraded."""
-    async with draining_cluster(level=level) as c:
+async def test_a_long_step_is_cut_off_and_reported(draining_cluster, autojump_clock):
+    """The short step beside it finishes."""
+    async with draining_cluster() as c:
         await c.client(1).start(branches, [[("plain", 3)], [("plain", 20)]], id="job")
         await c.until(lambda: len(EXECUTIONS) == 2)
         assert DRAIN_SECONDS <= await seconds_of(c.stop(1)) < 9
@@ -214,12 +212,9 @@ async def start_task(c, seconds):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("level", [KEPT_TASKS - 1, KEPT_TASKS])
-async def test_a_node_keeps_only_the_runs_of_its_tasks(
-    draining_cluster, autojump_clock, nursery, level
-):
-    """Its other runs and its leadership move after the time for steps, once all nodes know how."""
-    async with draining_cluster(app=APP_WITH_TASKS, level=level) as c:
+async def test_a_node_keeps_only_the_runs_of_its_tasks(draining_cluster, autojump_clock, nursery):
+    """Its other runs and its leadership move after the time for steps."""
+    async with draining_cluster(app=APP_WITH_TASKS) as c:
         sleeper = await c.client(1).start(branches, [[("sleep", 3600)]])
         await trio.sleep(0.2)
         kept = await start_task(c, 30)
@@ -230,7 +225,7 @@ async def test_a_node_keeps_only_the_runs_of_its_tasks(
         nursery.start_soon(c.stop, 1)
         await trio.sleep(DRAIN_SECONDS + 3)
         assert c.owner(kept) == 1
-        assert {c.owner(run) == 1 for run in (sleeper, slow)} == {level < KEPT_TASKS}
+        assert 1 not in {c.owner(run) for run in (sleeper, slow)}
         assert c.node(2).group.leader != 1
         assert await c.client(2).get_handle("task").result() == 1
         await c.until(lambda: 1 not in c.running)

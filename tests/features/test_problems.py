@@ -13,8 +13,7 @@ from flowactor.codec import records
 from flowactor.errors import StorageFull
 from flowactor.metrics.catalog import CATALOG
 from flowactor.protocol.findings import Cause, Finding
-from flowactor.protocol.requests import DescribeCluster, DescribeReplicas, Request
-from flowactor.protocol.validation import readable_at, readable_by_peer
+from flowactor.protocol.requests import DescribeCluster, Request
 from flowactor.protocol.views import ClusterView, GroupView, NodeView, ReplicasView
 from flowactor.security import Account, Role
 from flowactor.storage.log_store import LogStore
@@ -276,8 +275,8 @@ async def test_status_has_the_problems_of_groups_on_other_nodes(autojump_clock, 
 
 
 @pytest.mark.long
-async def test_findings_reach_only_those_who_can_and_may_read_them(autojump_clock, tmp_path):
-    """Old clients and nodes cannot decode them, and they may name runs of any type."""
+async def test_findings_reach_only_those_who_may_read_them(autojump_clock, tmp_path):
+    """They may name runs of any type."""
     async with cluster(tmp_path, app(), 1) as c:
         await c.client(1).get_actor(Till, "a").signal(Till.jam)
         await trio.sleep(1)
@@ -290,10 +289,6 @@ async def test_findings_reach_only_those_who_can_and_may_read_them(autojump_cloc
     async def sees_findings(serve, body):
         return b"failed messages" in records.encode(await serve(Request(0, 0, "", 0, 0, body)))
 
-    for level in (5, 6):
-        assert await sees_findings(readable_at(level, serve), DescribeCluster()) == (level == 6)
-        to_peer = readable_by_peer(level, serve)
-        assert await sees_findings(to_peer, DescribeReplicas()) == (level == 6)
     for name in ("Till", "Job"):
         rights = TypeRights(Account("a", Role.READER, (name,)), serve, "status")
         assert await sees_findings(rights.request, DescribeCluster()) == (name == "Till")

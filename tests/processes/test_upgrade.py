@@ -1,4 +1,4 @@
-"""Nodes of the released version and of today in one cluster, and what they say to each other."""
+"""Nodes of the previous release and of today in one cluster, and what they say to each other."""
 
 import re
 import shlex
@@ -6,8 +6,7 @@ import signal
 
 import pytest
 
-from flowactor.cli.exit_codes import Exit
-from flowactor.limits import LEVEL, SLOTS
+from flowactor.limits import LEVEL, OLDEST_LEVEL, SLOTS
 from tests.processes.cluster import Cluster
 from tests.processes.flows import expected_total
 from tests.processes.outside import FOLDER
@@ -19,6 +18,7 @@ from tests.processes.upgrading import (
     upgrade_of,
 )
 from tests.processes.versions import versions
+from tests.released.releases import UNSUPPORTED
 
 pytestmark = pytest.mark.processes
 
@@ -26,6 +26,8 @@ HOW = (signal.SIGKILL, signal.SIGTERM, signal.SIGKILL)
 """How each node ends to be upgraded."""
 THEN = (signal.SIGTERM, signal.SIGKILL, signal.SIGTERM)
 """How it ends once more."""
+NOTHING = {"released": [], "today": []}
+"""The facts of the clients before they start."""
 
 
 @pytest.fixture(scope="module")
@@ -86,6 +88,52 @@ async def test_a_whole_upgrade(upgrade, both, leader_first):
     assert any("SnapshotInstalled(group=1" in log for log in logs), "states were sent, too"
 
 
+@pytest.mark.long
+async def test_going_back_while_the_level_is_held(upgrade, both):
+    """All nodes are upgraded under load, all go back, and all are upgraded again."""
+    old, new = both
+    cluster = upgrade.cluster
+    upgrade.start(old)
+    async with cluster.client() as client:
+        assert await client.cluster.hold_level()
+    for version in (new, old, new):
+        for number, how in zip(cluster.nodes, HOW, strict=True):
+            await upgrade.restart(number, version, how)
+    assert not upgrade.digests().replicas(LEVEL)
+    async with cluster.client() as client:
+        assert await client.cluster.release_level()
+    await risen(upgrade, both)
+
+
+@pytest.mark.long
+async def test_a_hold_below_the_oldest_level_ends_there(upgrade, both, tmp_path):
+    """The previous release is held at the level of the release before it. The first upgraded node
+    raises the runs to ``OLDEST_LEVEL``, and can still go back.
+    """
+    old, new = both
+    cluster = upgrade.cluster
+    with versions(tmp_path / "older", UNSUPPORTED[-1]) as (older, _):
+        for node in cluster.nodes.values():
+            node.starter = older.node
+        cluster.start()
+        assert older.run(tmp_path, "level", "hold", "--connect", cluster.addresses[1])[0] == 0
+        cluster.end(signal.SIGTERM)
+    upgrade.start(old)
+    await upgrade.until("work at the held level", lambda: upgrade.has_gone_on(NOTHING))
+    assert not upgrade.digests().replicas(OLDEST_LEVEL)
+    await upgrade.lead(3)
+    await upgrade.restart(1, new, signal.SIGKILL)
+    await upgrade.work_at(OLDEST_LEVEL, new)
+    await upgrade.restart(1, old, signal.SIGTERM)
+    for number, how in zip(cluster.nodes, HOW, strict=True):
+        await upgrade.restart(number, new, how)
+    async with cluster.client() as client:
+        view = await client.cluster.view()
+        assert (view.level, view.level_held) == (OLDEST_LEVEL, True)
+        assert await client.cluster.release_level()
+    await risen(upgrade, both)
+
+
 async def risen(upgrade, both):
     """All groups rise, and all that was acknowledged on the way is there."""
     old, new = both
@@ -94,7 +142,7 @@ async def risen(upgrade, both):
     await upgrade.cluster.settle()
     digests, facts = upgrade.digests(), upgrade.facts()
     assert digests.differing() == []
-    assert digests.compared(1, old.name, new.name) > 20
+    assert digests.compared(OLDEST_LEVEL, old.name, new.name) > 20
     async with upgrade.cluster.client() as client:
         for name, said in facts.items():
             await account(upgrade.cluster, client, said, len(since[name]))
@@ -123,9 +171,7 @@ async def test_the_released_version_refuses_a_risen_directory(alone, both, refus
     """It would go on with rules that hold no more. Today's version finds the directory unharmed."""
     alone.stop(how)
     refusal = refused(*alone.options, starter=both[0].warm)
-    # All but the first apply if the node has not begun to convert its log.
-    why = f"storage version 2|the state is of schema {LEVEL}|no record has the tag 89|FoundCluster"
-    assert re.search(f"error: .*({why})", refusal.stderr)
+    assert re.search(f"error: .*level {LEVEL}.*install|error: .*no record has", refusal.stderr)
     alone.start()
 
 
@@ -138,7 +184,7 @@ async def test_a_risen_cluster_lets_no_released_version_join(
     options = ("--listen", free_address, "--join", seed, "--data", str(tmp_path / "late"))
     refusal = refused(*options, starter=both[0].warm)
     assert (
-        f"at feature level {LEVEL}, but this node supports only 1: upgrade it first"
+        f"at feature level {LEVEL}, but this node supports only {OLDEST_LEVEL}: upgrade it first"
         in refusal.line()
     )
 
@@ -176,6 +222,3 @@ async def test_command_lines_of_another_version(both, new_node, tmp_path, client
         code, said, errors = ours.run(tmp_path, *shlex.split(command), *where)
         assert code == (command == "result stuck"), f"{command}: {errors}"
         assert wanted in said, command
-    if client == "today":
-        code, _, errors = ours.run(tmp_path, "retry-now", "long", *where)
-        assert (code, "upgrade all nodes" in errors) == (Exit.REFUSED, True)

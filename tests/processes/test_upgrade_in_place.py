@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 import flowactor as fa
+from flowactor.limits import OLDEST_RELEASE
 from tests.processes.nodes import ROOT
 from tests.released.releases import archive_of, versions_from
 
@@ -52,7 +53,7 @@ def running_node(folder, address):
         node.wait(60)
 
 
-@pytest.mark.parametrize("version", versions_from("0.8.0"))
+@pytest.mark.parametrize("version", versions_from(OLDEST_RELEASE))
 def test_a_step_in_a_process_survives_the_upgrade(tmp_path, free_address, version):
     """The step either runs at once, or waits with an explanation until the node has restarted."""
     (tmp_path / "shop.py").write_text(APP)

@@ -1,4 +1,4 @@
-"""A cluster of a release is upgraded node by node while it takes orders."""
+"""A cluster of the previous release is upgraded node by node while it takes orders."""
 
 import os
 import signal
@@ -10,37 +10,29 @@ from contextlib import closing
 import pytest
 
 import flowactor as fa
-from flowactor.limits import LEVEL, SLOTS
+from flowactor.limits import LEVEL, OLDEST_LEVEL, OLDEST_RELEASE, SLOTS
 from tests.processes.cluster import assert_recorded_once
 from tests.processes.nodes import ROOT
 from tests.processes.orders import QUEUE, RETRIED, Fulfil, Ledger, order_of, retry
 from tests.processes.upgrading import MISSED_ENTRIES, PATIENCE_SECONDS, upgrade_of
 from tests.processes.versions import versions
-from tests.released.releases import RELEASES, versions_from
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
 
-@pytest.fixture(scope="module", params=versions_from("0.2.0"))
-def release(request):
-    return request.param
-
-
 @pytest.fixture(scope="module")
-def both(release, tmp_path_factory):
+def both(tmp_path_factory):
     """The released version, and today's."""
     folder = tmp_path_factory.mktemp("released")
-    with versions(folder, release, load="tests.processes.orders") as pair:
+    with versions(folder, load="tests.processes.orders") as pair:
         yield pair
 
 
 @pytest.mark.parametrize("leader_first", [False, True])
-async def test_queues_actors_children_and_forks_survive(
-    tmp_path, starter, release, both, leader_first
-):
+async def test_queues_actors_children_and_forks_survive(tmp_path, starter, both, leader_first):
     """Clients of both versions keep working, replicas agree, and no order is lost or doubled."""
     with upgrade_of(tmp_path, starter, both) as upgrade:
-        facts = await upgrade_node_by_node(upgrade, release, both, leader_first)
+        facts = await upgrade_node_by_node(upgrade, both, leader_first)
         async with upgrade.cluster.client() as client:
             await account(upgrade.cluster, client, facts)
         assert upgrade.digests().differing() == []
@@ -48,17 +40,14 @@ async def test_queues_actors_children_and_forks_survive(
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("leader_first", [False, True])
-@pytest.mark.parametrize("version", versions_from("0.3.0"))
-async def test_the_outbox_blobs_workers_and_checkpoints_survive(
-    tmp_path, starter, version, leader_first
-):
+async def test_the_outbox_blobs_workers_and_checkpoints_survive(tmp_path, starter, leader_first):
     """Each committed start runs once, on workers of both versions, and keeps its checkpoint."""
     pytest.importorskip("sqlalchemy")
     with (
-        versions(tmp_path / "released", version, load="tests.processes.shipments") as both,
+        versions(tmp_path / "released", load="tests.processes.shipments") as both,
         upgrade_of(tmp_path, starter, both) as upgrade,
     ):
-        facts = await upgrade_node_by_node(upgrade, version, both, leader_first)
+        facts = await upgrade_node_by_node(upgrade, both, leader_first)
         shipments = sorted(shipment for _, shipment in facts)
         async with upgrade.cluster.client() as client:
             labels = {await client.get_handle(each).result(PATIENCE_SECONDS) for each in shipments}
@@ -71,11 +60,11 @@ async def test_the_outbox_blobs_workers_and_checkpoints_survive(
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("options", [[], ["--at-once"]], ids=["in stages", "at once"])
-def test_a_cluster_of_0_4_0_gets_cores_and_limits_for_each_key(tmp_path, options):
+def test_an_upgraded_cluster_gets_cores_and_limits_for_each_key(tmp_path, options):
     """With encryption, workers, an outbox and backups, the soak's ledger has no wrong result."""
     pytest.importorskip("sqlalchemy")
-    command = [sys.executable, ROOT / "benchmarks" / "bench_soak.py", "--upgrade-from=0.4.0"]
-    command += ["--minutes=0.5", "--calm=6", *options]
+    command = [sys.executable, ROOT / "benchmarks" / "bench_soak.py"]
+    command += [f"--upgrade-from={OLDEST_RELEASE}", "--minutes=0.5", "--calm=6", *options]
     with subprocess.Popen(command, env=os.environ | {"TMPDIR": str(tmp_path)}) as soak:
         try:
             assert soak.wait() == 0
@@ -83,7 +72,7 @@ def test_a_cluster_of_0_4_0_gets_cores_and_limits_for_each_key(tmp_path, options
             soak.terminate()  # it then ends its servers
 
 
-async def upgrade_node_by_node(upgrade, release, both, leader_first):
+async def upgrade_node_by_node(upgrade, both, leader_first):
     """Upgrade a cluster with two groups. Return the facts that its clients have noted."""
     (old, new), cluster = both, upgrade.cluster
     upgrade.start(old)
@@ -98,7 +87,7 @@ async def upgrade_node_by_node(upgrade, release, both, leader_first):
     await upgrade.work_at(LEVEL, new)
     upgrade.finish()
     await cluster.settle()
-    assert upgrade.digests().compared(RELEASES[release]["level"], old.name, new.name) > 20
+    assert upgrade.digests().compared(OLDEST_LEVEL, old.name, new.name) > 20
     return [fact.split() for said in upgrade.facts().values() for fact in said]
 
 

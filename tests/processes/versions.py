@@ -10,6 +10,7 @@ from pathlib import Path
 import attrs
 from attrs import frozen
 
+from flowactor.limits import OLDEST_RELEASE
 from tests.processes.nodes import ROOT, Process, Start
 from tests.processes.warm import WarmStarter, warm_starter
 from tests.released.releases import archive_of
@@ -43,6 +44,10 @@ class Version:
         arguments = ["be-client", *start.arguments[2:], "--load", self.load]
         return self.warm(attrs.evolve(start, arguments=arguments))
 
+    def worker(self, start: Start) -> Process:
+        """A worker, as the command line starts it."""
+        return self.warm(attrs.evolve(start, arguments=["worker", *start.arguments[1:]]))
+
     def run(self, folder: Path, *arguments: str) -> tuple[int, str, str]:
         """Run a command line to its end: exit code, stdout and stderr."""
         out, err = folder / "command.out", folder / "command.err"
@@ -58,7 +63,7 @@ class Version:
 
 @contextmanager
 def versions(
-    folder: Path, version: str = "0.1.0", load: str = "tests.processes.errands"
+    folder: Path, version: str = OLDEST_RELEASE, load: str = "tests.processes.errands"
 ) -> Iterator[tuple[Version, Version]]:
     """The released version, unpacked into ``folder``, and today's."""
     with tarfile.open(archive_of(version)) as archive:

@@ -6,11 +6,17 @@
 import json
 from pathlib import Path
 
+from flowactor.limits import LEVEL
+
 HERE = Path(__file__).parent
 TABLE = HERE / "releases.json"
 RELEASES = json.loads(TABLE.read_text())
 """The ``level`` of each version and the ``commit`` of its archive, oldest first."""
 LATEST_FORMAT = max(release["level"] for release in RELEASES.values())
+SUPPORTED = tuple(version for version, each in RELEASES.items() if each["level"] >= LEVEL - 1)
+"""The versions whose programs, nodes, clients and workers still work."""
+UNSUPPORTED = tuple(version for version in RELEASES if version not in SUPPORTED)
+"""The earlier versions. Only their data still opens."""
 
 
 def versions_from(first: str) -> tuple[str, ...]:

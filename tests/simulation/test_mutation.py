@@ -105,8 +105,6 @@ def test_flowactor_passes(control):
         ("result-stays-pending", "I22"),
         ("two-changes-at-once", "I13"),
         ("turn-trusted-as-a-lock", "I18"),
-        ("step-results-keep-their-description", "descriptions"),
-        ("old-runs-describe-values", "descriptions"),
         ("actor-query-without-barrier", "I72"),
         pytest.param("begun-run-is-forgotten", "I96", marks=pytest.mark.long),
         pytest.param("newest-of-a-key-is-first", "I97", marks=pytest.mark.long),

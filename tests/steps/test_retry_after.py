@@ -61,13 +61,6 @@ def test_a_group_waits_for_its_longest_delay():
         assert records.decode(records.encode(failure)) == failure
 
 
-def test_older_nodes_get_no_field_that_they_cannot_read():
-    """Below level 6 the policy decides, and the failure says so."""
-    failure = with_retry_delay(encode_failure(Throttled(2)), Throttled(2), 5)
-    assert failure.retry_after_ns is None
-    assert "until every node of the cluster is upgraded" in failure.notes[0]
-
-
 @fa.step(retry=fa.RetryPolicy(initial_interval=1, maximum_interval=2, maximum_attempts=4))
 async def ask(when: datetime) -> None:
     errors = [Throttled(7), fa.RetryAfter(None), fa.RetryAfter(when), Throttled(99)]

@@ -13,7 +13,6 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.api.access import Access
-from flowactor.limits import LEVEL
 from flowactor.observability.events import AccountActed
 from flowactor.security import Account, Role
 from flowactor.security.tokens import Tokens
@@ -392,27 +391,6 @@ async def test_a_mounted_dashboard_needs_no_app(tmp_path, autojump_clock):
         for number in (1, 2, 3):
             async with mounted(group.client(number)) as http:
                 assert "arg.value.0.approved" in Form(await http.get(address)).names
-
-
-async def test_without_types_the_forms_take_json(tmp_path, autojump_clock):
-    """The only node with the code is of an earlier release. The page says why it has no fields."""
-    async with cluster(tmp_path, {1: app, 2: fa.App([])}, 2, level=5) as group:
-        await group.stop(2)
-        group.members[2].level = LEVEL
-        await group.start(2)
-        await trio.sleep(5)
-        async with mounted(group.client(2)) as http:
-            form = Form(await http.get("/flows/start?type=Fulfilment"))
-            assert "This form takes raw JSON" in form.text
-            await form.send(http, {"option.id": "old", "arguments": SALE.model_dump_json()})
-            form = Form(await http.get("/flows/call?id=old&kind=signal"))
-            await form.send(http, {"option.name": "annotate", "arguments": '"hello"'})
-            form = Form(await http.get("/flows/call?id=old&kind=query"))
-            assert Form(await form.send(http, {"option.name": "annotations"})).result == ["hello"]
-            page = await http.get("/flows/run?id=old")
-            address = html.unescape(re.search(r'href="(/flows/answer[^"]+)"', page.text)[1])
-            page = await Form(await http.get(address)).send(http, {"arguments": "[]"})
-            assert "promise answered" in page.text
 
 
 @needs_browser

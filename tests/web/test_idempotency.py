@@ -9,11 +9,8 @@ import attrs
 import httpx
 import pydantic
 import pytest
-import trio
 
 import flowactor as fa
-from flowactor.levels import FINGERPRINTS
-from flowactor.limits import LEVEL
 from tests.cluster.harness import cluster
 
 
@@ -71,9 +68,9 @@ START = "/workflows/Bill/start"
 
 
 @asynccontextmanager
-async def api(folder, level=LEVEL):
+async def api(folder):
     """Yields a function that posts a payment with a key, and a client."""
-    async with cluster(folder, app, 1, level=level) as group:
+    async with cluster(folder, app, 1) as group:
         transport = httpx.ASGITransport(fa.web.api(group.client(1), app, allow=lambda _: True))
         async with httpx.AsyncClient(transport=transport, base_url="http://shop.test") as http:
 
@@ -113,15 +110,3 @@ async def test_a_key_with_another_body_is_refused(autojump_clock, tmp_path, kind
             assert (await post(path, "k", cents=1)).status_code == 200
             assert (await post(path, "k", cents=2)).status_code == 422
         assert (await post(path, "new", cents=0)).json() == {"result": 2}
-
-
-@pytest.mark.long
-async def test_keys_work_as_before_until_the_cluster_is_upgraded(autojump_clock, tmp_path):
-    """A key still gives a start its id, and an update its first answer."""
-    async with api(tmp_path, FINGERPRINTS - 1) as (post, _):
-        await trio.sleep(1)
-        started = [await post(START, "k", at="2030-01-01T00:00:00") for _ in range(2)]
-        assert started[0].status_code == 201
-        path = f"/workflows/Bill/updates/pay?id={started[0].json()['id']}"
-        assert started[1].status_code != 201
-        assert [(await post(path, "k", cents=n)).json()["result"] for n in (1, 2)] == [1, 1]

@@ -4,7 +4,6 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.levels import UNRESOLVED_FAILURES
 from tests.cluster.harness import cluster
 from tests.web.clocks import page_clock
 from tests.web.reading import get, links, section, words
@@ -61,15 +60,6 @@ async def test_a_failure_counts_until_it_is_retried_or_replaced(tmp_path, autoju
         await late.delete()
         assert await unresolved.fork() == 2
         assert "No problems found" in await get(client)
-
-
-@pytest.mark.long
-async def test_failures_are_shown_during_an_upgrade(tmp_path, autojump_clock):
-    """An older node may be unable to tell which of them have been retried."""
-    SECONDS.clear()
-    async with cluster(tmp_path, APP, 1, level=UNRESOLVED_FAILURES - 1) as nodes:
-        await (await nodes.client(1).start(parcel_delivery)).wait()
-        assert "1 failed run" in words(section(await get(nodes.client(1)), "problems"))
 
 
 @pytest.mark.long

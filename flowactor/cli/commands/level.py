@@ -21,7 +21,7 @@ def level() -> None:
 async def hold(client: Client, output: Output) -> None:
     """Keep the cluster at its current level, even when all nodes are upgraded.
 
-    Run this before you upgrade the nodes. It also works if they all run an older version.
+    Run this before you upgrade the nodes. It also works if they all run the previous release.
     """
     changed = await client.cluster.hold_level()
     _report(output, changed, "the level is held until you run `flowactor level release`")

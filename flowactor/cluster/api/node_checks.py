@@ -265,7 +265,7 @@ class NodeChecks:
         unfit: list[str] = []
 
         async def ask_if_stopping() -> None:
-            answer = await self._ask(peer, CheckReady())  # a node below level 6 cannot tell
+            answer = await self._ask(peer, CheckReady())
             if isinstance(answer, NodeCheck) and answer.is_stopping:
                 unfit.append("is stopping")
 

@@ -36,7 +36,7 @@ def _merge(own: GroupView | None, views: Iterable[GroupView]) -> GroupView:
         last_index=own.last_index,
         commit_index=own.commit_index,
         applied_index=own.applied_index,
-        findings=own.findings if is_current else best.findings,  # a leader below level 6 has none
+        findings=own.findings if is_current else best.findings,
         failing=own.failing if is_current else best.failing,
         outboxes=own.outboxes if is_current else best.outboxes,
     )

@@ -27,8 +27,6 @@ These are the special cases:
 - An updater has waited for most of its attempt's timeout: it gets the value without a turn.
 - Updates arrive at several nodes: each node has one updater at a time, so an update costs at most
   about one write for each node.
-- The node is below level 6, or the client is older: the client reads and retries without taking
-  turns.
 
 A change must preserve these rules (see ``tests/cluster/runs/test_variable_actors.py``):
 

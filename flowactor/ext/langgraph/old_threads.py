@@ -1,6 +1,6 @@
 """Recovers the idempotency keys of tasks that were interrupted before calls were kept.
 
-Up to version 0.8.0, and until the level has risen, an interrupted task stores nothing with its
+Up to version 0.8.0, an interrupted task stored nothing with its
 thread. Its results are gone, so its calls must run again. But the metadata of its checkpoint has
 the invoke id, which contains the key of the step that has started the task. With that, the calls
 get the keys that they had, and a service can recognize them.
@@ -15,16 +15,14 @@ import flowactor as fa
 from flowactor.ext.langgraph.tasks import INVOKE_ID_KEY
 from flowactor.extending import CheckpointScope
 
-_KEEPS_CALLS_LEVEL: Final = 12
 _KEEPS_CALLS_KEY: Final = "flowactor_keeps_calls"
-"""The key in the metadata of the checkpoints that were written at that level or a higher one."""
+"""The key in the metadata of the checkpoints whose tasks keep their calls."""
 _RECORD: Final = "old steps"
 
 
 def new_metadata(invoke_id: str) -> dict[str, Any]:
     """The metadata for the tasks and the checkpoints of a call of ``invoke``."""
-    keeps_calls = fa.step_info().level >= _KEEPS_CALLS_LEVEL
-    return {INVOKE_ID_KEY: invoke_id} | ({_KEEPS_CALLS_KEY: True} if keeps_calls else {})
+    return {INVOKE_ID_KEY: invoke_id, _KEEPS_CALLS_KEY: True}
 
 
 async def old_steps(state: StateSnapshot, scope: CheckpointScope) -> dict[str, str]:
@@ -35,7 +33,7 @@ async def old_steps(state: StateSnapshot, scope: CheckpointScope) -> dict[str, s
     """
     if await scope.recorded():
         return dict(scope.result(_RECORD, 0) or {})
-    if fa.step_info().level >= _KEEPS_CALLS_LEVEL and (found := dict(_interrupted_in(state))):
+    if found := dict(_interrupted_in(state)):
         return await fa.compute(_RECORD, dict, found)
     return {}
 

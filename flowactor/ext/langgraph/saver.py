@@ -5,7 +5,6 @@ be sent as a delta, whose base is the channel's previous value.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import suppress
 from typing import Any, Final, NoReturn
 
 from langchain_core.runnables import RunnableConfig
@@ -48,7 +47,6 @@ class Saver(BaseCheckpointSaver[str]):
         # The bases: (version, data) by (thread, namespace, channel), oldest first.
         self._latest: dict[tuple[str, str, str], tuple[str, bytes]] = {}
         # Set once the actor has stored a delta itself, which shows that the cluster supports them.
-        self._sends_deltas = False
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         """The checkpoint that ``config`` names, or the latest one of its thread."""
@@ -119,9 +117,7 @@ class Saver(BaseCheckpointSaver[str]):
         # A value may serve as a base only now that the actor has stored it.
         for channel, blob in new.items():
             key = (namespace, channel, stored.versions[channel], "", 0)
-            if self._remember(thread, key, blob) and not self._sends_deltas:
-                with suppress(fa.FlowactorError):  # an older node does not have this query
-                    self._sends_deltas = await self._actor(thread).query(GraphThread.is_delta, key)
+            self._remember(thread, key, blob)
         return _config_of(thread, namespace, stored.id)
 
     async def aput_writes(
@@ -166,27 +162,26 @@ class Saver(BaseCheckpointSaver[str]):
             raise fa.WorkflowMisuse("outside of a step, Saver needs a client: use Saver(client)")
         return (self._client or fa.step_client()).get_actor(GraphThread, thread)
 
-    def _remember(self, thread: str, key: BlobKey, blob: Blob) -> bool:
-        """Keep a stored value of a channel. Return True if it replaces an earlier one."""
+    def _remember(self, thread: str, key: BlobKey, blob: Blob) -> None:
+        """Keep a stored value of a channel."""
         namespace, channel, version, _, _ = key
         _, new_data = blob
         address = (thread, namespace, channel)
         if len(new_data) < BYTES_MIN:
-            return False
+            return
         latest = self._latest.copy()  # steps in several threads may share a saver
-        earlier = latest.pop(address, None)
+        latest.pop(address, None)
         latest[address] = (version, new_data)
         size = sum(len(data) for _, data in latest.values())
         while size > _LATEST_BYTES_MAX:
             _, oldest_data = latest.pop(next(iter(latest)))
             size -= len(oldest_data)
         self._latest = latest
-        return earlier is not None
 
     def _short(self, thread: str, namespace: str, channel: str, blob: Blob) -> Blob:
         """Return the value as a delta from the channel's previous value, if that is possible."""
         version, base = self._latest.get((thread, namespace, channel), ("", b""))
-        return as_delta(blob, base, channel, version) if self._sends_deltas else blob
+        return as_delta(blob, base, channel, version)
 
     async def _write(
         self, thread: str, update: Callable[..., None], address: tuple[object, ...], *forms: object

@@ -68,7 +68,7 @@ class _Calls(Protocol):
     def resume(self, calls: dict[str, list[bytes]], keys: list[str] | None) -> None:
         """Take over the values of the entries ``call`` and ``keys``."""
 
-    def export(self, unfinished: list[object]) -> tuple[dict[str, list[bytes]], list[str]] | None:
+    def export(self, unfinished: list[object]) -> tuple[dict[str, list[bytes]], list[str]]:
         """Return these values, without the results of the calls that have the given scopes."""
 
 
@@ -343,8 +343,8 @@ class TaskWatcher(BaseCallbackHandler):
                 for question in task.error.args[0]:
                     entries["question", task.address, question.id] = [task.graph, task.id]
             calls = self._calls_of(task)
-            if calls is not None and (exported := calls.export(task.enclosing)):
-                results, entries["keys", task.address, ""] = exported
+            if calls is not None:
+                results, entries["keys", task.address, ""] = calls.export(task.enclosing)
                 entries |= {("call", task.address, key): value for key, value in results.items()}
         return entries
 

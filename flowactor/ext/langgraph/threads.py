@@ -153,7 +153,7 @@ class GraphThread:
 
     @fa.query
     def is_delta(self, key: BlobKey) -> bool:
-        """True if this value is stored as a delta. Then all nodes accept deltas in updates."""
+        """True if this value is stored as a delta. The saver of flowactor 0.9.0 asks this."""
         return delta_of(self.blobs.get(key, ("", b""))) is not None
 
     @fa.query

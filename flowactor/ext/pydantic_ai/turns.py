@@ -39,10 +39,8 @@ they have changed. So the step's result has the same type as in the histories of
 """
 MAY_WITHDRAW: Final = ("", "flowactor.withdraw")
 """The id and tool of another such entry, before ``NEW_DEPS``. It lets a chat withdraw these
-approvals. That takes a step which older histories lack, and older nodes could not replay.
+approvals. That takes a step which older histories lack.
 """
-WITHDRAWAL_LEVEL: Final = 12
-"""From this level on, all nodes understand ``MAY_WITHDRAW``."""
 
 
 async def run_agent(

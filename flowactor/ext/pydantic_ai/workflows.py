@@ -36,7 +36,6 @@ from flowactor.ext.pydantic_ai.interfaces import (
 from flowactor.ext.pydantic_ai.turns import (
     MAY_WITHDRAW,
     NEW_DEPS,
-    WITHDRAWAL_LEVEL,
     PendingCall,
     outputs_in,
     run_agent,
@@ -137,7 +136,7 @@ def _build(
             output, messages, calls = await run_agent(
                 agent, usage_limits, prompt, deps, messages, answers
             )
-        if calls and idle_seconds and fa.step_info().level >= WITHDRAWAL_LEVEL:
+        if calls and idle_seconds:
             calls.append((*MAY_WITHDRAW, {}))
         # Changed deps matter only if another step follows: after approvals, or in a chat.
         if (calls or idle_seconds) and before is not None and snapshot(deps) != before:

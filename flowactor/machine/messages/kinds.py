@@ -22,11 +22,9 @@ from flowactor.levels import (
     FORK_STATUSES,
     KEY_LIMITS,
     MESSAGES,
-    QUEUES,
     REPAIRED_ANCESTORS,
     REPEATABLE_SIGNALS,
     STABLE_KEYS,
-    TASK_NAMES,
     TRACES,
     WAITING_PARENTS,
 )
@@ -153,11 +151,6 @@ class SendSignal:
     trace: str = since(TRACES, default="")
     id: str = since(REPEATABLE_SIGNALS, default="")
 
-    @property
-    def level(self) -> int:
-        """The lowest level of a group whose log may contain it."""
-        return REPEATABLE_SIGNALS if self.id else MESSAGES
-
 
 @record(511)
 @frozen
@@ -244,11 +237,6 @@ class Admit:
     reports: bool
     step: str = since(KEY_LIMITS, default="")
 
-    @property
-    def level(self) -> int:
-        """The lowest level of a group whose log may contain it."""
-        return KEY_LIMITS if self.step else QUEUES
-
 
 @record(766)
 @frozen
@@ -259,11 +247,6 @@ class Postpone:
     arguments: StartInput
     delay_ns: int
     digest: InputDigest = since(DIGESTS_IN_ADVANCE, default=b"")
-
-    @property
-    def level(self) -> int:
-        """The lowest level of a group whose log may contain it."""
-        return DIGESTS_IN_ADVANCE if self.digest else QUEUES
 
 
 @record(1760)
@@ -287,11 +270,6 @@ class StartAlert:
     """Start the app's failure handler (``machine.alerts.rules``). Only the machine sends this."""
 
     alert: Alert
-
-    @property
-    def level(self) -> int:
-        """The lowest level of a group whose log may contain it."""
-        return TASK_NAMES if self.alert.task else FAILURE_HANDLERS
 
 
 Message = (

@@ -5,11 +5,8 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.api.router import Router
-from flowactor.codec import records
-from flowactor.levels import WAITING_STARTS
 from flowactor.limits import CLIENT_CHANGES_MAX, START_WAIT_SECONDS_MAX
-from flowactor.machine.operations import OpenSession
-from flowactor.protocol.requests import GetResult, Request
+from flowactor.protocol.requests import GetResult
 from flowactor.testing import current_world
 
 
@@ -83,11 +80,3 @@ async def test_waiting_starts_leave_room_for_other_changes(simulated_cluster, as
         for _ in range(CLIENT_CHANGES_MAX // 4 + 10):
             nursery.start_soon(simulated_cluster.client.execute, nap, "many", 0)
     assert sum(each.wait_ms > 0 for each in asked) == CLIENT_CHANGES_MAX // 4
-
-
-def test_an_older_node_gets_the_bytes_that_it_knows():
-    """It answers the start at once, and the client then asks for the result."""
-    plain = Request(1, 1000, "session", 1, 1, OpenSession("session"))
-    waiting = Request(1, 1000, "session", 1, 1, OpenSession("session"), wait_ms=250)
-    assert records.encode(waiting.for_level(WAITING_STARTS - 1)) == records.encode(plain)
-    assert waiting.for_level(WAITING_STARTS) is waiting

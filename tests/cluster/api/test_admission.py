@@ -8,15 +8,9 @@ import trio
 import flowactor as fa
 from flowactor.client.connection import request_sender
 from flowactor.cluster.api import admission
-from flowactor.cluster.api.client_connection import ClientConnection
 from flowactor.cluster.group.actor import GroupActor
-from flowactor.codec.records import decode
 from flowactor.limits import LARGE_BYTES_MIN
-from flowactor.machine.replies import Rejected
-from flowactor.machine.requests import CancelRun
-from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import NodeOverloaded
-from flowactor.protocol.requests import Request
 from tests.cluster.harness import cluster
 
 LARGE = bytes(LARGE_BYTES_MIN)
@@ -133,17 +127,3 @@ async def test_a_lost_majority_is_not_called_overload(tmp_path, autojump_clock, 
         assert {type(error) for error in errors.values()} <= {fa.Unavailable, fa.DeadlineExceeded}
         assert not c.seen(NodeOverloaded)
         c.heal()
-
-
-async def test_an_old_client_retries_until_its_deadline_is_near():
-    """It gets an error that it retries, then ``Overloaded``, and never a field that it lacks."""
-
-    async def busy(_):
-        return Rejected("Overloaded", "busy", try_again=True)
-
-    connection = ClientConnection(busy, ignore, level=5)
-    for sequence, timeout_ms in enumerate((10_000, 10_000, 9000), 1):
-        await connection.answer(Request(0, timeout_ms, "s", sequence, 1, CancelRun("w", "", "")))
-    assert [decode(data).answer for data in await connection.outbox.take()] == [
-        Rejected(code, "busy") for code in ("Unavailable", "Unavailable", "Overloaded")
-    ]

@@ -12,7 +12,7 @@ import trio
 import flowactor as fa
 from flowactor.cluster.peers.directory_versions import VersionTracker
 from flowactor.errors import Refused
-from flowactor.limits import DIRECTORY_VERSION_SECONDS, LEVEL
+from flowactor.limits import DIRECTORY_VERSION_SECONDS
 from flowactor.storage import DirectoryVersion, KnownVersions, VersionsFile
 from tests.cluster.harness import InlineDisk, cluster
 
@@ -102,11 +102,8 @@ async def test_copies_of_one_moment_are_accepted(tmp_path, autojump_clock):
 
 @pytest.mark.long
 async def test_restart_is_not_taken_for_a_copy(tmp_path, autojump_clock):
-    """A node is accepted however often it starts, with marks that its peers do not know yet, and by
-    peers of the first release, which know no marks.
-    """
+    """A node is accepted however often it starts, with marks that its peers do not know yet."""
     async with cluster(tmp_path, fa.App([]), 3) as c:
-        c.members[3].level = 1
         for _ in range(3):
             await c.settle()
             await work(c, 15)
@@ -115,7 +112,6 @@ async def test_restart_is_not_taken_for_a_copy(tmp_path, autojump_clock):
             c.kill(1, 2, 3)
             await c.dead(1, 2, 3)
             c.heal()
-            c.members[3].level = LEVEL if c.members[3].level == 1 else 1
             await c.start(1, 2, 3)
         await c.settle()
         assert len(c.running) == 3

@@ -114,21 +114,6 @@ def test_joint_configuration_needs_both_majorities():
     assert node.confirmed(joint) == 0
 
 
-def test_first_release_agrees_with_every_clock():
-    """Nodes of the first release do not send their clock. If they are a majority, the leader's own
-    clock decides. Once a node is upgraded, its clock counts.
-    """
-    node = known()
-    node.clock.wall_ns += DAY
-    node.clocks.on_hello(SECOND, "")
-    assert node.clocks.with_reading(BEAT, SECOND) == BEAT
-    assert node.confirmed() == DAY
-    node.clocks.on_hello(THIRD, str(NOON))
-    assert node.confirmed() == DAY
-    node.clocks.on_hello(SECOND, str(NOON))
-    assert node.confirmed() == 0
-
-
 def test_invalid_clock_in_a_hello_is_ignored():
     """It is no error, and does not count as agreement either."""
     node = known()

@@ -191,16 +191,6 @@ async def test_updaters_fail_over(tmp_path, autojump_clock):
 
 
 @pytest.mark.long
-async def test_older_nodes_get_a_plain_read(tmp_path, autojump_clock):
-    """Updates work through a node that does not know about turns."""
-    async with cluster(tmp_path, APP, 1, level=5) as c, remote(c, "client", 1) as client:
-        await take_turn(client)
-        assert not len(actors(c, 1))
-        await update_all([client] * 20, Increment())
-        assert await client.variable("v", int).get() == 20
-
-
-@pytest.mark.long
 async def test_a_write_that_arrives_twice(tmp_path, autojump_clock):
     """Both copies of a request get the one outcome."""
     async with cluster(tmp_path, APP, 1) as c:

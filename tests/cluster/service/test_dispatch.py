@@ -56,16 +56,12 @@ def test_a_request_has_only_one_handler():
         handler_table(runs.result, other)
 
 
-def test_a_request_declares_its_role_and_level_and_has_limited_fields():
-    """Each of the three omissions is reported."""
+def test_a_request_declares_its_role_and_has_limited_fields():
+    """Each omission is reported."""
 
     @frozen
     class NoRole:
         level = LEVEL
-
-    @frozen
-    class DefaultLevel(AddNote):
-        level = 1
 
     @frozen
     class Unlimited(AddNote):
@@ -73,7 +69,7 @@ def test_a_request_declares_its_role_and_level_and_has_limited_fields():
 
     for cls in (AddNote, *get_args(Body)):
         check_request_class(cls)
-    for cls, advice in ((NoRole, "needs = "), (DefaultLevel, "level = "), (Unlimited, r"\.tags")):
+    for cls, advice in ((NoRole, "needs = "), (Unlimited, r"\.tags")):
         with pytest.raises(AssertionError, match=advice):
             check_request_class(cls)
 

@@ -17,7 +17,7 @@ from langgraph.types import Command, RetryPolicy, Send, interrupt
 from pydantic_ai import Agent
 
 import flowactor as fa
-from flowactor.ext.langgraph import Saver, invoke
+from flowactor.ext.langgraph import Saver, invoke, resuming, tasks
 from flowactor.ext.langgraph.tasks import HandedOver
 from flowactor.ext.pydantic_ai import Durable
 from flowactor.testing import step_attempt
@@ -417,18 +417,13 @@ def changed_step(**changes):
         yield
 
 
-def test_nothing_is_stored_while_older_nodes_may_resume_the_thread():
-    """The attempts of the resuming step would not agree on the keys."""
-    bank = Bank()
-
-    async def node(state):
-        interrupt(await fa.compute("pay", bank.pay, 5))
-
-    graph = hosted("node", node)
-    with step_attempt(), changed_step(level=11):
-        asyncio.run(invoke(graph, {"euros": 0}, "thread"))
-    writes = graph.checkpointer.get_tuple(CONFIG).pending_writes
-    assert [channel for _, channel, _ in writes] == ["__interrupt__"]
+@contextmanager
+def without_kept_calls():
+    """Write a thread as flowactor 0.8.0 did: with the invoke id, but without the calls."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(resuming, "new_metadata", lambda given: {tasks.INVOKE_ID_KEY: given})
+        patch.setattr(tasks.TaskWatcher, "_calls_of", lambda *_: None)
+        yield
 
 
 @pytest.mark.parametrize("host", HOSTS)
@@ -445,7 +440,7 @@ def test_a_thread_without_stored_calls_repeats_them_with_their_keys(host):
         interrupt("second")
 
     graph = hosted(host, node)
-    with step_attempt(idempotency_key="old:/advance#0"), changed_step(level=11):
+    with step_attempt(idempotency_key="old:/advance#0"), without_kept_calls():
         fa.step_info().checkpoints.level = 11
         asyncio.run(invoke(graph, {"euros": 0}, "thread"))
     steps = Steps(graph)
@@ -462,7 +457,7 @@ def test_an_edit_gives_such_a_thread_new_keys():
         interrupt(await fa.compute("pay", Hidden(bank.pay), state["euros"]))
 
     graph = hosted("node", node)
-    with step_attempt(), changed_step(level=11):
+    with step_attempt(), without_kept_calls():
         asyncio.run(invoke(graph, {"euros": 900}, "thread"))
     Steps(graph).give(Command(resume="yes", update={"euros": 90}))
     assert bank.paid == [900, 90]

@@ -277,12 +277,3 @@ async def test_an_attribute_whose_default_is_none_accepts_none(autojump_clock, t
             assert await cart.query(EmptyCart.content) == (item, item and 1, item and 3)
         with pytest.raises(fa.UpdateFailed, match="total"):
             await cart.update(EmptyCart.clear_total)
-
-
-async def test_none_is_not_stored_while_older_nodes_may_read_it(autojump_clock, tmp_path):
-    """They would park the actor."""
-    async with cluster(tmp_path, fa.App([EmptyCart]), 1, level=7) as c:
-        cart = c.client(1).get_actor(EmptyCart, "ann")
-        await cart.update(EmptyCart.choose, TEA)
-        with pytest.raises(fa.UpdateFailed, match="best"):
-            await cart.update(EmptyCart.choose, None)

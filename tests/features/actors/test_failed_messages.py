@@ -1,7 +1,6 @@
 """A message without a caller stays when its handler raises, until an operator decides about it."""
 
 from dataclasses import dataclass, field
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -16,7 +15,6 @@ from flowactor.machine.level import RaiseLevel
 from flowactor.machine.replies import Done
 from flowactor.machine.requests import DiscardMessages, RedeliverMessages, SignalRun
 from flowactor.observability import ignore
-from flowactor.protocol.validation import readable_at
 from flowactor.security import Account, Role
 from tests.cluster.harness import cluster
 from tests.features.actors.deploying import deploy
@@ -203,27 +201,6 @@ async def test_readers_see_them_and_operators_act(autojump_clock, tmp_path):
             with pytest.raises(fa.Forbidden):
                 await call()
         assert await cart_of(Role.OPERATOR, "Cart").discard()
-
-
-async def test_an_older_client_gets_views_without_the_count(autojump_clock, tmp_path):
-    """It could not decode a view that has this field."""
-    async with cluster(tmp_path, BROKEN, 1) as c:
-        await failing_cart(c, "a")
-        serve = readable_at(5, c.client(1)._sender._channel.request)
-        old = fa.Client(SimpleNamespace(request=serve))
-        views = [await old.get_actor("Cart", "ann").describe(), *(await old.list()).runs]
-        views += (await old.select().page()).runs
-        assert [view.failed_messages for view in views] == [0, 0, 0]
-
-
-async def test_an_older_cluster_refuses_the_requests(autojump_clock, tmp_path):
-    """Its log must stay readable for its nodes, so it keeps no failed messages."""
-    async with cluster(tmp_path, BROKEN, 1, level=5) as c:
-        cart = await failing_cart(c, "a")
-        assert (await cart.describe()).failed_messages == 0
-        for call in cart.redeliver, cart.discard, c.client(1).select().redeliver:
-            with pytest.raises(fa.Refused, match="needs level 6"):
-                await call()
 
 
 @pytest.mark.long

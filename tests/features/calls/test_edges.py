@@ -10,8 +10,6 @@ from flowactor.cluster.api.access import Access
 from flowactor.identity import slot_of
 from flowactor.machine.requests import UpdateRun
 from flowactor.observability import ignore
-from flowactor.protocol.calls import CallsView
-from flowactor.protocol.validation import readable_at
 from flowactor.security import Account as User
 from flowactor.security import Role
 from tests.cluster.harness import cluster
@@ -68,8 +66,8 @@ async def test_a_repeated_request_finds_the_run_that_answered(tmp_path, autojump
 
 
 @pytest.mark.long
-async def test_roles_and_old_clients(tmp_path, autojump_clock):
-    """A token is not enough. A client of an older version gets views that it can read."""
+async def test_roles(tmp_path, autojump_clock):
+    """A token is not enough."""
     async with cluster(tmp_path, app, 1) as c:
         reader, stranger, buyer = (
             fa.Client(Access(User("u", *rights), server_of(c), ignore))
@@ -85,8 +83,6 @@ async def test_roles_and_old_clients(tmp_path, autojump_clock):
             read(buyer.get_handle("f")),
         )
         assert {type(error) for error in errors} == {fa.Forbidden}
-        old = fa.Client(SimpleNamespace(request=readable_at(3, server_of(c))))
-        assert (await old.get_handle("p").describe()).calls == CallsView()
         assert await read(reader.get_handle("f")) == ["0"]
         assert await buyer.resolve(token, Decision(True))
 

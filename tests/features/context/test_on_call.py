@@ -9,8 +9,6 @@ import trio
 import flowactor as fa
 from flowactor.cluster.runs.recent_logs import RecentLogs
 from flowactor.limits import ATTEMPT_LOG_BYTES_MAX
-from flowactor.protocol.requests import DescribeRun, GetHistory, Request
-from flowactor.protocol.validation import readable_at
 from tests.features.sealing.vaults import K1, SECRET
 from tests.web.clocks import page_clock  # noqa: F401
 from tests.web.reading import check_numbers, get, section, words
@@ -97,19 +95,6 @@ async def test_the_log_of_a_failed_attempt_survives_a_deploy(nodes, autojump_clo
         assert "info: cleaning file-0" in await get(client, "/run?id=failed")
     files = (path for path in tmp_path.rglob("*") if path.is_file())
     assert any(SECRET.encode() in path.read_bytes() for path in files) == (ring is None)
-
-
-@pytest.mark.long
-async def test_an_older_client_gets_no_log_lines(nodes, autojump_clock):
-    """It could not decode them."""
-    BROKEN.add("hooli")
-    async with nodes(1, app=app) as c:
-        await c.client(1).start(ingest, "hooli", id="stuck")
-        await trio.sleep(1)
-        serve = readable_at(8, lambda request: c.client(1)._sender.read(request.body))
-        view = await serve(Request(0, 1000, "", 0, 0, DescribeRun("stuck", "")))
-        page = await serve(Request(0, 1000, "", 0, 0, GetHistory("stuck", "", 0, 50)))
-        assert (view.steps[0].last_failure.log, {x.failure for x in page.events}) == ((), {None})
 
 
 @pytest.mark.long

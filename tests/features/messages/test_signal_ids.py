@@ -5,9 +5,7 @@ from dataclasses import dataclass, field
 import pytest
 
 import flowactor as fa
-from flowactor.levels import REPEATABLE_SIGNALS
 from tests.cli.conftest import Commands
-from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group
 
 
@@ -112,27 +110,6 @@ async def test_invalid_ids_are_refused(nodes, autojump_clock):
         with pytest.raises(fa.WorkflowFailed, match="non-empty string"):
             await c.client(1).execute(Forwarder.run, "", 1)
         assert await run.query(Invoice.received) == []
-
-
-@pytest.mark.long
-async def test_ids_wait_for_the_upgrade(nodes, autojump_clock):
-    """Clients are told to upgrade, and a workflow continues once the level has risen."""
-    async with nodes(app=APP, size=3, level=REPEATABLE_SIGNALS - 1) as c:
-        await upgrade(c, 1)
-        client = c.client(1)
-        run = await client.start(Invoice.run, id="invoice")
-        for send in (
-            lambda: run.signal(Invoice.paid, 1, id="a"),
-            lambda: run.signal(Invoice.paid, 1, id="a", start=fa.call(Invoice.run)),
-            lambda: run.signal_json("paid", "1", id="a"),
-            lambda: client.get_actor(Wallet, "ann").signal(Wallet.paid, 1, id="a"),
-        ):
-            with pytest.raises(fa.Refused, match="a signal with an id needs level 6"):
-                await send()
-        forwarder = await client.start(Forwarder.run, "a", 100)
-        await upgrade(c, 2, 3)
-        await forwarder.result()
-        assert await run.result() == [100]
 
 
 @pytest.mark.long

@@ -8,7 +8,6 @@ import trio
 
 import flowactor as fa
 from flowactor.library import QueueActor
-from flowactor.observability.events import DeclarationIgnored
 from flowactor.workflow.keyed.rows import StateRows
 from tests.cluster.harness import cluster
 from tests.features.messages.conftest import add_group
@@ -290,28 +289,6 @@ async def test_mistakes_are_refused(autojump_clock, nodes):
         ):
             with pytest.raises(fa.InvalidInput, match=text):
                 await c.client(1).queues.change("q", **limits)
-
-
-@pytest.mark.long
-async def test_limits_for_keys_wait_for_the_upgrade(autojump_clock, tmp_path):
-    """No older node gets a rate that it would drop, and no step starts without its queue."""
-    CALLS.clear()
-    app = fa.App([push], queues=[fa.Queue("q", rate_per_key=fa.Rate(1, per=5)), fa.Queue("plain")])
-    async with cluster(tmp_path, app, 1, seconds=1000, level=7) as c:
-        client = c.client(1)
-        assert [view.name for view in await client.queues.list()] == ["plain"]
-        assert "needs level 8" in c.seen(DeclarationIgnored)[0].reason
-        await client.queues.change("plain", per_key=1, rate_per_key=None)
-        with pytest.raises(fa.Refused, match="upgrade all nodes"):
-            await client.queues.change("plain", key="a", per_key=1)
-        run = await client.start(push.run, "a", 2)
-        await trio.sleep(5)
-        assert ((await run.describe()).status.value, CALLS) == ("parked", [])
-        await c.stop(1)
-        c.members[1].level = 8
-        await c.start(1)
-        await c.client(1).get_handle(run.id).result()
-        assert shortest_window(times("a"), 1) > 5
 
 
 @pytest.mark.long

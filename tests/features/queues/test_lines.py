@@ -93,15 +93,3 @@ async def test_a_run_and_a_step_name_the_limit_that_holds_them(autojump_clock, t
             assert (line.view.key, list(line.limits)) == ("a", [limit])
             if has_holder:
                 assert [x.workflow_id async for x in client.search(line.holders("q"))] == ["first"]
-
-
-@pytest.mark.long
-async def test_an_older_cluster_gets_no_new_fields(autojump_clock, tmp_path):
-    """Its nodes could not decode them when they merge a list."""
-    async with cluster(tmp_path, app_with(concurrency=1), 1, level=8) as c:
-        client = c.client(1)
-        await (await client.start(Job.run, -1)).wait()
-        runs = [await client.start(Job.run, 500, queue="q") for _ in range(2)]
-        assert {run.error_type async for run in client.select()} == {""}
-        assert await lines_of(client, await runs[1].describe()) == {}
-        await longest_lines(client, await client.queues.describe("q"), "", 20)

@@ -12,11 +12,9 @@ from attrs import evolve
 import flowactor as fa
 from flowactor.client.views.starting import backfill_span, backfilled
 from flowactor.limits import CRON_EXPRESSIONS_MAX
-from flowactor.observability.events import DeclarationIgnored
 from flowactor.workflow.starting import schedules as schedule_rules
 from flowactor.workflow.starting.declared import declares_the_same
 from tests.cluster.harness import cluster
-from tests.cluster.upgrading import upgrade
 from tests.features.queues.jobs import Report, app_with
 from tests.features.queues.scheduling import minutely, starts, until, until_next
 from tests.features.sealing.vaults import K1
@@ -139,19 +137,6 @@ async def test_changed_bounds_apply_at_once(tmp_path, autojump_clock):
         assert await schedules.backfill("acme.a", zero - 9 * MINUTE, zero) == 0
         with pytest.raises(fa.InvalidInput, match="prefix"):
             await schedules.list(prefix=None)
-
-
-@pytest.mark.long
-async def test_bounds_wait_for_the_upgrade(tmp_path, autojump_clock):
-    """An older node would ignore them, so the schedule is refused or not declared until then."""
-    async with cluster(tmp_path, app_with(minutely(runs=1), minutely("plain")), 3, level=7) as c:
-        with pytest.raises(fa.Refused, match="need level 8"):
-            await c.client(1).schedules.put(minutely("other", runs=1))
-        assert [view.name for view in await c.client(1).schedules.list()] == ["plain"]
-        assert "level 8" in c.seen(DeclarationIgnored)[0].reason
-        await upgrade(c, 1, 2, 3)
-        await trio.sleep(1)
-        assert (await c.client(1).schedules.describe("s")).schedule.runs == 1
 
 
 def test_a_declaration_of_the_previous_release_is_recognized():

@@ -4,8 +4,6 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.protocol.requests import Request
-from flowactor.protocol.selection import Criteria, SelectRuns
 from tests.cluster.harness import cluster
 
 
@@ -65,24 +63,6 @@ async def test_the_queue_and_the_attribute_are_selected_separately(autojump_cloc
         assert sorted(await ids(selection)) == sorted(2 * IN_QUEUE)
         assert await selection.delete() == 10
         assert await selection.count() == 0
-
-
-@pytest.mark.long
-async def test_an_older_cluster_selects_by_the_attribute(autojump_clock, tmp_path):
-    """Its nodes may not know the criterion, so a stored bulk operation must not contain it."""
-    async with cluster(tmp_path, APP, 1, level=5) as c:
-        client = c.client(1)
-        await start_all(client)
-        by_attribute = await ids(client.select(attributes={"queue": "q"}))
-        assert await ids(client.select(queue="q")) == by_attribute
-        assert await client.select(queue="q").terminate() == len(by_attribute)
-
-
-def test_a_request_to_an_older_node_has_the_attribute_instead():
-    """Its bytes are those that the earlier release sends."""
-    new = Request(1, 1000, "", 0, 0, SelectRuns(Criteria(queue="q"), 1, 1))
-    assert new.for_level(6) is new
-    assert new.for_level(5).body.criteria == Criteria(attributes=(("queue", "sq"),))
 
 
 @pytest.mark.long

@@ -7,7 +7,6 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.levels import REUSED_CALLS
 from flowactor.machine.requests import ClaimRetry
 from tests.cluster.harness import cluster
 from tests.features.repair.payroll_jobs import (
@@ -252,17 +251,6 @@ async def test_a_deleted_child_may_have_finished_work(node, autojump_clock):
         await client.get_handle("b").delete()
         with pytest.raises(fa.InvalidInput, match="'b' had finished before it was deleted"):
             await run.fork()
-
-
-@LONG
-async def test_an_older_cluster_refuses_only_retries_that_would_repeat(node, autojump_clock):
-    """Checkpoints alone do not need the new level."""
-    async with node(level=REUSED_CALLS - 1) as client:
-        run = await failed(client, "a", payroll, list("ab"))
-        with pytest.raises(fa.Refused, match=r"a retry that reuses calls .* needs level 8"):
-            await run.fork(matching="arguments")
-        await (await (await failed(client, "d", payroll, list("cd"))).fork()).result()
-        assert counts(["c", "d", "debit d"]) == [1, 1, 1]
 
 
 @pytest.mark.parametrize(

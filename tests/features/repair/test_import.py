@@ -16,7 +16,6 @@ from flowactor.errors import MalformedDataError
 from flowactor.identity import BUILT_IN_TYPES, slot_of
 from flowactor.limits import IMPORT_PATIENCE_SECONDS, LEVEL, OPERATION_BYTES_MAX
 from flowactor.machine.retention.attributes import Filing, Keep
-from flowactor.protocol.validation import readable_at
 from flowactor.security import Account, Role
 from tests.cluster.harness import cluster
 from tests.features.repair.workflows import (
@@ -295,15 +294,12 @@ async def test_exports_of_earlier_versions(nodes, autojump_clock, folder):
 
 
 @pytest.mark.long
-async def test_an_older_client_exports_what_it_can_read(nodes, autojump_clock):
-    """Such a run can be imported and forked as well."""
+async def test_an_export_without_stamps_and_details(nodes, autojump_clock):
+    """Clients below level 5 wrote such exports. They can be imported and forked as well."""
     async with nodes() as c:
         client = c.client(1)
         await client.execute(Line.run, ["a", "b"], id="run")
-        serve = readable_at(4, client._sender._channel.request)
-        old = fa.Client(Access(Account("old", Role.READER), serve, lambda _: None))
-        history = await old.get_handle("run").export()
-        assert (history.stamps, history.details) == ((), None)
+        history = evolve(await client.get_handle("run").export(), stamps=(), details=None)
         await client.get_handle("run").delete()
         assert await (await (await client.import_run(history)).fork("work")).result() == ["a", "b"]
         assert counts("ab") == [1, 2]

@@ -1,13 +1,10 @@
 """Other work does not get the checkpoints and the original key of the call whose place it takes."""
 
 import html
-from types import SimpleNamespace
 
 import pytest
 
 import flowactor as fa
-from flowactor.levels import REPLACED_STEPS
-from flowactor.protocol.validation import readable_at
 from tests.cli.conftest import Commands
 from tests.cluster.harness import cluster
 from tests.codec.sealers import RING
@@ -142,19 +139,6 @@ async def test_a_call_that_has_moved_gets_its_key_back(tmp_path, autojump_clock,
     assert job.credited == "ann bob cid"
 
 
-async def test_an_older_client_cannot_retry_a_replaced_step(tmp_path, autojump_clock):
-    """It would give Cid the key of Bob."""
-    job = Complaints()
-    job.failing = {"bob", "cid"}
-    async with cluster(tmp_path, job.app, 1) as nodes:
-        run = await failed(nodes.client(1).start(job.workflow, id="job"))
-        job.names.remove("bob")
-        await failed(run.fork(keys="new"))
-        serve = readable_at(REPLACED_STEPS - 1, nodes.client(1)._sender.send_as_it_is)
-        with pytest.raises(fa.Refused, match="upgrade flowactor on the client"):
-            await fa.Client(SimpleNamespace(request=serve)).get_handle("job").fork()
-
-
 async def test_the_old_code_answers_the_question(tmp_path, autojump_clock):
     """The question says that the same call continues with the old keys."""
     job = Complaints()
@@ -182,17 +166,6 @@ async def test_a_step_without_an_agent(tmp_path, autojump_clock, through, credit
         job.names.remove("bob")
         await (await run.fork(keys="new")).result()
     assert (job.drafts, job.credited) == (["ann", "bob", "cid"], credited)
-
-
-@pytest.mark.parametrize("keys", [None, "new", "keep"])
-async def test_an_older_cluster_still_retries_an_agent(tmp_path, autojump_clock, keys):
-    """The comparison is left out during an upgrade."""
-    job = Complaints()
-    async with cluster(tmp_path, job.app, 1, level=REPLACED_STEPS - 1) as nodes:
-        run = await failed(nodes.client(1).start(job.workflow))
-        job.failing = ()
-        await (await run.fork(keys=keys)).result()
-    assert job.credited == " ".join(job.drafts) == "ann bob cid"
 
 
 def test_the_dashboard_and_the_terminal_ask(tmp_path, monkeypatch):

@@ -7,7 +7,6 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.levels import UNKNOWN_OUTCOMES
 from flowactor.testing import check_deployment
 from tests.cli.conftest import Commands
 from tests.cluster.harness import cluster
@@ -168,19 +167,6 @@ async def test_a_child_does_not_start_again_with_new_keys(tmp_path, autojump_clo
         run = await failed_purchase(nodes.client(1), Program(guard, "child"))
         with pytest.raises(fa.InvalidInput, match="Check for that effect and undo it"):
             await run.fork(before, keys="keep")
-
-
-@pytest.mark.long
-async def test_an_older_cluster_refuses_only_what_it_would_have_to_ask(tmp_path, autojump_clock):
-    """A plain retry still keeps its keys during an upgrade."""
-    async with cluster(tmp_path, APP, 1, level=UNKNOWN_OUTCOMES - 1) as nodes:
-        voided = await failed_purchase(nodes.client(1), Program("except"), name="voided")
-        with pytest.raises(fa.Refused, match="must ask which idempotency keys to keep"):
-            await voided.fork(keys="keep")
-        BANK.fault = "lost"
-        plain = await failed_purchase(nodes.client(1), Program())
-        await (await plain.fork(keys="keep")).result()
-    assert BANK.most_paid["order.0"] == 1
 
 
 @pytest.mark.long

@@ -5,7 +5,6 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.observability.events import LeaderChanged
 from flowactor.security.keys import KeyRing, Keys
 from tests.cluster.harness import Cluster, Member
 from tests.features.sealing.vaults import (
@@ -103,47 +102,6 @@ async def test_a_founding_node_needs_the_keys(tmp_path, autojump_clock):
         await restart(c, K1, 2)
         await c.settle()
         await c.stop()
-
-
-@pytest.mark.long
-async def test_removing_a_lost_founder_unblocks_the_cluster(tmp_path, autojump_clock):
-    """An older founder does not tell its version when it meets the others. If it is then lost, it
-    might be too old for encrypted values.
-    """
-
-    def lose_founder(_, event):
-        if isinstance(event, LeaderChanged):
-            c.isolate(3)
-
-    async with trio.open_nursery() as nursery:
-        c = Cluster(nursery, tmp_path, APP, 3, ring=K1)
-        c.hooks.append(lose_founder)
-        c.members[3].level = 8
-        await c.start()
-        await trio.sleep(10)
-        await c.stop(3)
-        with pytest.raises(fa.FlowactorError, match="check that all nodes are running"):
-            await c.client(1).start(SealedChild.run, SECRET)
-        await c.client(1).cluster.remove(3)
-        assert await c.client(1).execute(SealedChild.run, SECRET) == SECRET
-        assert files_with_secret(tmp_path) == []
-        await c.stop()
-
-
-@pytest.mark.long
-async def test_keys_need_the_level_to_be_released(nodes, autojump_clock):
-    """While the level is held, a node with keys stops, and can then start without them."""
-    async with nodes(app=APP, level=5) as c:
-        await c.client(1).cluster.hold_level()
-        c.members[1].level = 6
-        await restart(c, K1)
-        await c.until(lambda: c.members[1].failure)
-        assert "held at level 5" in str(c.members[1].failure)
-        assert await restart(c, None) is None
-        await c.client(1).cluster.release_level()
-        assert await restart(c, K1) is None
-        assert await c.client(1).execute(SealedChild.run, SECRET) == SECRET
-        assert files_with_secret(c.members[1].data) == []
 
 
 @pytest.mark.long

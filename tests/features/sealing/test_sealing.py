@@ -293,18 +293,6 @@ async def test_large_values_stay_off_the_engine(nodes, monkeypatch, autojump_clo
 
 
 @pytest.mark.long
-async def test_sealing_needs_level_6(nodes, tmp_path, autojump_clock):
-    """A node with keys stops while a member knows only level 5, and the cluster keeps working."""
-    async with nodes(3, app=APP, level=5) as c:
-        await c.stop(1)
-        c.members[1].level, c.members[1].keys = 6, Keys(K1)
-        await c.start(1)
-        await c.until(lambda: c.members[1].failure)
-        assert "knows only level 5" in str(c.members[1].failure)
-        assert await c.client(2).execute(SealedChild.run, "text") == "text"
-
-
-@pytest.mark.long
 async def test_a_reader_sees_the_problems_of_an_outbox_without_errors(nodes, autojump_clock):
     """Both a refusal and an error of the database can quote a value."""
     report = OutboxReport(1, 0, 1, f"pay-1: {SECRET}", f"its relay fails with DataError: {SECRET}")

@@ -11,8 +11,9 @@ import trio
 import flowactor as fa
 from flowactor.client.search import parse_terms
 from flowactor.identity import slot_of
+from flowactor.limits import LEVEL, OLDEST_LEVEL
 from flowactor.protocol.bulk import StartBulk
-from flowactor.protocol.selection import SelectRuns
+from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.protocol.validation import check_level
 from flowactor.web.pages import actors, run_list
 from tests.cluster.harness import cluster
@@ -148,17 +149,16 @@ async def test_older_nodes_never_get_the_new_criteria(autojump_clock, tmp_path, 
     async def refuse(*_, **__):
         raise fa.Refused("node 2 is too old")
 
-    async with cluster(tmp_path, APP, 1, level=5) as c:
+    async with cluster(tmp_path, APP, 1, level=OLDEST_LEVEL) as c:
         client = c.client(1)
         await client.start(Parcel.run, "wait", attributes={"kg": 1})
-        searches = map(client.search, ("kg>5", "@parent=truck", "@error_type=ValueError"))
-        for selection in (*searches, client.select(actors=True)):
-            with pytest.raises(fa.Refused, match=r"a search .* needs level 6"):
+        for criteria in (Criteria(id_suffix="7"), Criteria(without_successor=True)):
+            selection = fa.Selection(client._sender, criteria)
+            with pytest.raises(fa.Refused, match=rf"a search .* needs level {LEVEL}"):
                 await selection.terminate()
-            criteria = selection._criteria
             for body in (SelectRuns(criteria, 1, 1), StartBulk("", "", criteria, "cancel")):
                 with pytest.raises(fa.Refused, match="upgrade all nodes"):
-                    check_level(body, 5, "node 2")
+                    check_level(body, OLDEST_LEVEL, "node 2")
         assert await client.search("parent=truck error_type=ValueError").terminate() == 0
         assert await client.select(status="running").count() == 1
         async with browser_of(client) as http:
@@ -167,12 +167,11 @@ async def test_older_nodes_never_get_the_new_criteria(autojump_clock, tmp_path, 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("level", [5, 6])
-async def test_actors_have_their_own_page(autojump_clock, tmp_path, monkeypatch, level):
-    """Each page acts only on what it lists, also during an upgrade. The client lists both."""
+async def test_actors_have_their_own_page(autojump_clock, tmp_path, monkeypatch):
+    """Each page acts only on what it lists. The client lists both."""
     for module in (actors, run_list):
         monkeypatch.setattr(module, "ROWS", 2)
-    async with cluster(tmp_path, APP, 1, level=level) as c, browser_of(c.client(1)) as http:
+    async with cluster(tmp_path, APP, 1) as c, browser_of(c.client(1)) as http:
         client = c.client(1)
         assert "first message" in (await http.get("/actors")).text
         for key in ("b/2", "a", "b/1"):

@@ -14,10 +14,8 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 import flowactor as fa
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.cluster.api.router import Router
 from flowactor.identity import slot_of
 from flowactor.machine.execution.traces import TraceContext
-from flowactor.machine.requests import StartRun
 from tests.cluster import harness
 from tests.features.tracing.recorded_spans import cluster, provider, spans
 from tests.features.tracing.traced import (
@@ -225,27 +223,6 @@ async def test_a_run_from_before_traces_has_a_trace_of_its_own(spans, tmp_path, 
         await run.signal(Order.packed)
         await run.result()
     assert set(spans.paths()) == {*RUN, "signal packed"}
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("level", [3, 4])
-async def test_a_trace_is_sent_only_to_nodes_that_know_it(
-    spans, tmp_path, autojump_clock, monkeypatch, level
-):
-    """By a client over the network, and by a node that relays. Older nodes could not decode it."""
-    received, serve = [], Router.request
-
-    async def noting(router, request):
-        if isinstance(request.body, StartRun):
-            received.append((request.hops, bool(request.trace)))
-        return await serve(router, request)
-
-    monkeypatch.setattr(Router, "request", noting)
-    async with cluster(tmp_path, {1: fa.App([]), 2: APP}, 2, level=level) as group:
-        await group.client(1).start(Order.run)
-        async with fa.connect("memory:2", transport=group.wires.transport("memory:9")) as client:
-            await client.start(Order.run)
-    assert received == [(0, True), (1, level == 4), (0, level == 4)]
 
 
 @pytest.mark.long

@@ -11,8 +11,7 @@ import trio
 import flowactor as fa
 from flowactor.codec.sealing import HEAD, Sealer, is_delta
 from flowactor.errors import UnsealError
-from flowactor.levels import DELTAS
-from flowactor.limits import ACTOR_HISTORY_ROWS, LEVEL
+from flowactor.limits import ACTOR_HISTORY_ROWS
 from flowactor.machine.history import HISTORY
 from flowactor.machine.rows.history import whole_row
 from flowactor.machine.rows.schema import all_tables
@@ -21,11 +20,11 @@ from tests.cluster.harness import cluster
 from tests.codec.sealers import RING
 
 SEALING = pytest.mark.parametrize(
-    ("ring", "compress", "level"),
-    [(None, False, LEVEL), (RING, False, LEVEL), (None, True, LEVEL), (RING, True, DELTAS)],
-    ids=["plain", "encrypted", "compressed", "level 8"],
+    ("ring", "compress"),
+    [(None, False), (RING, False), (None, True)],
+    ids=["plain", "encrypted", "compressed"],
 )
-RECORD = re.compile(rb"<(\d+)>")
+RECORD = re.compile(rb"<(\d+)>(?=[0-9a-f]{4})")  # encrypted bytes can contain "<7>" by chance
 
 
 def record(number):
@@ -134,9 +133,9 @@ APP = fa.App([publish, redact, renew, File])
 
 @pytest.mark.long
 @SEALING
-async def test_results_and_next_inputs(tmp_path, autojump_clock, ring, compress, level):
+async def test_results_and_next_inputs(tmp_path, autojump_clock, ring, compress):
     """Once a history is gone, only the records of the values that outlive it can be found."""
-    async with cluster(tmp_path, APP, 1, ring=ring, compress=compress, level=level) as c:
+    async with cluster(tmp_path, APP, 1, ring=ring, compress=compress) as c:
         client = c.client(1)
         for seed in (10, 20):
             await (parent := await client.start(publish, seed)).result()
@@ -153,9 +152,9 @@ async def test_results_and_next_inputs(tmp_path, autojump_clock, ring, compress,
 
 @pytest.mark.long
 @SEALING
-async def test_an_actor_forgets(tmp_path, autojump_clock, ring, compress, level):
+async def test_an_actor_forgets(tmp_path, autojump_clock, ring, compress):
     """Removed records disappear with the history rows that had them, although the list stays."""
-    async with cluster(tmp_path, APP, 1, ring=ring, compress=compress, level=level) as c:
+    async with cluster(tmp_path, APP, 1, ring=ring, compress=compress) as c:
         file = c.client(1).get_actor(File, "customers")
         for seed in range(1, 9):
             await file.update(File.change, seed)

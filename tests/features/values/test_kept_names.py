@@ -1,13 +1,11 @@
 """Parameters, nested fields and keys survive deploys and rollbacks, or the check reports them."""
 
 import linecache
-from types import SimpleNamespace
 
 import pytest
 import trio
 
 import flowactor as fa
-from flowactor.protocol.validation import readable_at
 from flowactor.testing import check_deployment
 from tests.cluster.harness import cluster
 from tests.codec.edited_classes import HEADER, deployed
@@ -136,18 +134,6 @@ async def test_a_parent_replays_after_its_child_has_changed(tmp_path, autojump_c
         ):
             report = await check_deployment(load(new).app, c.client(1))
             assert (report.is_safe, report.checked) == (True, 1)
-
-
-async def test_a_client_of_level_7_gets_descriptions(tmp_path, autojump_clock, load):
-    """It can read them, and would otherwise take a member by its number."""
-    shop = load("Kind = enum.Enum('Kind', 'A B')")
-    async with cluster(tmp_path, fa.App([]), 1) as c:
-        await c.client(1).variable("kind", shop.Kind).set(shop.Kind.B)
-        serve = readable_at(7, c.client(1)._sender.send_as_it_is)
-        kind = load("Kind = enum.Enum('Kind', 'NEW A B')").Kind
-        assert (
-            await fa.Client(SimpleNamespace(request=serve)).variable("kind", kind).get() is kind.B
-        )
 
 
 PROFILES = """

@@ -8,10 +8,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.identity import SessionId
 from flowactor.observability.events import WorkerJoined, WorkerLeft
-from flowactor.protocol.requests import DescribeRun, Request
-from flowactor.protocol.validation import readable_at
 from tests.cluster.harness import OUTSIDE
 from tests.features.workers import remote
 from tests.features.workers.remote import ENDED, app_of, job, nap, steps_of
@@ -42,20 +39,6 @@ async def test_every_node_says_what_a_run_waits_for_and_where_it_runs(sites, aut
         await site.stop("w")
         await site.until(lambda: site.nodes.seen(WorkerLeft, 1))
         assert site.nodes.seen(WorkerJoined, 1)[1] == WorkerJoined("w", "w", "cpu,gpu", 3)
-
-
-async def test_an_older_client_gets_the_view_without_the_new_fields(sites, autojump_clock):
-    """A client of level 5 could not decode the label of a step."""
-    async with sites() as site:
-        handle = await site.client.start(job, "a")
-        await trio.sleep(1)
-
-        async def serve(_):
-            return await handle.describe()
-
-        request = Request(1, 1000, SessionId(""), 0, 0, DescribeRun(handle.id, ""))
-        [step] = (await readable_at(5, serve)(request)).steps
-        assert (step.state, step.label) == ("waiting for a worker", "")
 
 
 async def test_schedule_to_close_ends_the_wait(sites, autojump_clock):

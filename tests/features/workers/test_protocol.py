@@ -227,10 +227,11 @@ async def test_another_version_of_the_protocol_is_refused(sites, autojump_clock)
             await site.raw(facts={"worker": 2})
 
 
-async def test_a_worker_refuses_a_node_that_is_too_old(sites, autojump_clock):
-    """An older node would take the worker for a client."""
-    async with sites(level=5) as site:
+async def test_a_worker_refuses_a_node_that_is_too_old(sites, autojump_clock, monkeypatch):
+    """The error tells the operator how to upgrade the node."""
+    async with sites() as site:
+        monkeypatch.setattr("flowactor.transport.hello.OLDEST_LEVEL", LEVEL + 1)
         transport = site.nodes.wires.transport("w")
-        with pytest.raises(fa.Refused, match="workers need level 6"):
+        with pytest.raises(fa.Refused, match="stop all nodes, and start the new version"):
             async with fa.Worker(fa.App([ship]), "memory:1", transport=transport):
                 pass

@@ -24,7 +24,6 @@ import trio
 import flowactor as fa
 from flowactor.testing import step_attempt
 from flowactor.workflow.steps import call_data
-from flowactor.workflow.steps import checkpoint_positions as positions
 from flowactor.workflow.steps.call_data import data_digest
 
 
@@ -244,15 +243,6 @@ def test_digests_are_the_same_in_every_process():
         for seed in "12"
     }
     assert len(printed) == 1
-
-
-def test_older_workers_get_notes_that_they_can_read():
-    """Level 7 knows notes with two parts, and level 6 knows none."""
-    checkpoint = positions.with_note(b"\x01", positions.CheckpointOrigin(3, b"digest", b"data"))
-    assert positions._note_in(positions.for_level(checkpoint, 7)) == [3, b"digest"]
-    assert positions.for_level(checkpoint, 6) == b"\x01"
-    heartbeat = positions.with_note(b"\x01", positions.Position(3, {"ask": 2}))
-    assert positions.for_level(heartbeat, 7) == heartbeat
 
 
 @pytest.mark.parametrize("make", [lambda n: {"a": n}.items(), lambda n: ValueError(f"row {n}")])
