@@ -1,8 +1,8 @@
-"""Programs and scripts that were written for a release still work.
+"""Programs and scripts that were written for the previous release still work.
 
-``surface/VERSION/`` has what each release offered, and ``programs/`` has programs for the first
-one. Neither is ever edited: fix the code if a test fails here. ``README.md`` says how both were
-made.
+``surface/VERSION/`` has what it offered, and ``programs/`` has histories of the first release with
+their code. Neither is ever edited: fix the code if a test fails here. ``README.md`` says how both
+were made.
 """
 
 import hashlib
@@ -12,18 +12,19 @@ import re
 import signal
 import subprocess
 import sys
+import tarfile
 import time
-from contextlib import ExitStack
 from pathlib import Path
+from typing import get_args
 
 import pytest
 
 import flowactor as fa
 from flowactor.cli import main
-from flowactor.testing import Ledger, World
-from flowactor.web import bind_dashboard
+from flowactor.codec.record_layouts import BY_CLASS
+from flowactor.protocol.requests import Body
 from tests.cluster.wires import Wires
-from tests.released.releases import RELEASES, versions_from
+from tests.released.releases import SUPPORTED, archive_of
 from tests.released.surface import (
     command_line,
     compare,
@@ -38,28 +39,11 @@ from tests.released.surface import (
 pytestmark = pytest.mark.processes
 
 HERE = Path(__file__).parent
-FIRST = "0.1.0"
 PROGRAMS = session.PROGRAMS
-MODULES = {"desk", "shop"}
-"""Imported by others."""
-WARM_BY_DEFAULT = (
-    "breaks programs: flowactor.workflow has another default for 'standby': 'warm', and it was"
-    " 'hot'"
-)
-"""An intended difference (decision 28). Runs have the same histories and results."""
-DRAIN_BY_DEFAULT = "`flowactor node --drain`: default was 0.0 and is 7.0"
-"""An intended difference. Repeating jobs at every orderly stop was a wrong result."""
-RUN_QUERY = "breaks programs: flowactor.RunHandle.query "
-"""The released method did nothing but raise ``WorkflowMisuse``. Older runs still get that error."""
 BLOB_ENCODING = "breaks programs: flowactor.Blobs.open_sync has another default for 'encoding'"
 """An intended difference. A byte-order mark became part of the first value of an uploaded file."""
 PROBLEM_KINDS = "breaks programs: flowactor.Problem.kind "
 """It gains a value for each new kind of problem."""
-PLAIN = [
-    pytest.param(name, marks=[pytest.mark.long] * (name == "machine"))
-    for name in sorted(path.name.removesuffix(".py.txt") for path in PROGRAMS.glob("*.py.txt"))
-    if name not in MODULES and not name.startswith("test_")
-]
 
 
 def released(release, name):
@@ -92,52 +76,51 @@ def plugin_surface():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", SUPPORTED)
 def test_python_names_and_signatures(release, plugin_surface):
     """Each public name is there and can be called as before; so can all that it returns."""
     old = released(release, "python")
     new = describe.describe(old["modules"])
     new["modules"]["pytest"] = plugin_surface
-    intended = (RUN_QUERY, BLOB_ENCODING)
+    intended = (BLOB_ENCODING,)
     found = [each for each in compare.breaks(old, new) if not each.startswith(intended)]
     for each in [each for each in found if each.startswith(PROBLEM_KINDS)]:
         before, after = (set(re.findall(r"'\w+'", part)) for part in each.split(" and gives "))
         if before <= after:
             found.remove(each)
-    if release == FIRST:
-        found.remove(WARM_BY_DEFAULT)
     assert_works(found)
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", SUPPORTED)
 def test_command_lines(release):
     """Each command takes the arguments, options and variables that it took, with their defaults."""
     old = released(release, "command_line")
-    found = command_line.breaks(old, command_line.describe(main))
-    assert_works(each for each in found if not each.endswith(DRAIN_BY_DEFAULT))
+    assert_works(command_line.breaks(old, command_line.describe(main)))
 
 
-@pytest.mark.parametrize("release", versions_from("0.2.0"))
+@pytest.mark.parametrize("release", SUPPORTED)
 def test_routes_and_metrics(release):
     """Each route still exists for the same role, and each metric keeps its kind and its labels."""
     assert_works(web.breaks(released(release, "web"), web.describe()))
 
 
-@pytest.mark.parametrize("release", versions_from("0.3.0"))
+@pytest.mark.parametrize("release", SUPPORTED)
 def test_worker_protocol(release):
     """Workers in other languages read and write each message by its tag and its field positions."""
     assert_works(stored.message_breaks(released(release, "worker_protocol")))
 
 
-def test_bind_dashboard_takes_both_released_forms(tmp_path):
-    """The third release added the leading argument ``app``."""
-    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", web="127.0.0.1:0")
-    with ExitStack() as closing:
-        named = {"config": config, "observe": print, "closing": closing}
-        for first in ({}, {"app": fa.App([])}):
-            assert callable(bind_dashboard(*first.values(), *named.values()))
-            assert callable(bind_dashboard(*first.values(), **named))
-            assert callable(bind_dashboard(**first, **named))
+@pytest.mark.long
+@pytest.mark.parametrize("release", SUPPORTED)
+def test_a_new_request_declares_its_level(release):
+    """Otherwise it would be sent to nodes of this release, which cannot decode it."""
+    with tarfile.open(archive_of(release)) as archive:
+        files = (archive.extractfile(each) for each in archive if each.name.endswith(".py"))
+        source = b"".join(file.read() for file in files).decode()
+    known = {int(tag) for tag in re.findall(r"@record\((\d+)", source)}
+    new = [cls for cls in get_args(Body) if BY_CLASS[cls].tag not in known]
+    assert len(new) < len(get_args(Body)) / 2
+    assert [cls.__name__ for cls in new if getattr(cls, "level", 1) == 1] == []
 
 
 async def test_mounts_refuse_their_released_forms():
@@ -152,9 +135,9 @@ async def test_mounts_refuse_their_released_forms():
 # -- what commands print --------------------------------------------------------------------------
 
 
-def recorded(part, releases=RELEASES, name="outputs"):
+def recorded(part, name="outputs"):
     """For each command of a part of the session, what each of the releases printed."""
-    return list(zip(*(released(each, name)[part] for each in releases), strict=True))
+    return list(zip(*(released(each, name)[part] for each in SUPPORTED), strict=True))
 
 
 def differences(olds, new):
@@ -199,7 +182,7 @@ def test_outputs_and_exit_codes_of_a_cluster(folder):
 @pytest.mark.long
 def test_outputs_of_queues_schedules_repairs_and_probes(folder):
     """So do the commands that the second release added, and the probes of a node."""
-    *records, health, ready, end = recorded("office", versions_from("0.2.0"))
+    *records, health, ready, end = recorded("office")
     with session.office_node(folder) as node:
         assert_works(broken(records, node.address))
         now = [*web.probes(node), session.end_of(node)]
@@ -213,18 +196,16 @@ def test_outputs_of_operations_and_the_http_api(folder):
     requests, and answers with the same statuses and at least the same JSON.
     """
     with session.office_node(folder, "--api") as node:
-        assert_works(broken(recorded("operations", versions_from("0.3.0")), node.address))
-        for release in versions_from("0.3.0"):
+        assert_works(broken(recorded("operations"), node.address))
+        for release in SUPPORTED:
             old = released(release, "http_api")["operations"]
             assert_works(http_api.operation_breaks(old, http_api.operations(node)))
-        assert_works(
-            http_api.broken(recorded("requests", versions_from("0.3.0"), "http_api"), node)
-        )
+        assert_works(http_api.broken(recorded("requests", "http_api"), node))
         session.report_an_outbox(node)
-        assert_works(broken(recorded("repairs", versions_from("0.4.0")), node.address))
-        assert_works(http_api.broken(recorded("keyed", versions_from("0.4.0"), "http_api"), node))
-        assert_works(broken(recorded("limits", versions_from("0.5.0")), node.address))
-        assert_works(broken(recorded("decisions", versions_from("0.6.0")), node.address))
+        assert_works(broken(recorded("repairs"), node.address))
+        assert_works(http_api.broken(recorded("keyed", "http_api"), node))
+        assert_works(broken(recorded("limits"), node.address))
+        assert_works(broken(recorded("decisions"), node.address))
 
 
 @pytest.mark.long
@@ -262,27 +243,8 @@ def execute(*command):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", PLAIN)
-def test_programs_run(name, folder):
-    """Programs of users, and scripts that ``simulate`` printed, run and print what they did."""
-    expected = PROGRAMS / f"{name}.out.txt"
-    assert execute(f"{name}.py") == (expected.read_text() if expected.exists() else "")
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    "name", ["test_histories", "test_orders", pytest.param("test_shop", marks=pytest.mark.long)]
-)
-def test_tests_run(name, folder):
-    """Tests of users pass: fixtures, the marker and its options, strategies, replayed histories."""
+def test_the_histories_of_the_first_release_replay(folder):
+    """A user's test replays them through the pytest plugin."""
     door = ("-p", "no:flowactor", "-p", "flowactor.testing.pytest_entry", "-p", "no:cacheprovider")
-    shown = execute("-m", "pytest", *door, "-q", "--simulated-seed", "1", f"{name}.py")
+    shown = execute("-m", "pytest", *door, "-q", "--simulated-seed", "1", "test_histories.py")
     assert re.search(r"^\d+ passed", shown, re.MULTILINE)
-
-
-@pytest.mark.parametrize("parameter", ["told", "on_effect"])
-def test_ledgers_take_their_callback_under_both_released_names(parameter):
-    """Version 0.8.0 renamed the parameter."""
-    callback = {parameter: print}
-    assert Ledger("bank", **callback)._on_effect is print
-    assert World(**callback).ledger("bank")._on_effect is print

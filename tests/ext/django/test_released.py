@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.released.releases import SUPPORTED
 from tests.released.surface import stored, value_classes
 from tests.released.surface.integrations import RELEASES, breaks, pinned
 
@@ -15,7 +16,7 @@ def test_names_signatures_and_tables(release):
     )
 
 
-@pytest.mark.parametrize("release", RELEASES[1:])
+@pytest.mark.parametrize("release", SUPPORTED)
 def test_settings(release):
     """Each option of the setting ``FLOWACTOR`` still takes the values that it took."""
     assert not pinned(release, "django_settings").items() - stored.django_settings().items()

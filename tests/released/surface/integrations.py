@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from tests.released.releases import versions_from
+from tests.released.releases import SUPPORTED, versions_from
 from tests.released.surface import compare, describe, stored
 
 RELEASES = versions_from("0.3.0")
@@ -16,10 +16,15 @@ def pinned(release: str, name: str) -> Any:
 
 
 def breaks(release: str, package: str) -> list[str]:
-    """What no longer works for users of this module or package."""
-    old = pinned(release, "integrations")
-    old["modules"] = {name: x for name, x in old["modules"].items() if name.startswith(package)}
-    assert old["modules"], f"{package} was not released"
+    """What no longer works for users of this module or package.
+
+    Stored names are compared for every release, but signatures only for the supported ones.
+    """
     renamed = stored.renamed(x for x in pinned(release, "class_names") if x.startswith(package))
-    found = compare.breaks(old, describe.describe(old["modules"]))
-    return found + [f"the stored name {name} has changed" for name in renamed]
+    found = [f"the stored name {name} has changed" for name in renamed]
+    if release in SUPPORTED:
+        old = pinned(release, "integrations")
+        old["modules"] = {name: x for name, x in old["modules"].items() if name.startswith(package)}
+        assert old["modules"], f"{package} was not released"
+        found += compare.breaks(old, describe.describe(old["modules"]))
+    return found

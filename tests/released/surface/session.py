@@ -26,7 +26,7 @@ Form = dict[str, str]
 Record = dict[str, Any]
 
 PROGRAMS = Path(__file__).parents[1] / "programs"
-OFFICE_APP = Path(__file__).parent / "0.2.0/office.py.txt"
+OFFICE_APP = Path(__file__).parent / "office.py.txt"
 KINDS = {bool: "truth", int: "whole", float: "number", str: "text", type(None): "null"}
 DATA = ("marks", "waiting_at", "failed_with")
 """Objects whose keys are data, though they are words."""
