@@ -370,9 +370,7 @@ class WorkerLeft:
 
 @frozen
 class WorkerOutdated:
-    """A worker's version may be too old for a step that it executes. This is reported once for
-    each connection and step, so ``workflow_id`` names only the first run.
-    """
+    """No longer reported, because such workers are refused. Stored values may name this class."""
 
     name: str
     step: str
