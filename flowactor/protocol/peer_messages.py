@@ -138,8 +138,7 @@ class Heartbeat:
 @record(322)
 @frozen
 class Marked:
-    """The latest versions of data directories that the sender knows, including its own. Only for
-    peers of ``DIRECTORY_VERSIONS`` or later.
+    """The latest versions of data directories that the sender knows, including its own.
 
     Peers remember them, so they can detect a node that was started from an old copy of its
     directory.

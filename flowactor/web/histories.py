@@ -5,8 +5,7 @@ own entries, because accounts may see different values. A history is dropped fro
 missing encryption key has hidden some of its values, since the key may arrive later.
 
 A cursor is the pair ``(after, offset)`` of a ``GetHistory`` request. The cursor of every page is
-cached too, so that later pages of a closed run can be fetched directly. No other request is used,
-so this also works with older nodes.
+cached too, so that later pages of a closed run can be fetched directly.
 """
 
 from collections.abc import Sequence

@@ -2,8 +2,7 @@
 
 Pages use a client over the bridge. Starlette, Jinja2 and Hypercorn are imported only if the node
 has a dashboard, and before it takes part in elections. HTTP/2 is disabled, because one connection
-could otherwise hold many unfinished requests. During an upgrade, lists need one replica of each
-group on a node of level 4.
+could otherwise hold many unfinished requests.
 """
 
 import logging

@@ -93,7 +93,7 @@ async def list_runs(
     """
     given: dict[str, Any] = {"type": workflow_type, "failing": failing}
     given["status"] = status and RunStatus(status)
-    if not (terms or after or count):  # older nodes can answer this, too
+    if not (terms or after or count):
         page = await client.list(limit=limit, offset=offset, **given)
         _show(output, page.runs, {"total": page.total}, failing=failing)
         return

@@ -42,7 +42,7 @@ async def read_history(
     # An open run may have added rows meanwhile, and the last of them may be incomplete.
     extra_rows = after - total + (1 if offset else 0)
     decoded = tuple(map(records.decode, rows[: max(1, len(rows) - extra_rows)]))
-    # Stamps are missing if the run was open at first, or if the cluster is too old to send them.
+    # Stamps are missing if the run was open at first.
     if len(stamps) != len(rows) or extra_rows:
         return ExportedHistory(RunId(run_id), started_ns, decoded)
     return ExportedHistory(RunId(run_id), started_ns, decoded, tuple(stamps), details)

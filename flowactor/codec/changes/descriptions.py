@@ -35,8 +35,7 @@ number 8, which protects those fields (see ``kept_fields``).
 A description also lists *risks*, such as a field that is a descriptor. The writer reads such a
 value back once, and refuses it unless writing it again gives the same bytes.
 
-**Costs.** A value with classes grows by some 50 to 500 bytes. Older nodes, workers and clients
-cannot decode a description, so it is removed on the way to them. A value whose classes have changed
+**Costs.** A value with classes grows by some 50 to 500 bytes. A value whose classes have changed
 is read by the slower reference decoder until it is written again.
 
 **Rejected alternatives.** A type name on every enum member, ``Decimal`` and tuple would cost time

@@ -9,9 +9,8 @@ is applied. Only the current attempt's reports are accepted, so a deposed owner 
 call. A separate table would need its own pages in exports and imports, and its own batched
 deletion.
 
-**Costs.** The rows stay after their step has ended, and a replay reads and skips them. Clients
-below level 6 cannot export or fork a run that has checkpoints. A fork is one operation, so it can
-inherit less than the 16 MiB that a step may record.
+**Costs.** The rows stay after their step has ended, and a replay reads and skips them. A fork
+is one operation, so it can inherit less than the 16 MiB that a step may record.
 """
 
 from hashlib import blake2b

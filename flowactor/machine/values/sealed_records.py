@@ -14,8 +14,7 @@ itself. A request therefore carries one flag that says whether its caller may se
 fork compares error messages and arguments, which does not work on ciphertexts.
 
 **Costs.** Every node can read every value, so the network needs TLS. Stored values are never
-encrypted again, so an old key is needed until its last value is deleted. Clients below level 6
-cannot read sealed histories, so operators who use such a client get plain exports.
+encrypted again, so an old key is needed until its last value is deleted.
 """
 
 from collections.abc import Callable, Collection
