@@ -6,10 +6,8 @@ next execution computes the same id, finds it awaited, and continues the run. Af
 the same call starts a new run.
 
 Each main script has its own data directory under ``.flowactor/scripts/``. The workflow id is the
-workflow type and a digest of the arguments. A cluster variable records the last run whose outcome a
-call has delivered, and only that run is replaced by a new one. Another variable lists the ids that
-await delivery. If a call's own id is not among them, it tries to start under each of these ids, so
-the node decides whether the input is the same.
+workflow type and a digest of the arguments (``script_journal.awaited_runs``). The runs of other
+interrupted calls stay paused (``script_journal.other_runs``).
 
 The script's journal (``script_journal``) remembers the outcomes of the calls that have finished,
 and which interrupted run belongs to which context. Calls that differ only in their context then get
@@ -17,8 +15,8 @@ different ids.
 
 **Why.** After a crash, a script must find its unfinished run without being given an id. With one
 directory for all scripts, two workflows named ``main`` would collide. With one for each call,
-actors would lose their state. Replacing every finished run would repeat an interrupted run that
-finished while the node was serving an earlier call.
+actors would lose their state. Replacing every finished run would repeat a run that
+finished just before the script was killed.
 
 **Costs.** A script can make only one call at a time, unless it passes ``data=``. Renaming the
 script, or running it from another directory, starts over. Whether a process is a script is
@@ -31,12 +29,9 @@ of the variables are stored, so changing them would repeat interrupted runs. See
 ``tests/processes/test_script.py``.
 """
 
-import hashlib
-import hmac
 import logging
 import multiprocessing
 import os
-import re
 import sys
 import traceback
 from collections.abc import Callable, Iterator
@@ -44,7 +39,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Literal, TypeVar, TypeVarTuple, Unpack, overload
+from threading import Event
+from typing import Any, Final, Literal, TypeVar, TypeVarTuple, Unpack, cast, get_args, overload
 
 from attrs import evolve, frozen
 
@@ -52,28 +48,37 @@ from flowactor import sync
 from flowactor.client import Call, call
 from flowactor.client.calls.results import outcome
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.codec.payloads.context_envelope import context_of, without_context
+from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.codec.sealing import Sealer, missing_key_of
 from flowactor.errors import (
-    AlreadyExists,
     DeadlineExceeded,
     DeterminismViolation,
     InvalidInput,
     KeyMissing,
     NotFound,
     StorageRefused,
-    UnsealError,
     WorkflowMisuse,
 )
+from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.requests.control import Choice
 from flowactor.node_config import NodeConfig
 from flowactor.observability.event_log import event_text
 from flowactor.observability.events import AttemptFailed, LogTimeLeapt, StepsCutOff
 from flowactor.protocol.requests import Ended
 from flowactor.protocol.run_views import RunView
+from flowactor.script_journal.awaited_runs import (
+    AwaitedRuns,
+    Start,
+    deliver,
+    forget,
+    is_delivered,
+    short_digest,
+)
 from flowactor.script_journal.entries import FinishedCall
 from flowactor.script_journal.journal import ScriptJournal, journal_in
-from flowactor.script_journal.matching import differing_names
+from flowactor.script_journal.other_runs import OtherRuns
+from flowactor.script_journal.retries import VARIABLE, parse_variable
 from flowactor.security.key_file import read_ring
 from flowactor.security.keys import Keys
 from flowactor.storage.file_locks import Locked
@@ -97,28 +102,13 @@ _FOLDER: Final = Path(".flowactor")
 _CHECK_SECONDS: Final = 0.5
 """How often a waiting call checks whether its run is parked."""
 _LOGGER: Final = logging.getLogger("flowactor")
-_AWAITED: Final = "flowactor.run/awaited"
-_CALLERS: Final = "flowactor.run/callers"
-"""The context and the command line with which each awaited run was started."""
-_COMMAND: Final = ""
-"""The key of the command line there. No name in a context is empty."""
-# Matches the end of a default workflow id, which ``_digest`` produces.
-_HASH: Final = "-[0-9a-f]{16}"
 _RETRY_ADVICE: Final = (
     "The step will be retried, by default until it succeeds. To stop the retries, press Ctrl-C, fix"
     " the step, and run the script again: it continues with this step. To let the step fail"
     " instead, use @fa.step(retry=fa.RetryPolicy(maximum_attempts=3)), or raise"
     " fa.NonRetryableError."
 )
-_Start = Callable[..., sync.WorkflowHandle[Any]]
-"""Starts the workflow of a call. It takes a client, and further options of ``Client.start``."""
-
 _STOPS_AT_RUN: Final = ContextVar("stops at run", default=False)
-
-_DRAIN_SECONDS: Final = 5.0
-"""How long a finished call waits for the steps of interrupted runs that its node has resumed. A
-step that is cut off runs again.
-"""
 
 
 class RunCalled(BaseException):
@@ -199,6 +189,7 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     continues where it stopped. Once a call has returned the result or raised the run's error, the
     next one starts a new run. But if a script is cut short, its next execution with the same
     command line gets the outcomes of the calls that had finished, so that it does not repeat them.
+    Interrupted runs of other calls are not executed.
 
     The call starts a node, blocks until the run ends, and stops the node. In async code, use
     ``await asyncio.to_thread(fa.run, ...)``. A service should keep a ``Node`` open instead.
@@ -221,8 +212,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         WorkflowFailed: the workflow raised an error, which is the ``__cause__``. For other ways in
             which a run can end, see ``WorkflowHandle.result``.
         DeterminismViolation: the unfinished run cannot continue, usually because the code has
-            changed. The run is kept, and continues when you restore the code. Or an earlier
-            execution had a failed call, and this call may repeat its finished work.
+            changed. The run is kept, and continues when you restore the code. Or the call needs
+            a decision, because it may repeat finished work or get an outdated outcome.
         ConfigurationError: the data directory is encrypted, and ``keys`` is missing.
         InvalidInput: ``workflow`` is not a workflow, or does not accept the arguments.
         KeyMissing: the run is encrypted with a key that is not in ``keys``. The run is kept.
@@ -258,21 +249,21 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         keys=keys,
         compress=compress,
     )
-    script_call = _ScriptCall(app, config, request, if_running)
-    journal = journal_in(directory)
+    journal = journal_in(directory, definition.cls.__module__)
+    script_call = _ScriptCall(app, config, request, if_running, journal)
     start = partial(_start, request)
     try:
         with _noting_interruption(journal):
             if id is None:
                 # A single step can declare whether to run again after a failed call is repaired.
                 declared = getattr(workflow, "after_repair", None)
-                ended = script_call.run_or_continue(start, definition.run, journal, declared)
+                ended = script_call.run_or_continue(start, definition.run, declared)
             else:
                 ended = script_call.run_once(start, id)
+            return outcome(ended, request.result_type)
     except KeyboardInterrupt as interrupt:
         interrupt.add_note("The workflow's progress is saved. Run it again to continue.")
         raise interrupt.with_traceback(None) from None  # where it was waiting does not matter
-    return outcome(ended, request.result_type)
 
 
 def _start(request: Call, client: sync.Client, **more: Any) -> sync.WorkflowHandle[Any]:
@@ -294,6 +285,7 @@ def _noting_interruption(journal: ScriptJournal | None) -> Iterator[None]:
         yield
     except Exception:
         journal.is_in_call = False
+        journal.has_failed_call = True
         raise
     journal.is_in_call = False
 
@@ -306,113 +298,104 @@ class _ScriptCall:
     config: NodeConfig
     request: Call
     if_running: str
+    journal: ScriptJournal | None
 
-    def run_once(self, start: _Start, workflow_id: str) -> Ended:
+    def run_once(self, start: Start, workflow_id: str) -> Ended:
         """Get the outcome of the run with this id, which is started if necessary."""
         policy = self.if_running if self.if_running == "replace" else None
-        with self._node() as client:
-            return _wait(client, start(client, id=workflow_id, if_running=policy), self.config.data)
+        with self._node() as (client, may_execute):
+            begin = partial(start, client, id=workflow_id, if_running=policy)
+            return self._execute(client, may_execute, workflow_id, begin)
 
     def run_or_continue(
-        self,
-        start: _Start,
-        signature: Signature,
-        journal: ScriptJournal | None,
-        declared: AfterRepair | None,
+        self, start: Start, signature: Signature, declared: AfterRepair | None
     ) -> Ended:
         """Get the outcome from the journal, or else from an interrupted run or a new one."""
+        journal = self.journal
         if journal is None:
-            with self._node() as client:
-                workflow_id = self._claim(client, start)
-                return _deliver(client, self._finish(client, start, workflow_id))
+            with self._node() as (client, may_execute):
+                workflow_id = self._awaited(client, start).claim(self._choice)
+                finished = self._finish(client, may_execute, start, workflow_id)
+                deliver(client, workflow_id, finished.ended.run_id)
+                return finished.ended
         keys = None if self.config.keys is None else Keys(read_ring(self.config.keys))
         sealer = Sealer(keys, compress=self.config.compress, token_hex=SystemEntropy().token_hex)
         reuses = self.if_running != "replace"
         begun = journal.begin(self.request, signature, sealer, reuses=reuses, declared=declared)
-        finished = begun.finished
+        stored = begun.finished
         # A stored outcome needs a node only if the script was killed before its delivery.
-        if finished is None or not journal.is_delivered(finished):
-            with self._node() as client:
-                if finished is None:
-                    own_id = begun.match.workflow_id
-                    foreign_ids = begun.foreign_ids
-                    workflow_id = self._claim(client, start, journal.command, own_id, foreign_ids)
+        if stored is None or not journal.is_delivered(stored):
+            with self._node() as (client, may_execute):
+                if stored is None:
+                    workflow_id = self._awaited(client, start).claim(
+                        self._choice, journal.command, begun.match.workflow_id, begun.foreign_ids
+                    )
                     journal.claimed(begun, workflow_id)
-                    finished = self._finish(client, start, workflow_id)
+                    stored = self._finish(client, may_execute, start, workflow_id)
                     # Store the outcome before the delivery, or a crash in between would repeat the
                     # run.
-                    journal.finished(begun, finished)
-                journal.delivered(_deliver(client, finished).run_id)
-        return finished.ended
+                    journal.finished(begun, stored)
+                deliver(client, stored.workflow_id, stored.ended.run_id)
+                journal.delivered(stored.ended.run_id)
+        return stored.ended
 
-    def _claim(
-        self,
-        client: sync.Client,
-        start: _Start,
-        command: str = "",
-        own_id: str = "",
-        foreign_ids: frozenset[str] = frozenset(),
-    ) -> str:
-        """Choose the workflow id, and warn if it belongs to another caller's interrupted run."""
-        awaited = _awaited_ids(client)
-        # The journal knows interrupted runs: ``own_id`` is this call's, and ``foreign_ids`` are
-        # those that it must not continue. The loop rehashes the id until it avoids them.
-        workflow_id = (
-            own_id if own_id in awaited else _default_id(client, self.request, self.config.keys)
-        )
-        while workflow_id in foreign_ids and workflow_id != own_id:
-            workflow_id = f"{workflow_id.rpartition('-')[0]}-{_digest(workflow_id.encode())}"
-        if workflow_id not in awaited:
-            workflow_id = _claim_id(client, start, workflow_id, awaited, foreign_ids)
-        self._record_caller(client, workflow_id, command, awaited)
-        return workflow_id
+    @property
+    def _choice(self) -> str:
+        """The user's choice in the environment, unless it answers a question in the journal."""
+        is_taken = self.journal is not None and self.journal.is_answered
+        return "" if is_taken else parse_variable(os.environ.get(VARIABLE, ""))[0]
 
-    def _record_caller(
-        self, client: sync.Client, workflow_id: str, command: str, awaited: list[str]
-    ) -> None:
-        """Store the context and the command line with which a run starts. If the run is
-        being continued instead, warn if they differ from the stored ones.
-        """
-        variable = client.variable(_CALLERS, dict[str, dict[str, str]])
-        callers = {x: each for x, each in (variable.read().value or {}).items() if x in awaited}
-        caller = {**context_of(self.request.arguments), _COMMAND: command}
-        if workflow_id not in callers or self.if_running == "replace":
-            variable.set(callers | {workflow_id: caller})
-        elif names := differing_names(callers[workflow_id], caller):
-            _LOGGER.warning(
-                "fa.run continues run %r, which was started with %s. If that selects other data,"
-                " such as another tenant's, the outcome is wrong: pass the value as an argument, or"
-                " put it into id=",
-                workflow_id,
-                " and ".join(
-                    f"another value of {x!r} in fa.context" if x else "another command line"
-                    for x in names
-                ),
-            )
+    def _awaited(self, client: sync.Client, start: Start) -> AwaitedRuns:
+        replaces = self.if_running == "replace"
+        return AwaitedRuns(client, start, self.request, self.config.keys, replaces)
 
-    def _finish(self, client: sync.Client, start: _Start, workflow_id: str) -> FinishedCall:
+    def _finish(
+        self, client: sync.Client, may_execute: Event, start: Start, workflow_id: str
+    ) -> FinishedCall:
         """Continue the last run with this id, or start a new one if its outcome was delivered.
 
-        A run can end without its caller: just before a crash, or while the node serves another
-        call. Starting it again would repeat its steps, so a variable records the last delivered
-        run.
+        A run can end without its caller, just before a crash. Starting it again would repeat its
+        steps, so a variable records the last delivered run.
         """
-        # With "attach", this returns the last run even if it has ended.
-        handle = start(
-            client, id=workflow_id, if_running=self.if_running, if_closed=self.if_running
-        )
-        # If that run was already delivered, this call is a new one, and needs a new run.
-        if handle.run_id == _delivered(client, workflow_id).read().value:
-            handle = start(client, id=workflow_id, if_closed="replace")
-        ended = _wait(client, handle, self.config.data)
+
+        def begin() -> sync.WorkflowHandle[Any]:
+            # With "attach", this returns the last run even if it has ended.
+            policy = self.if_running
+            handle = start(client, id=workflow_id, if_running=policy, if_closed=policy)
+            if is_delivered(client, workflow_id, handle.run_id):
+                return start(client, id=workflow_id, if_closed="replace")
+            return handle
+
+        ended = self._execute(client, may_execute, workflow_id, begin)
         return FinishedCall(
             self.request.name, without_context(self.request.arguments), workflow_id, ended
         )
 
+    def _execute(
+        self,
+        client: sync.Client,
+        may_execute: Event,
+        workflow_id: str,
+        begin: Callable[[], sync.WorkflowHandle[Any]],
+    ) -> Ended:
+        """Set the runs of other calls aside, start or attach to this call's, and wait for it."""
+        others = OtherRuns(client, workflow_id)
+        if discarded := others.set_aside():
+            forget(client, discarded, is_claimed=discarded == workflow_id)
+        # A run that is replaced must execute nothing first. Otherwise a new run need not wait.
+        if self.if_running != "replace":
+            may_execute.set()
+        handle = begin()
+        may_execute.set()
+        ended = _wait(client, handle, others, self._choice, self.config.data)
+        others.finish()
+        return ended
+
     @contextmanager
-    def _node(self) -> Iterator[sync.Client]:
-        """Run a temporary node, and yield its client."""
-        node = sync.Node(self.app, self.config)
+    def _node(self) -> Iterator[tuple[sync.Client, Event]]:
+        """Run a temporary node. Yield its client, and the event that lets it execute runs."""
+        may_execute = Event()
+        node = sync.Node(self.app, evolve(self.config, may_execute=may_execute.is_set))
         with ExitStack() as stack:
             log_filter = _LogFilter()
             _LOGGER.addFilter(log_filter)
@@ -426,92 +409,7 @@ class _ScriptCall:
                     f"another fa.run call or node is using {self.config.data}: wait until it has"
                     " finished, or give each call its own directory with data=..."
                 ) from None
-            yield client
-            if client.variable(_AWAITED, list[str]).read().value:
-                # The node has also resumed other interrupted runs. Let their steps finish.
-                with suppress(DeadlineExceeded):
-                    node.drain(_DRAIN_SECONDS)
-
-
-def _default_id(client: sync.Client, request: Call, keys: Path | None) -> str:
-    """The workflow's name and a hash of its arguments. Ids are stored in plain text, so with keys
-    the hash is keyed. Otherwise anyone could use it to confirm a guess of the arguments.
-    """
-    prefix = f"{request.name:.200}-"
-    arguments = without_context(request.arguments)
-    plain = prefix + _digest(arguments)
-    if keys is None:
-        return plain
-    with suppress(NotFound):
-        return client.get_handle(plain).describe().workflow_id  # it began before the keys existed
-    return prefix + _digest(hmac.digest(read_ring(keys).hmac_key, arguments, "sha256"))
-
-
-def _claim_id(
-    client: sync.Client,
-    start: _Start,
-    workflow_id: str,
-    awaited: list[str],
-    foreign_ids: frozenset[str],
-) -> str:
-    """The id of an interrupted call with this input, or else ``workflow_id``, now awaited.
-
-    The same input can have other bytes, and so another hash. Only a start can tell: it attaches to
-    a run with the same input, and raises ``AlreadyExists`` otherwise.
-    """
-    prefix = workflow_id.rpartition("-")[0]
-    others = [x for x in awaited if x.rpartition("-")[0] == prefix and _is_awaited(client, x)]
-    for other in others:
-        if other not in foreign_ids:
-            with suppress(AlreadyExists, UnsealError):
-                return start(client, id=other).id
-    for other in others:
-        # An argument that differs each time, such as a timestamp, would otherwise go unnoticed.
-        if client.get_handle(other).describe().status is RunStatus.RUNNING:
-            _LOGGER.warning(
-                "run %r was interrupted earlier and has different arguments or another context. It"
-                " continues in the background while %r runs",
-                other,
-                workflow_id,
-            )
-    client.variable(_AWAITED, list[str]).set([*awaited, workflow_id])
-    return workflow_id
-
-
-def _deliver(client: sync.Client, finished: FinishedCall) -> Ended:
-    """Record that a call has its outcome, so that the next one starts a new run."""
-    workflow_id = finished.workflow_id
-    _delivered(client, workflow_id).set(finished.ended.run_id)
-    client.variable(_AWAITED, list[str]).set([x for x in _awaited_ids(client) if x != workflow_id])
-    return finished.ended
-
-
-def _delivered(client: sync.Client, workflow_id: str) -> sync.ClusterVariable[str]:
-    """The variable with the id of the last run that was delivered under this workflow id."""
-    return client.variable(f"flowactor.run/{_digest(workflow_id.encode())}", str)
-
-
-def _awaited_ids(client: sync.Client) -> list[str]:
-    """The ids of the calls that have no outcome yet. Versions up to 0.3 did not list them."""
-    listed = client.variable(_AWAITED, list[str]).read().value
-    if listed is not None:
-        return listed
-    types = {run.workflow_id: run.workflow_type for run in client.select(actors=False)}
-    default_ids = (
-        workflow_id
-        for workflow_id, name in types.items()
-        if re.fullmatch(re.escape(name[:200]) + _HASH, workflow_id)  # see ``_default_id``
-    )
-    return [workflow_id for workflow_id in default_ids if _is_awaited(client, workflow_id)]
-
-
-def _is_awaited(client: sync.Client, workflow_id: str) -> bool:
-    """True if a run has this id, and its outcome has not been delivered."""
-    try:
-        run_id = client.get_handle(workflow_id).describe().run_id
-    except NotFound:
-        return False
-    return run_id != _delivered(client, workflow_id).read().value
+            yield client, may_execute
 
 
 class _LogFilter(logging.Filter):
@@ -549,10 +447,6 @@ def _check_caller() -> None:
         )
 
 
-def _digest(data: bytes) -> str:
-    return hashlib.sha256(data).hexdigest()[:16]
-
-
 def default_directory(kind: str, file: Path | None) -> Path:
     """A data directory for this file alone, since two files may use the same workflow names."""
     name = "interactive"
@@ -561,39 +455,61 @@ def default_directory(kind: str, file: Path | None) -> Path:
         here = Path.cwd().resolve()
         name = script.name
         if script.parent != here:
-            name += f"-{_digest(os.fsencode(os.path.relpath(script, here)))}"
+            name += f"-{short_digest(os.fsencode(os.path.relpath(script, here)))}"
     with suppress(OSError):  # it exists already, or the node reports why it cannot be created
         _FOLDER.mkdir()
         (_FOLDER / ".gitignore").write_text("*\n")
     return (_FOLDER / kind / name).absolute()
 
 
-def _wait(client: sync.Client, handle: sync.WorkflowHandle[Any], directory: Path) -> Ended:
+def _wait(
+    client: sync.Client,
+    handle: sync.WorkflowHandle[Any],
+    others: OtherRuns,
+    choice: str,
+    directory: Path,
+) -> Ended:
     """Wait for the end of the run. Nobody else would resume a parked run on this node, so try that
-    once, in case the code has been fixed, and raise if the run is parked again.
+    once, in case the code has been fixed, and raise if the run is parked again. ``choice`` answers
+    the question of a run that was parked before this call.
     """
     resumed: set[str] = set()
     while True:
         with suppress(DeadlineExceeded):
             return handle.wait(_CHECK_SECONDS)
-        for view in _parked_runs(client, handle.id):
-            if view.run_id in resumed:
-                if key_id := missing_key_of(view.reason):
-                    message = f"run {view.workflow_id!r} cannot continue: {view.reason}"
-                    raise KeyMissing(message, key_id)
-                raise DeterminismViolation(
-                    f"run {view.workflow_id!r} cannot continue: {view.reason}\nIf you have changed"
-                    " the code since the run started, restore it to finish the run. To start over"
-                    f' instead, pass if_running="replace" to fa.run once, or delete {directory}'
-                )
+        if not (others.are_paused or client.list(status=RunStatus.PARKED, limit=1).runs):
+            continue
+        awaited = list(_awaited_by(client, handle.id))
+        others.resume_needed(awaited)
+        for view in (each for each in awaited if each.status is RunStatus.PARKED):
+            has_asked = bool(doubtful_call(view.reason))
+            was_parked = view.run_id in others.were_parked
+            if view.run_id in resumed or (has_asked and not was_parked):
+                raise _parking_error(view, directory)
             resumed.add(view.run_id)
-            client.get_handle(view.workflow_id, view.run_id).resume()
+            parked = client.get_handle(view.workflow_id, view.run_id)
+            decision, _, scope = choice.partition("-")
+            if has_asked and decision in get_args(Choice):
+                parked.decide(cast("Choice", decision), remaining=bool(scope))
+            else:
+                parked.resume()
 
 
-def _parked_runs(client: sync.Client, workflow_id: str) -> Iterator[RunView]:
-    """The parked runs among a run and the children and actors that it is waiting for."""
-    if not client.list(status=RunStatus.PARKED, limit=1).runs:
-        return
+def _parking_error(view: RunView, directory: Path) -> KeyMissing | DeterminismViolation:
+    message = f"run {view.workflow_id!r} cannot continue: {view.reason}"
+    if key_id := missing_key_of(view.reason):
+        return KeyMissing(message, key_id)
+    advice = "If you have changed the code since the run started, restore it to finish the run"
+    if doubtful_call(view.reason):
+        advice = f"To answer, execute the script again with {VARIABLE}=reuse or {VARIABLE}=rerun"
+    return DeterminismViolation(
+        f'{message}\n{advice}. To start over instead, pass if_running="replace" to fa.run once, or'
+        f" delete {directory}"
+    )
+
+
+def _awaited_by(client: sync.Client, workflow_id: str) -> Iterator[RunView]:
+    """A run, and the children, actors and other runs that it is waiting for."""
     waiting = [workflow_id]
     seen = {workflow_id}
     while waiting:
@@ -601,8 +517,7 @@ def _parked_runs(client: sync.Client, workflow_id: str) -> Iterator[RunView]:
             view = client.get_handle(waiting.pop()).describe()
         except NotFound:  # a child that is being started
             continue
-        if view.status is RunStatus.PARKED:
-            yield view
+        yield view
         family = view.family
         others = {child.workflow_id for child in family.children if child.pending}
         others |= {message.target for message in (*family.messages, *family.awaited)}

@@ -90,9 +90,10 @@ class GroupRuntime:
         code: UserCode,
         receivers: Receivers,
         spans: SpanRecorder | None = None,
+        may_execute: Callable[[], bool] | None = None,
     ) -> None:
         self.group: Final = (group := replica.group)
-        calls, serve = TrackedCalls(group.group, recorder), others.request
+        calls, serve = TrackedCalls(group.group, recorder, may_execute), others.request
         self.incarnation: Final = incarnation
         self._suspects: Final = SuspectReports(calls, app, observer)
         self.disk_reports: Final = DiskReports(group, node, observer)

@@ -9,7 +9,10 @@ execution ends.
 - ``journal``: what one execution records, and what its end deletes.
 - ``entries``: the records and their file.
 - ``matching``: finds the earlier call that a call repeats.
-- ``polling``: recognizes loops that need new outcomes.
+- ``polling``: recognizes loops that may need new outcomes.
+- ``exit_code``: tells the next execution how this one has ended.
+- ``awaited_runs``: chooses the workflow id of a call, and records its delivery.
+- ``other_runs``: pauses the runs of other interrupted calls.
 - ``process``: whether this process is a script, and whether a signal has interrupted it.
 
 An *execution* is one invocation of the script. A call is identified by the number of its execution
@@ -20,6 +23,6 @@ and its own number within it. After a failed call, ``retries`` applies the rule 
 without starting a node, which would resume the interrupted run only to interrupt it again.
 
 **Costs.** A tenant in the context looks like a fresh request id, and a poll looks like equal rows.
-Where the recorded calls do not settle the question, the call logs a warning. The outcomes of a job
-that is never continued stay until the file is deleted.
+Where the recorded calls do not settle the question, the script stops and asks (``concerns``). The
+outcomes of a job that is never continued stay until the file is deleted.
 """

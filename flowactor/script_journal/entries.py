@@ -6,6 +6,7 @@ An ordinary call appends ``CallBegun``, then ``CallClaimed`` with its workflow i
 ``FinishedCall`` with its outcome. Most other records control which outcomes can be reused.
 """
 
+import enum
 import os
 import zlib
 from collections.abc import Iterator
@@ -93,9 +94,7 @@ class CallClaimed:
 @record(1552)
 @frozen
 class FinishedCall:
-    """The outcome of the call that has claimed this workflow id last. Older journals have no
-    claims, and their outcomes belong to every command line and context.
-    """
+    """The outcome of the call that has claimed this workflow id last."""
 
     name: str
     arguments: Payload
@@ -123,7 +122,7 @@ class CallsReusable:
 @record(1832)
 @frozen
 class CallsPolling:
-    """Says whether these runs look like polling, so that a later execution repeats them."""
+    """Says whether these runs look like polling, so that a later execution asks about them."""
 
     run_ids: tuple[RunId, ...]
     are_polling: bool
@@ -146,6 +145,88 @@ class JobsFinished:
     jobs: tuple[int, ...]
 
 
+@record(2800)
+@frozen
+class OutcomesStored:
+    """The time at which the outcomes of these runs were stored."""
+
+    run_ids: tuple[RunId, ...]
+    at_ns: int
+
+
+class Concern(enum.Enum):
+    """Why a call that has matched an earlier call may not want its outcome or its run."""
+
+    CONTEXT = 0
+    """The earlier call had another context, which may be a request id or a tenant."""
+    AGE = 1
+    """The outcome is old."""
+    NO_PROGRESS = 2
+    """An execution has failed after it had only read stored outcomes."""
+    UNKNOWN_END = 3
+    """It is unknown whether the last execution has finished the job."""
+    POLLING = 4
+    """The call was part of a loop that only repeated the same calls."""
+
+
+@record(2801)
+@frozen
+class OutcomesSuspected:
+    """A later execution must ask before it uses the outcomes of these runs."""
+
+    run_ids: tuple[RunId, ...]
+    concern: Concern
+
+
+@record(2802)
+@frozen
+class ConcernRaised:
+    """An execution has stopped to ask about a concern. Only the next execution can answer.
+
+    Attributes:
+        command: a digest of the command line.
+        earlier: the execution that has made the earlier call. The answer applies to its whole job.
+        names: the names that have other values in the context.
+    """
+
+    command: Payload
+    concern: Concern
+    earlier: int
+    names: tuple[str, ...]
+
+
+@record(2803)
+@frozen
+class ConcernAnswered:
+    """The user's answer to the preceding ``ConcernRaised``."""
+
+    reuses: bool
+    at_ns: int
+
+
+@record(2804)
+@frozen
+class ExecutionEnded:
+    """The end of an execution that may have finished its job. If its exit code is not known yet,
+    this is the last entry, and the next execution acts on it.
+
+    Attributes:
+        earlier_bytes: the size of the file before this execution.
+        has_other_jobs: the file has unfinished jobs that this execution has not continued.
+        taken: the runs of earlier executions whose outcomes it has used.
+        continued: the jobs that it has continued.
+        outcomes: the runs whose outcomes it has used or stored.
+        has_failed_call: one of its calls has failed.
+    """
+
+    earlier_bytes: int
+    has_other_jobs: bool
+    taken: tuple[RunId, ...]
+    continued: tuple[int, ...]
+    outcomes: tuple[RunId, ...]
+    has_failed_call: bool
+
+
 Entry = (
     CallBegun
     | CallMatched
@@ -157,11 +238,19 @@ Entry = (
     | CallsPolling
     | JobContinued
     | JobsFinished
+    | OutcomesStored
+    | OutcomesSuspected
+    | ConcernRaised
+    | ConcernAnswered
+    | ExecutionEnded
 )
 
 
 class JournalFile:
     """The locked file of a journal. Its methods do nothing once the script has deleted its data.
+
+    Attributes:
+        earlier_bytes: the size of the entries that ``read`` has returned last.
 
     Raises:
         Locked: another execution is using it.
@@ -170,13 +259,13 @@ class JournalFile:
     def __init__(self, path: Path) -> None:
         self._path: Final = path
         self._lock: Final = FileLock(path)
-        self._earlier_bytes = 0
+        self.earlier_bytes = 0
 
     def read(self) -> list[Entry]:
         """Return the entries of earlier executions. Call this first."""
         frames = list(_frames(self._path.read_bytes()))
-        self._earlier_bytes = sum(_HEADER_BYTES + len(data) for data in frames)
-        self.drop_own_entries()  # a crash may have torn the last record
+        self.earlier_bytes = sum(_HEADER_BYTES + len(data) for data in frames)
+        self.truncate(self.earlier_bytes)  # a crash may have torn the last record
         self._sync_directory()
         return [records.decode(data) for data in frames]
 
@@ -188,10 +277,10 @@ class JournalFile:
             file.flush()
             os.fsync(file.fileno())
 
-    def drop_own_entries(self) -> None:
-        """Remove everything after the entries that ``read`` has returned."""
+    def truncate(self, size: int) -> None:
+        """Remove the entries after the first ``size`` bytes."""
         with suppress(FileNotFoundError):
-            os.truncate(self._path, self._earlier_bytes)
+            os.truncate(self._path, size)
 
     def delete(self) -> None:
         """Remove the file."""

@@ -6,19 +6,20 @@ deleted, so a third execution starts over.
 
 A new call passes through ``begin``, ``claimed``, ``finished`` and ``delivered``, in that order.
 ``JournaledCalls`` matches it with the calls of earlier executions. A ``Loop`` has the calls from
-one call site and detects polling, which needs new outcomes. A ``Sealer`` encrypts and compresses
+one call site and detects polling, which may need new outcomes. A ``Sealer`` encrypts and compresses
 values.
 
 After a failed call, the script may take another path, and it can be unclear whether a call repeats
-finished work. Such a doubt stops the script with a question. The user answers with a *choice*,
-reuse or rerun, in ``FLOWACTOR_RETRY`` for the next execution. While a question is open, the journal
-must not be deleted.
+finished work. A stored outcome may also be outdated (``concerns``). Such a doubt stops the script
+with a question. The user answers with a *choice*, reuse or rerun, in ``FLOWACTOR_RETRY`` for the
+next execution. While a question is open, the journal must not be deleted.
 
 **What a change must preserve.**
 
 - An outcome is in the journal before the node records its delivery. Otherwise a crash in between
   would repeat the run.
-- ``close`` keeps the outcomes after an interruption, and always keeps other jobs' outcomes.
+- ``close`` keeps the outcomes after an interruption, an uncaught exception, or a failed call
+  followed by an exit code other than 0. It always keeps other jobs' outcomes.
 - Entries with arguments or results pass through ``sealed``.
 - Outcomes are discarded by appending ``CallsReusable(..., are_reusable=False)``. The next execution
   runs those calls again. Until then, even a failure is reused.
@@ -39,6 +40,7 @@ from typing import Final
 
 from attrs import define
 
+from flowactor.cluster.system_clock import SystemClock
 from flowactor.codec import records
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import DeterminismViolation, KeyMissing
@@ -46,6 +48,7 @@ from flowactor.identity import RunId
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.values.sealed_records import opened, sealed
 from flowactor.protocol.requests import Ended
+from flowactor.script_journal.concerns import question_about
 from flowactor.script_journal.entries import (
     CallBegun,
     CallClaimed,
@@ -53,13 +56,21 @@ from flowactor.script_journal.entries import (
     CallDoubted,
     CallMatched,
     CallsReusable,
+    Concern,
+    ConcernAnswered,
+    ConcernRaised,
     Entry,
+    ExecutionEnded,
     FinishedCall,
     JobContinued,
     JobsFinished,
     JournalFile,
+    OutcomesStored,
+    OutcomesSuspected,
 )
+from flowactor.script_journal.exit_code import record_exit_code, recorded_exit_code
 from flowactor.script_journal.matching import CallMatch, JournaledCalls
+from flowactor.script_journal.old_journals import missing_times, with_claims
 from flowactor.script_journal.polling import Loop
 from flowactor.script_journal.process import SignalWatch, main_script
 from flowactor.script_journal.retries import VARIABLE, Stack, parse_variable
@@ -72,24 +83,10 @@ _RESUMED: Final = (
     "an earlier execution of this script was interrupted, so fa.run returns the outcomes of the"
     " runs that had finished. To repeat them instead, delete {path}"
 )
-_OTHER_CONTEXT: Final = (
-    "fa.run returns an outcome of {name} that was stored with another value of {names} in"
-    " fa.context. That is correct for a request id. If the value selects the data, as a tenant"
-    " does, the outcome is wrong: pass the value as an argument, or put it into id="
-)
 _DONE_ELSEWHERE: Final = (
     "fa.run starts {name}, although an interrupted execution has finished it with the same input,"
-    " because the command line or fa.context differs. Pass id= to run it only once. If you will not"
+    " because the command line differs. Pass id= to run it only once. If you will not"
     " resume that execution, delete {path}"
-)
-_POLLING: Final = (
-    "fa.run repeats finished runs of {name}, because the interrupted execution made the same call"
-    " again and again, as a polling loop does. If these calls are separate items with equal input,"
-    " give each its own id="
-)
-_EQUAL_ROWS: Final = (
-    "fa.run returns stored outcomes to several calls of {name} with equal input, as for equal rows"
-    " of a list. If the script is polling, these outcomes are old: give each poll a new id="
 )
 _OUTDATED: Final = (
     "fa.run returns the stored outcome of {name}, which ran without the work that this execution"
@@ -100,10 +97,6 @@ _END: Final = 0
 _BUSY: Final = (
     "another execution of this script is using {path}, so this one neither gets stored outcomes"
     " nor stores its own. Give each execution its own directory with data="
-)
-_GIVEN_UP: Final = (
-    "the script has raised an exception, and the outcomes of fa.run may be the cause, so its next"
-    " execution repeats the finished runs. Pass id= to a call that must run only once"
 )
 
 
@@ -136,12 +129,18 @@ class ScriptJournal:
     Attributes:
         command: a digest of the command line.
         is_in_call: a call is in progress, or the latest call was interrupted.
+        has_failed_call: a call has raised an error, or its run did not complete.
+        is_answered: the choice in the environment answers a question in the journal.
     """
 
     def __init__(self, path: Path, arguments: list[str]) -> None:
         self.command: Final = hashlib.sha256(ascii(arguments).encode()).hexdigest()
         self.is_in_call = False
+        self.has_failed_call = False
+        self.is_answered = False
         self._path: Final = path
+        self._exit_path: Final = path.with_suffix(".exit")
+        self._clock: Final = SystemClock()
         self._process: Final = os.getpid()
         self._mutex: Final = Lock()
         # None until ``_open`` succeeds. Until then, ``_earlier`` is empty and nothing is recorded.
@@ -160,7 +159,7 @@ class ScriptJournal:
         self._warnings: Final[set[str]] = set()
         self._calls = 0  # how many calls have begun, which is also the number of the latest call
         self._reused = 0  # how many calls got a stored outcome
-        self._completed = 0  # how many calls got a successful outcome, stored or new
+        self._completed: Final[list[RunId]] = []  # the runs, new or reused, that have completed
 
     def begin(
         self,
@@ -191,7 +190,7 @@ class ScriptJournal:
             ]
             is_handling = sys.exception() is not None
             match = self._match(
-                call, signature, stack, declared, reuses=reuses, is_handling=is_handling
+                call, signature, sealer, stack, declared, reuses=reuses, is_handling=is_handling
             )
             loop, entries = self._calling_loop(call, signature, stack)
             # Only a retry after a failure records which earlier call it has matched.
@@ -224,6 +223,7 @@ class ScriptJournal:
         self,
         call: Call,
         signature: Signature,
+        sealer: Sealer,
         stack: Stack,
         declared: AfterRepair | None,
         *,
@@ -254,21 +254,22 @@ class ScriptJournal:
         if match is None:
             # No call has failed, or the user has turned the checks off. So equal calls are simply
             # matched in order.
-            return earlier.take(call, signature)
+            match = earlier.take(call, signature)
         if match.question:
-            self._ask(match.question, self._calls, match.earlier or ())
+            doubted = CallDoubted(earlier.execution, self._calls, match.earlier or ())
+            self._ask(match.question, doubted)
+        elif match.concern and reuses:
+            self._ask(question_about(call.name, match.concern), sealed(match.concern, sealer))
+        if self._question:
             _LOGGER.error("%s", self._question)
             raise DeterminismViolation(self._question)
         return match
 
-    def _ask(self, question: str, number: int, offered: tuple[int, ...]) -> None:
-        """Record a question for the next execution, which also tries the failed runs again.
-
-        ``offered`` is the (execution, number) of the call that ``reuse`` would pick, or empty.
-        """
+    def _ask(self, question: str, entry: CallDoubted | ConcernRaised) -> None:
+        """Record a question for the next execution, which also tries the failed runs again."""
         self._question = f"{question}\nTo start over instead, delete {self._path}"
         discard_failed = CallsReusable(tuple(sorted(self._failed)), are_reusable=False)
-        self._append(discard_failed, CallDoubted(self._earlier.execution, number, offered))
+        self._append(discard_failed, entry)
 
     def claimed(self, begun: JournaledCall, workflow_id: str) -> None:
         """Record the workflow id of a call, before its run is started."""
@@ -286,7 +287,10 @@ class ScriptJournal:
             if call.ended.status is RunStatus.COMPLETED:
                 self._earlier.has_advanced()
             if begun.is_recorded:
-                self._append(sealed(call, begun.sealer), *begun.loop.finished(call.ended.run_id))
+                stored = OutcomesStored((call.ended.run_id,), self._clock.now_ns())
+                self._append(
+                    stored, sealed(call, begun.sealer), *begun.loop.finished(call.ended.run_id)
+                )
                 self._earlier.undelivered.add(call.ended.run_id)
 
     def is_delivered(self, call: FinishedCall) -> bool:
@@ -303,8 +307,7 @@ class ScriptJournal:
     def close(self) -> None:
         """Delete the outcomes of this job at Python's exit, unless the script was cut short.
 
-        An uncaught exception cuts it short, too. But the stored outcomes may be its cause, so they
-        are kept only if the script has got further with their help.
+        If that depends on the exit code, which is not known yet, the next execution decides.
 
         Raises:
             DeterminismViolation: the script has left out finished work, which needs a decision.
@@ -316,23 +319,34 @@ class ScriptJournal:
         error = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)
         if self.is_in_call or isinstance(error, KeyboardInterrupt) or _signals().is_stopping():
             return
-        # The script has made several calls, and at least one of them had no stored outcome.
-        has_got_further = self._calls > 1 and self._calls > self._reused
-        if error and (self._earlier.has_unused_outcomes or has_got_further):
-            # Keep the completed runs for the next execution, which repeats only the failed ones.
-            self._append(CallsReusable(tuple(sorted(self._failed)), are_reusable=False))
+        earlier = self._earlier
+        has_outcomes = bool(self._completed) or earlier.has_unused_outcomes
+        # If the outcomes stay, the next execution repeats only the failed runs.
+        discard_failed = CallsReusable(tuple(sorted(self._failed)), are_reusable=False)
+        if error and has_outcomes:
+            self._append(discard_failed)
+            has_only_read = self._calls == self._reused and not self.has_failed_call
+            if has_only_read and not earlier.has_unused_outcomes:
+                self._append(OutcomesSuspected(tuple(self._taken), Concern.NO_PROGRESS))
             return
         if not error:
             self._check_end()
-        if error and self._completed:
-            self._warn(_GIVEN_UP)
-        # Other interrupted jobs share the file, and still need their outcomes.
-        if self._earlier.has_other_jobs:
-            self._file.drop_own_entries()
-            taken = CallsReusable(tuple(self._taken), are_reusable=False)
-            self._append(taken, JobsFinished(tuple(self._earlier.continued)))
+        ended = ExecutionEnded(
+            self._file.earlier_bytes,
+            earlier.has_other_jobs,
+            tuple(self._taken),
+            tuple(earlier.continued),
+            tuple(self._completed),
+            self.has_failed_call,
+        )
+        if has_outcomes and (self.has_failed_call or earlier.has_left_a_job):
+            record_exit_code(self._exit_path)
+            self._append(discard_failed, ended)
+        elif ended.has_other_jobs:
+            _finish_job(self._file, ended)
         else:
             self._file.delete()
+            self._exit_path.unlink(missing_ok=True)
 
     def _check_end(self) -> None:
         """Raise a question if the script has left out finished work, unless the user has accepted
@@ -343,7 +357,7 @@ class ScriptJournal:
             return
         doubted = self._earlier.doubted
         if not (doubted and doubted.number == _END and self._choice.startswith("reuse")):
-            self._ask(question, _END, offered=())
+            self._ask(question, CallDoubted(self._earlier.execution, _END, offered=()))
             raise DeterminismViolation(self._question)
         self._earlier.accept_end()
 
@@ -365,9 +379,9 @@ class ScriptJournal:
         """Return the call's ``CallBegun`` entry if it is due, and mark the call as recorded.
 
         The file can only be created once the node has created its directory. So if ``begin`` had no
-        file yet, ``claimed`` tries again. The calls of an endless polling loop are not recorded.
+        file yet, ``claimed`` tries again.
         """
-        if self._file is None or begun.is_recorded or begun.loop.is_endless:
+        if self._file is None or begun.is_recorded:
             return []
         begun.is_recorded = True
         call = begun.call
@@ -384,8 +398,9 @@ class ScriptJournal:
 
     def _count(self, ended: Ended) -> None:
         if ended.status is RunStatus.COMPLETED:
-            self._completed += 1
+            self._completed.append(ended.run_id)
         else:
+            self.has_failed_call = True
             self._failed.add(ended.run_id)
 
     def _report(self, begun: JournaledCall) -> None:
@@ -393,14 +408,8 @@ class ScriptJournal:
         name = begun.call.name
         if match.finished:
             self._warn(_RESUMED)
-            if begun.loop.period:
-                self._warn(_EQUAL_ROWS, name=name)
-        if match.other_values:
-            self._warn(_OTHER_CONTEXT, name=name, names=", ".join(map(repr, match.other_values)))
         if match.is_outdated:
             self._warn(_OUTDATED, name=name)
-        if match.is_polling:
-            self._warn(_POLLING, name=name)
         if match.is_done_elsewhere:
             self._warn(_DONE_ELSEWHERE, name=name)
 
@@ -422,9 +431,10 @@ class ScriptJournal:
             return
         try:
             self._earlier = JournaledCalls(
-                (opened(x, sealer) for x in file.read()),
+                with_claims(self._settled_entries(file, sealer), self._command),
                 self._command,
                 self._choice,
+                self._clock.now_ns(),
                 is_strict=self._is_strict,
             )
         except KeyMissing:
@@ -433,10 +443,42 @@ class ScriptJournal:
                 raise
         else:
             self._file = file
+            self.is_answered |= self._earlier.doubted is not None
+
+    def _settled_entries(self, file: JournalFile, sealer: Sealer) -> list[Entry]:
+        """Act on the end of the last execution or the answer to its question, and read the file."""
+        modified_ns = self._path.stat().st_mtime_ns
+        entries = [opened(each, sealer) for each in file.read()]
+        last = entries[-1] if entries else None
+        added = missing_times(entries, modified_ns)
+        if isinstance(last, ExecutionEnded):
+            code = recorded_exit_code(self._exit_path)
+            if code == 0:
+                _finish_job(file, last)
+            elif code is None or not last.has_failed_call:
+                added.append(OutcomesSuspected(last.outcomes, Concern.UNKNOWN_END))
+        has_asked = isinstance(last, ConcernRaised) and last.command == self._command
+        if has_asked and self._choice.startswith(("reuse", "rerun")):
+            added.append(ConcernAnswered(self._choice.startswith("reuse"), self._clock.now_ns()))
+            self._choice, self.is_answered = "", True  # it answers no other question
+        if added:
+            file.append(*added)
+        elif not isinstance(last, ExecutionEnded):
+            return entries
+        return [opened(each, sealer) for each in file.read()]
 
     def _append(self, *entries: Entry) -> None:
         if self._file is not None and entries:
             self._file.append(*entries)
+
+
+def _finish_job(file: JournalFile, ended: ExecutionEnded) -> None:
+    """Remove the outcomes of an execution's job. Other interrupted jobs still need theirs."""
+    if ended.has_other_jobs:
+        file.truncate(ended.earlier_bytes)
+        file.append(CallsReusable(ended.taken, are_reusable=False), JobsFinished(ended.continued))
+    else:
+        file.truncate(0)
 
 
 class _ExitHandler:
@@ -472,12 +514,12 @@ _JOURNALS_MUTEX: Final = Lock()
 _signals: Final = cache(SignalWatch)
 
 
-def journal_in(directory: Path) -> ScriptJournal | None:
+def journal_in(directory: Path, module: str) -> ScriptJournal | None:
     """The journal of this process in a data directory, for a call that is about to begin. None if
-    the process is not a script.
+    the process is not a script. ``module`` defines the call's workflow.
     """
     with _JOURNALS_MUTEX:  # so that no other call has started a node before the first check
-        script = main_script()
+        script = main_script(module)
         if script is None:
             return None
         _signals().start()

@@ -4,12 +4,9 @@ Suppose that a script finishes ``pay("ann")`` and is killed during ``pay("bob")`
 execution, ``take`` returns the stored outcome for Ann, and the id of the interrupted run for Bob.
 
 The command line and the input must be the same, and equal calls are matched in order. The context
-may hold both a tenant and a request id that is new in each execution. So a call gets an outcome
-from another context, and reports the difference, unless the journal shows that the difference
-matters. It shows that in two ways:
-
-- A name has had the same value in this execution and in an earlier one, so it is not a fresh id.
-- Only their contexts told the calls of a workflow apart, and this call has none of their values.
+may hold both a tenant and a request id that is new in each execution. So if only the context
+differs, the match has a *concern*, and the user is asked. The exception is a name that has had the
+same value in this execution and in an earlier one: it is not a fresh id, so its value counts.
 
 Once a call of a job has failed, order is not enough, because the script may take another path when
 that call succeeds. The next execution is then a retry, and uses ``take_in_retry``, which lets
@@ -31,16 +28,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final, assert_never
 
-from attrs import define, evolve
+from attrs import Factory, define, evolve
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.context_envelope import (
-    NO_CONTEXT,
     context_of,
     with_context,
     without_context,
 )
 from flowactor.identity import RunId, StepKey
+from flowactor.limits import NANOSECONDS
 from flowactor.machine.commands import Likeness
 from flowactor.machine.events import CallRole, EarlierCall, Outcome
 from flowactor.machine.replies import RunStatus
@@ -52,10 +49,16 @@ from flowactor.script_journal.entries import (
     CallMatched,
     CallsPolling,
     CallsReusable,
+    Concern,
+    ConcernAnswered,
+    ConcernRaised,
     Entry,
+    ExecutionEnded,
     FinishedCall,
     JobContinued,
     JobsFinished,
+    OutcomesStored,
+    OutcomesSuspected,
 )
 from flowactor.script_journal.retries import (
     BY_ARGUMENTS,
@@ -71,6 +74,10 @@ from flowactor.workflow.starting.same_input import is_same_input
 _COMPARED_MAX: Final = 1000
 """How many calls are decoded to find one with the same input, if none has the same bytes."""
 _NO_POSITION: Final = -1
+FRESH_HOURS: Final = 12
+"""The age up to which an outcome is used without a question. A nightly job must not silently get
+the outcomes of the night before.
+"""
 
 
 @define(eq=False)
@@ -78,24 +85,25 @@ class _EarlierCall:
     """A call in the journal.
 
     Attributes:
-        command: a digest of the command line. None in an older journal, which has no command lines
-            and no contexts.
+        command: a digest of the command line.
         arguments: the encoded input, without the context.
         workflow_id: empty if the script ended before it had chosen an id.
         finished: its outcome, even if that must not be reused.
         is_reusable: False if the outcome was discarded, for example to try a failed call again.
-        is_polling: it was part of a polling loop, which needs fresh outcomes.
+        is_polling: it was part of a polling loop, which may need fresh outcomes.
+        stored_ns: when its outcome was stored, or last confirmed by the user.
+        suspicion: set if the end of an execution has put its outcome in doubt.
+        answers: for sets of names in the context, whether the user has said that they may differ.
         is_handling: the script made it while handling an error.
         begun: the execution that has run it, and its number there.
         made: the latest execution that has made or reused it, and its number there.
-            Both pairs are (0, 0) in an older journal.
         is_repeated: a retry ran it because an earlier attempt had failed.
         is_chosen: the user has decided to reuse it.
         is_rerun: a decision or declaration made it run, although it may repeat finished work.
     """
 
     execution: int
-    command: bytes | None
+    command: bytes
     name: str
     arguments: bytes
     context: Mapping[str, str]
@@ -109,6 +117,19 @@ class _EarlierCall:
     is_repeated: bool = False
     is_chosen: bool = False
     is_rerun: bool = False
+    stored_ns: int = 0
+    suspicion: Concern | None = None
+    answers: dict[frozenset[str], bool] = Factory(dict)
+
+    def concern(self, names: tuple[str, ...], now_ns: int) -> Concern | None:
+        """Why to ask before a call whose context differs in ``names`` takes over this call."""
+        if names and not any(x.issuperset(names) for x, reuses in self.answers.items() if reuses):
+            return Concern.CONTEXT
+        if self.outcome is None:
+            return None
+        if now_ns - self.stored_ns > FRESH_HOURS * 3600 * NANOSECONDS:
+            return Concern.AGE
+        return self.suspicion or (Concern.POLLING if self.is_polling else None)
 
     @property
     def has_failed(self) -> bool:
@@ -131,12 +152,44 @@ class _EarlierCall:
     @property
     def outcome(self) -> FinishedCall | None:
         """The stored outcome, if a later execution may reuse it."""
-        return self.finished if self.is_reusable and not self.is_polling else None
+        return self.finished if self.is_reusable else None
 
     @property
     def open_id(self) -> str:
         """The workflow id of the call's interrupted run, or an empty string."""
         return "" if self.finished else self.workflow_id
+
+
+@define
+class _Marks:
+    """What the journal says about the outcomes, by their runs. A mark may precede its outcome."""
+
+    reusable: dict[RunId, bool] = Factory(dict)
+    polling: dict[RunId, bool] = Factory(dict)
+    stored_ns: dict[RunId, int] = Factory(dict)
+    suspicions: dict[RunId, Concern | None] = Factory(dict)
+
+    def add(self, entry: CallsReusable | CallsPolling | OutcomesStored | OutcomesSuspected) -> None:
+        match entry:
+            case CallsReusable():
+                self.reusable |= dict.fromkeys(entry.run_ids, entry.are_reusable)
+            case CallsPolling():
+                self.polling |= dict.fromkeys(entry.run_ids, entry.are_polling)
+            case OutcomesStored():
+                self.stored_ns |= dict.fromkeys(entry.run_ids, entry.at_ns)
+            case OutcomesSuspected():
+                self.suspicions |= dict.fromkeys(entry.run_ids, entry.concern)
+            case _:
+                assert_never(entry)
+
+    def apply(self, calls: Iterable[_EarlierCall]) -> None:
+        for call in calls:
+            if call.finished:
+                run_id = call.finished.ended.run_id
+                call.is_reusable = self.reusable.get(run_id, True)
+                call.is_polling = self.polling.get(run_id, False)
+                call.stored_ns = self.stored_ns[run_id]
+                call.suspicion = self.suspicions.get(run_id)
 
 
 @frozen(kw_only=True)
@@ -147,9 +200,8 @@ class CallMatch:
         finished: the outcome that the call gets.
         workflow_id: otherwise, the id of the interrupted run that it continues.
         continued: the jobs whose last call this is.
-        other_values: the names in the context that had other values for ``finished``.
-        is_polling: the call had finished, but looked like polling.
-        is_done_elsewhere: it had finished only with another command line or context.
+        concern: set if the call must not take over the earlier call without a decision.
+        is_done_elsewhere: it had finished only with another command line.
         earlier: in a retry, the execution and the number of the call that it has matched.
         is_chosen: the user has decided to reuse that call.
         question: set if the call must not run without a decision. ``earlier`` is then offered.
@@ -161,8 +213,7 @@ class CallMatch:
     finished: FinishedCall | None = None
     workflow_id: str = ""
     continued: tuple[int, ...] = ()
-    other_values: tuple[str, ...] = ()
-    is_polling: bool = False
+    concern: ConcernRaised | None = None
     is_done_elsewhere: bool = False
     earlier: tuple[int, int] | None = None
     is_chosen: bool = False
@@ -187,7 +238,13 @@ class JournaledCalls:
     """
 
     def __init__(
-        self, entries: Iterable[Entry], command: bytes, choice: str = "", *, is_strict: bool = False
+        self,
+        entries: Iterable[Entry],
+        command: bytes,
+        choice: str = "",
+        now_ns: int = 0,
+        *,
+        is_strict: bool = False,
     ) -> None:
         self._is_strict: Final = is_strict
         self.execution = 1
@@ -196,11 +253,11 @@ class JournaledCalls:
         self.undelivered: Final[set[RunId]] = set()
         self.continued: Final[list[int]] = []
         self._command: Final = command
+        self._now_ns: Final = now_ns
         # The job of each execution. A job has the number of the latest execution that continued
         # it. Finished jobs are left out. ``_replay`` fills this and the fields above.
         self._jobs: Final[dict[int, int]] = {}
         calls = [each for each in self._replay(entries) if each.execution in self._jobs]
-        self._all: Final = calls
         # The calls that this execution has not matched yet, as an ordered set.
         self._left: Final = dict.fromkeys(calls)
         # The last call of each job. An execution that repeats it continues that job.
@@ -208,13 +265,10 @@ class JournaledCalls:
         self._used_jobs: Final[set[int]] = set()  # the jobs of the calls matched so far
         # All (name, value) pairs in the contexts of earlier calls with this command line.
         self._values: Final = {
-            x for each in calls if self._is_own(each) for x in each.context.items()
+            x for each in calls if each.command == command for x in each.context.items()
         }
         # Context names that have had the same value in this execution and in an earlier one.
         self._stable: Final[set[str]] = set()
-        self._fresh: Final[set[str]] = set()  # names that are known to be new in each execution
-        # By execution and workflow: the context names that alone told its calls apart.
-        self._distinguishing: Final[dict[tuple[int, str], set[str]]] = {}
         own = [each for each in calls if each.command == command]
         is_retry = any(each.has_failed or each.is_repeated for each in own)
         # Outside a retry, or if the user wants matching by arguments alone, these are [] and None.
@@ -306,9 +360,7 @@ class JournaledCalls:
         same_context = [each for each in positions if each.context == context]
         equal = list(_with_input(same_context, given, signature))
         if not equal:
-            equal = self._equal_despite_context(
-                positions, retry.expected, given, context, signature
-            )
+            equal = self._equal_despite_context(positions, given, context, signature)
 
         # ``ScriptRetry`` describes a new call with the same class as the earlier calls.
         new = EarlierCall(
@@ -342,29 +394,19 @@ class JournaledCalls:
 
     def _equal_despite_context(
         self,
-        positions: Mapping[_EarlierCall, int],
-        expected: EarlierCall | None,
+        calls: Iterable[_EarlierCall],
         given: bytes,
         context: Mapping[str, str],
         signature: Signature,
     ) -> list[_EarlierCall]:
-        """Return the calls with the ``given`` input whose contexts differ only in fresh ids.
-
-        Only the ``expected`` call, which comes next in the earlier order, can show that a name is a
-        fresh id. If it differs in ``request_id``, that name is added to ``_fresh``, and from then
-        on calls at any position may differ in it.
+        """Return the calls with the ``given`` input whose contexts differ in the fewest names,
+        unless it is known that the difference matters.
         """
-        candidates = []
-        for call, position in positions.items():
-            if not self._may_be_meant(call, context, signature):
-                continue
-            is_expected = expected is not None and position == expected.number
-            if is_expected or self._fresh.issuperset(differing_names(call.context, context)):
-                candidates.append(call)
-        equal = list(_with_input(candidates, given, signature))
-        for call in equal:
-            self._fresh.update(differing_names(call.context, context))
-        return equal
+        candidates = [each for each in calls if self._may_be_meant(each, context)]
+        equal = _with_input(candidates, given, signature)
+        distances = {each: len(differing_names(each.context, context)) for each in equal}
+        nearest = min(distances.values(), default=0)
+        return [each for each, distance in distances.items() if distance == nearest]
 
     def _offered_position(self, number: int, positions: Mapping[_EarlierCall, int]) -> int | None:
         """If the previous execution asked about its call ``number``, return the position of the
@@ -392,7 +434,7 @@ class JournaledCalls:
         # decision.
         if likeness is Likeness.CHANGED:
             # The new call runs in place of the earlier call, without its outcome or its run.
-            match = evolve(match, finished=None, workflow_id="", other_values=())
+            match = evolve(match, finished=None, workflow_id="", concern=None)
         is_undecided = likeness is Likeness.EQUAL and not declared
         # An execution that is still in step, with the same calls and outcomes so far, has
         # completed no work that a closing call could lack.
@@ -418,14 +460,15 @@ class JournaledCalls:
         given, context = without_context(call.arguments), context_of(call.arguments)
         self._note_stable_names(context)
         same_workflow = [each for each in self._left if each.name == call.name]
-        same_command = [each for each in same_workflow if self._is_own(each)]
-        same_context = [x for x in same_command if x.command is None or x.context == context]
+        same_command = [each for each in same_workflow if each.command == self._command]
+        same_context = [each for each in same_command if each.context == context]
         matched = self._first(same_context, given, signature)
         if not matched:
-            similar = [x for x in same_command if self._may_be_meant(x, context, signature)]
+            similar = self._equal_despite_context(same_command, given, context, signature)
             matched = self._first(similar, given, signature)
         if not matched:
-            done = _with_input([each for each in same_workflow if each.outcome], given, signature)
+            others = [x for x in same_workflow if x.outcome and x.command != self._command]
+            done = _with_input(others, given, signature)
             return CallMatch(is_done_elsewhere=any(done))
         return self._taken(matched, context)
 
@@ -439,14 +482,14 @@ class JournaledCalls:
             self._used_jobs.add(self._jobs[each.execution])
         continued = tuple(job for job, last in self._last.items() if last in found)
         self.continued.extend(continued)
-        if finished := found[0].outcome:
-            # A call without a command line is from an older journal, which has no contexts either.
-            names = differing_names(found[0].context, context) if found[0].command else ()
-            return CallMatch(finished=finished, continued=continued, other_values=names)
+        earlier = next((each for each in reversed(found) if each.open_id), found[0])
+        names = differing_names(earlier.context, context)
+        concern = earlier.concern(names, self._now_ns)
         return CallMatch(
-            workflow_id=next((each.open_id for each in reversed(found) if each.open_id), ""),
+            finished=earlier.outcome,
+            workflow_id=earlier.open_id,
             continued=continued,
-            is_polling=any(each.is_polling for each in found),
+            concern=concern and ConcernRaised(self._command, concern, earlier.execution, names),
         )
 
     def has_advanced(self) -> None:
@@ -467,13 +510,14 @@ class JournaledCalls:
         return any(x.outcome and self._jobs[x.execution] in self._used_jobs for x in self._left)
 
     @property
+    def has_left_a_job(self) -> bool:
+        """True if this execution has repeated calls of a job, but has not reached its last call."""
+        return not self._used_jobs.issubset(self.continued)
+
+    @property
     def has_other_jobs(self) -> bool:
         """True if the end of this execution leaves a job unfinished."""
         return any(self._jobs[each.execution] not in self.continued for each in self._left)
-
-    def _is_own(self, call: _EarlierCall) -> bool:
-        """True if the call had this command line, or its journal is too old to tell."""
-        return call.command in (None, self._command)
 
     def _first(
         self, calls: list[_EarlierCall], given: bytes, signature: Signature
@@ -486,39 +530,21 @@ class JournaledCalls:
             found.append(each)
         return found
 
-    def _may_be_meant(
-        self, earlier: _EarlierCall, context: Mapping[str, str], signature: Signature
-    ) -> bool:
-        """True if the contexts differ, but the journal does not show that the difference matters.
-
-        The module docstring lists the two ways in which it can show that.
+    def _may_be_meant(self, earlier: _EarlierCall, context: Mapping[str, str]) -> bool:
+        """True if the contexts differ, but neither the journal nor the user has said that the
+        difference matters.
         """
         names = differing_names(earlier.context, context)
-        if not names or earlier.command is None or self._stable.intersection(names):
-            return False
-        key = earlier.execution, earlier.name
-        if key not in self._distinguishing:
-            # A name tells calls apart if it varies while all inputs are the same. That does not
-            # depend on which of the calls ``earlier`` is, so the result can be cached.
-            calls = [each for each in self._all if (each.execution, each.name) == key]
-            is_alike = all(is_same_input(signature, x.arguments, earlier.arguments) for x in calls)
-            varying = {x for each in calls for x in differing_names(each.context, earlier.context)}
-            self._distinguishing[key] = varying if is_alike else set()
-        distinguishing_names = self._distinguishing[key]
-        if not distinguishing_names:
-            return True
-        # For example, ``report()`` ran once for each tenant, and this call has another tenant.
-        differs_in_all = distinguishing_names.issubset(names)
-        return not differs_in_all
+        is_refused = any(x.issubset(names) for x, reuses in earlier.answers.items() if not reuses)
+        return bool(names) and self._stable.isdisjoint(names) and not is_refused
 
     def _replay(self, entries: Iterable[Entry]) -> list[_EarlierCall]:
         # Rebuild the earlier calls and their jobs from the entries of the journal.
         calls: list[_EarlierCall] = []
         numbered: dict[tuple[int, int], _EarlierCall] = {}  # by (execution, number)
         claims: dict[str, _EarlierCall] = {}  # the unfinished calls, by workflow id
-        runs: dict[RunId, _EarlierCall] = {}
-        reusable: dict[RunId, bool] = {}  # older journals have a run's mark before its outcome
-        polling: dict[RunId, bool] = {}
+        marks = _Marks()
+        raised: ConcernRaised | None = None
         matches: list[CallMatched] = []
         for entry in entries:
             match entry:
@@ -539,21 +565,20 @@ class JournaledCalls:
                 case CallClaimed(execution, number, workflow_id):
                     claims[workflow_id] = numbered[execution, number]
                     claims[workflow_id].workflow_id = workflow_id
-                case FinishedCall(name, arguments, workflow_id, ended):
-                    if workflow_id not in claims:
-                        # An older journal has no claims. Its calls count as execution 0.
-                        calls.append(_EarlierCall(0, None, name, arguments, NO_CONTEXT))
-                        self._add_execution(0)
-                    # Without a claim, the outcome belongs to the call that was just appended.
-                    runs[ended.run_id] = claims.pop(workflow_id, calls[-1])
-                    runs[ended.run_id].finished = entry
+                case FinishedCall(_, _, workflow_id, ended):
+                    claims.pop(workflow_id).finished = entry
                     self.undelivered.add(ended.run_id)
                 case CallDelivered():
                     self.undelivered.discard(entry.run_id)
-                case CallsReusable():
-                    reusable |= dict.fromkeys(entry.run_ids, entry.are_reusable)
-                case CallsPolling():
-                    polling |= dict.fromkeys(entry.run_ids, entry.are_polling)
+                case CallsReusable() | CallsPolling() | OutcomesStored() | OutcomesSuspected():
+                    marks.add(entry)
+                case ConcernRaised():
+                    raised = entry
+                case ConcernAnswered():
+                    assert raised is not None, "an answer directly follows its question"
+                    self._apply_answer(raised, entry, calls, marks)
+                case ExecutionEnded():
+                    pass
                 case JobContinued(job, execution):
                     self._add_execution(execution)
                     self._jobs.update({x: execution for x in self._jobs if self._jobs[x] == job})
@@ -562,13 +587,35 @@ class JournaledCalls:
                         del self._jobs[execution]
                 case _:
                     assert_never(entry)
-        for run_id, call in runs.items():
-            call.is_reusable = reusable.get(run_id, True)
-            call.is_polling = polling.get(run_id, False)
+        marks.apply(calls)
         if self.doubted and self.doubted.execution != self.execution - 1:
             self.doubted = None  # only the very next execution can answer a question
         replaced = self._follow_matches(matches, numbered)
         return [each for each in calls if each not in replaced]
+
+    def _apply_answer(
+        self,
+        raised: ConcernRaised,
+        answer: ConcernAnswered,
+        calls: list[_EarlierCall],
+        marks: _Marks,
+    ) -> None:
+        """Apply an answer to the calls that the job in question has made so far."""
+        executions = {x for x, job in self._jobs.items() if job == self._jobs.get(raised.earlier)}
+        job = [each for each in calls if each.execution in executions]
+        run_ids = [each.finished.ended.run_id for each in job if each.finished]
+        if raised.concern is Concern.CONTEXT:
+            for call in job:
+                call.answers[frozenset(raised.names)] = answer.reuses
+        elif raised.concern is Concern.POLLING:
+            polls = [run_id for run_id in run_ids if marks.polling.get(run_id)]
+            (marks.polling if answer.reuses else marks.reusable).update(dict.fromkeys(polls, False))
+        elif answer.reuses:
+            marks.stored_ns |= dict.fromkeys(run_ids, answer.at_ns)
+            marks.suspicions |= dict.fromkeys(run_ids)
+        else:
+            for execution in executions:
+                del self._jobs[execution]
 
     def _follow_matches(
         self, matches: list[CallMatched], numbered: Mapping[tuple[int, int], _EarlierCall]

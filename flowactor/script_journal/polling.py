@@ -5,7 +5,7 @@ polls needs fresh outcomes instead. Suppose that one line of a script makes the 
 
 1. At the second A, the *period* becomes 2, the distance to the previous equal call.
 2. When the second B finishes, a whole round has been repeated. All four runs are marked as polling,
-   so a restarted script would run them again.
+   so a restarted script would ask whether to run them again.
 3. If the script then moves on to C, they no longer count as polling. The loop was only a list with
    equal rows, or a wait that has ended, so its outcomes are valid again.
 """
@@ -19,11 +19,6 @@ from flowactor.identity import RunId
 from flowactor.script_journal.entries import CallsPolling, CallsReusable, Entry
 from flowactor.workflow import Call, Signature
 from flowactor.workflow.starting.same_input import is_same_input
-
-ROUNDS_MAX: Final = 10
-"""A loop that repeats its calls more often is polling, whatever it does next. Its further calls are
-not recorded, so that the journal of an endless loop stays small.
-"""
 
 
 class Loop:
@@ -45,11 +40,6 @@ class Loop:
         self._latest: tuple[bytes, bytes] | None = None  # the latest call's arguments and digest
         # The runs that are currently marked as polling.
         self._polls: list[RunId] = []
-
-    @property
-    def is_endless(self) -> bool:
-        """True after ``ROUNDS_MAX`` equal rounds. ``_repeated`` does not count the first round."""
-        return self._repeated > (ROUNDS_MAX - 1) * self.period
 
     def begin(self, call: Call, signature: Signature, failed: Container[RunId]) -> list[Entry]:
         """Note a call. ``failed`` has the runs that did not complete."""
@@ -94,7 +84,7 @@ class Loop:
 
     def leave(self) -> list[Entry]:
         """The script has moved on to other calls."""
-        if self.is_endless or not self._polls:
+        if not self._polls:
             return []
         polls = tuple(self._polls)
         self._polls = []

@@ -118,15 +118,86 @@ def test_a_finished_run_is_repeated_unless_it_has_an_id():
     assert CALLS == ["a", "a", "b", "c", "b"]
 
 
-def test_a_run_that_ended_during_another_call_is_not_repeated(caplog: pytest.LogCaptureFixture):
-    """In a loop over items, the interrupted item finishes early, and its call gets that result."""
+def test_another_call_leaves_an_interrupted_run_alone(caplog: pytest.LogCaptureFixture):
+    """The run continues only when it is asked for again."""
     INTERRUPT.add("late")
     with pytest.raises(KeyboardInterrupt):
         fa.run(process, Order(item="late"))
-    fa.run(process, Order(item="early"), 1.5)
-    assert "was interrupted earlier" in caplog.text
+    fa.run(process, Order(item="early"), 0.7)
+    assert "FLOWACTOR_DISCARD=process-" in caplog.text
+    assert CALLS == ["late", "early"]
     assert fa.run(process, Order(item="late")).item == "late"
-    assert sorted(CALLS) == ["early", "late", "late"]
+    assert CALLS == ["late", "early", "late"]
+
+
+@fa.actor
+class Warehouse:
+    @fa.update
+    async def dispatch(self, order: Order) -> Order:
+        return await ship(order)
+
+
+@fa.workflow
+async def delegate(way: str, order: Order) -> Order:
+    if way == "child":
+        return await fa.execute_child(process, order)
+    return await fa.get_actor(Warehouse, order.item).update(Warehouse.dispatch, order)
+
+
+@pytest.mark.parametrize("way", ["child", "actor"])
+@pytest.mark.parametrize("is_old", [False, True])
+def test_children_and_actors_stay_with_their_run(way, is_old):
+    """They are paused and continued with it. Version 0.9.0 did not note which call was running."""
+    INTERRUPT.add("typo")
+    with pytest.raises(KeyboardInterrupt):
+        fa.run(delegate, way, Order(item="typo"), data="data", id="mistake")
+    if is_old:
+        config = fa.NodeConfig(
+            data=Path("data"), listen="127.0.0.1:0", bootstrap=True, may_execute=lambda: False
+        )
+        with fa.sync.Node(fa.App([delegate, process, Warehouse]), config) as node:
+            assert node.client.variable("flowactor.run/current", str).delete()
+    fa.run(process, Order(item="right"), 0.3, data="data")
+    assert CALLS == ["typo", "right"]
+    assert fa.run(delegate, way, Order(item="typo"), data="data", id="mistake").item == "typo"
+    assert CALLS == ["typo", "right", "typo"]
+
+
+@fa.workflow
+async def restock(item: str) -> Order:
+    return await fa.get_actor(Warehouse, item).update(Warehouse.dispatch, Order(item="more"))
+
+
+def test_a_paused_actor_continues_when_another_run_needs_it():
+    """Otherwise that run would wait forever."""
+    INTERRUPT.add("a")
+    with pytest.raises(KeyboardInterrupt):
+        fa.run(delegate, "actor", Order(item="a"))
+    assert fa.run(restock, "a").item == "more"
+
+
+def test_an_interrupted_run_can_be_discarded(caplog, monkeypatch):
+    """Its child ends too, and a later call with its arguments starts a new run."""
+    INTERRUPT.add("typo")
+    with pytest.raises(KeyboardInterrupt):
+        fa.run(delegate, "child", Order(item="typo"))
+    fa.run(process, Order(item="a"))
+    monkeypatch.setenv(*caplog.text.split()[-1].split("="))
+    caplog.clear()
+    fa.run(process, Order(item="b"), 0.3)
+    monkeypatch.delenv("FLOWACTOR_DISCARD")
+    fa.run(process, Order(item="c"))
+    assert (CALLS, caplog.text) == (["typo", "a", "b", "c"], "")
+    assert fa.run(delegate, "child", Order(item="typo")).item == "typo"
+
+
+def test_a_replaced_run_executes_nothing_more():
+    """Its pending step does not start between the start of the node and the replacement."""
+    INTERRUPT.add("a")
+    with pytest.raises(KeyboardInterrupt):
+        fa.run(process, Order(item="a"))
+    fa.run(process, Order(item="a"), if_running="replace")
+    assert CALLS == ["a", "a"]
 
 
 def test_a_run_of_a_missing_version_is_reported_and_can_be_replaced():

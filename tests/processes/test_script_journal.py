@@ -139,25 +139,64 @@ def test_a_doubtful_call_ends_the_script_until_it_is_decided(tmp_path):
 
 
 def test_stored_outcomes_cannot_make_a_script_fail_forever(tmp_path):
-    """After an execution that only reused outcomes and failed again, the next one starts afresh."""
+    """After an execution that only reused outcomes and failed again, the next one asks."""
     script = Script(tmp_path, LOOP.format("ab") + "exec(END)")
-    assert (script("1 / 0"), script("1 / 0")) == ("ab", "")
-    assert "its next execution repeats the finished runs" in script.errors
-    assert script("1 / 0") == "ab"
+    assert (script("1 / 0"), script("1 / 0"), script("1 / 0")) == ("ab", "", "")
+    assert "after it had only read stored outcomes" in script.errors
+    assert script(FLOWACTOR_RETRY="rerun") == "ab"
+
+
+CAUGHT = """
+def main():
+    try:
+        for to in "az": fa.run(welcome, Mail(to=to), {})
+    except fa.WorkflowFailed:
+        return int(os.environ["CODE"])
+"""
+
+
+@pytest.mark.parametrize(
+    ("ending", "code", "then"),
+    [("sys.exit(main())", "1", "z"), ("raise SystemExit(main())", "0", "az")],
+)
+def test_the_exit_code_after_a_failed_call_decides(tmp_path, ending, code, then):
+    """With any code but 0, the outcomes stay, also after a second failure."""
+    script = Script(tmp_path, CAUGHT.format("") + ending)
+    assert (script(FAIL, CODE=code), script(FAIL, CODE=code), script()) == ("a", then[:-1], then)
+
+
+def test_a_failed_call_with_an_id_keeps_the_other_outcomes(tmp_path):
+    """The journal does not store that call."""
+    script = Script(tmp_path, CAUGHT.format("id=None if to == 'a' else END") + "sys.exit(main())")
+    assert (script(FAIL, CODE="3"), script("pass")) == ("a", "z")
+
+
+def test_an_installed_command_of_the_user_is_a_script(tmp_path):
+    """A command of another package, such as a task queue that imports the code, is not."""
+    packages = tmp_path / "site-packages"
+    packages.mkdir()
+    Script(packages, f"def main():\n {LOOP.format('az')}", "mailing.py")
+    (packages / "runner.py").write_text("def main(): __import__('mailing').main()")
+    for package, then in (("mailing", "z"), ("runner", "az")):
+        command = Script(packages, "", f"{package}_command")
+        command.path.write_text(f"import sys\nfrom {package} import main\nsys.exit(main())")
+        assert (command(FAIL), command()) == ("a", then)
 
 
 @pytest.mark.parametrize(
     "code",
     [
-        LOOP.format("aa"),
+        "import socket; server = socket.socket(socket.AF_UNIX); server.bind(''); server.listen()\n"
+        + LOOP.format("ab"),
+        "import unittest; unittest.FunctionTestCase(lambda: fa.run(welcome, Mail(to='a'))).debug()\n",
         "import socket; server = socket.create_server(('127.0.0.1', 0))\n" + LOOP.format("ab"),
         "sys.ps1 = '>>> '\n" + LOOP.format("ab"),
         "import pytest\n" + LOOP.format("ab"),
     ],
-    ids=["polling", "server", "notebook", "pytest"],
+    ids=["unix server", "unittest", "server", "notebook", "pytest"],
 )
 def test_other_programs_always_get_new_runs(tmp_path, code):
-    """They would not make the same calls again, or want new answers to them."""
+    """They would not make the same calls again."""
     script = Script(tmp_path, code + "exec(END)")
     assert script(KILL) == script() != ""
 
@@ -166,10 +205,10 @@ def test_each_script_has_its_own_encrypted_journal(tmp_path):
     """Two scripts share a directory, and the arguments appear in none of its files."""
     (tmp_path / "keys").write_bytes(format_ring(KeyRing(b"1" * 32, {"k": b"2" * 32}, "k")))
     (tmp_path / "keys").chmod(0o600)
-    code = "fa.run(welcome, Mail(to='secret'), data='data', keys='keys'); exec(END)"
+    code = "fa.run(welcome, Mail(to='hushed'), data='data', keys='keys'); exec(END)"
     one, other = Script(tmp_path, code), Script(tmp_path, code, "other.py")
-    assert (one(KILL), other()) == ("secret", "secret")
-    assert not any(b"secret" in path.read_bytes() for path in tmp_path.glob("data/*.*"))
+    assert (one(KILL), other()) == ("hushed", "hushed")
+    assert not any(b"hushed" in path.read_bytes() for path in tmp_path.glob("data/*.*"))
     assert one() == ""
 
 
@@ -192,23 +231,27 @@ def test_each_tenant_gets_its_own_outcome_and_its_own_interrupted_run(tmp_path):
     """Another tenant comes in between, the order changes, and each call has a new request id."""
     script = Script(tmp_path, TENANTS)
     assert script(KILL, TENANTS="azb") == "a"
-    printed = script(TENANTS="x") + script(TENANTS="bza")
-    assert sorted(printed) == ["b", "x", "z"]
+    assert script("1", TENANTS="x") == ""
+    assert "another value of 'request', 'tenant' in fa.context" in script.errors
+    assert script(TENANTS="x", FLOWACTOR_RETRY="rerun") == "x"
+    assert script("1", TENANTS="zab") == ""
+    assert script(TENANTS="zab", FLOWACTOR_RETRY="reuse") == "zb"
     assert script(TENANTS="a") == "a"
 
 
-def test_a_run_of_another_command_line_is_continued_with_a_warning(tmp_path):
-    """Starting a second run would pay twice, because the node resumes the first one anyway."""
+def test_a_run_of_another_command_line_is_continued_only_after_a_question(tmp_path):
+    """The command line may select other data."""
     script = Script(tmp_path, LOOP.format("z"))
-    assert (script(KILL), script("", "--verbose")) == ("", "z")
+    assert (script(KILL), script("1", "--verbose")) == ("", "")
     assert "was started with another command line" in script.errors
+    assert script("", "--verbose", FLOWACTOR_RETRY="reuse") == "z"
 
 
 def test_another_command_line_is_another_job(tmp_path):
     """It neither takes nor deletes the outcomes of the interrupted one."""
     script = Script(tmp_path, "for to in sys.argv[1]: fa.run(welcome, Mail(to=to))\nexec(END)")
     assert (script(KILL, "ab"), script("", "ax")) == ("ab", "ax")
-    assert "the command line or fa.context differs" in script.errors
+    assert "the command line differs" in script.errors
     assert script("", "ab") == ""
     assert not list(tmp_path.glob(".flowactor/scripts/*/*.journal"))
 

@@ -28,9 +28,16 @@ class TrackedCalls:
 
     Args:
         recorder: the node's flight recorder. By default, nothing outlives the process.
+        may_execute: see ``NodeConfig``.
     """
 
-    def __init__(self, group: GroupId, recorder: FlightRecorder | None = None) -> None:
+    def __init__(
+        self,
+        group: GroupId,
+        recorder: FlightRecorder | None = None,
+        may_execute: Callable[[], bool] | None = None,
+    ) -> None:
+        self._may_execute: Final = may_execute
         recorder = recorder or FlightRecorder()
         self._recorder: Final = recorder
         self._group: Final = group
@@ -48,7 +55,10 @@ class TrackedCalls:
     def must_wait(self, run_id: RunId) -> bool:
         """True if workflow code of the run may have killed an earlier process, and the group does
         not know it yet. If the code ran now, it might kill this process, too, before the report.
+        It is also True for every run while the node may not execute runs.
         """
+        if self._may_execute is not None and not self._may_execute():
+            return True
         return any(suspect.run_id == run_id and not suspect.step for suspect in self.suspects)
 
     def caller(self, run_id: RunId) -> CallUserCode:

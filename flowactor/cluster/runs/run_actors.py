@@ -481,6 +481,9 @@ class RunActors:
         if has_no_actor and not self._calls.must_wait(run_id):
             self._forget(run_id)
             self._start_actor(run_id)
+        elif run_id in self._dropped:  # ticks wake only sleeping runs
+            self._dropped.remove(run_id)
+            self._sleeping[run_id] = None
 
     def _forget(self, run_id: RunId) -> None:
         self._at_work.pop(run_id, None)
