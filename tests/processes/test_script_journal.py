@@ -188,7 +188,7 @@ def test_an_installed_command_of_the_user_is_a_script(tmp_path):
     [
         "import socket; server = socket.socket(socket.AF_UNIX); server.bind(''); server.listen()\n"
         + LOOP.format("ab"),
-        "import unittest; unittest.FunctionTestCase(lambda: fa.run(welcome, Mail(to='a'))).debug()\n",
+        "import unittest as u; u.FunctionTestCase(lambda: fa.run(welcome, Mail(to='a'))).debug()\n",
         "import socket; server = socket.create_server(('127.0.0.1', 0))\n" + LOOP.format("ab"),
         "sys.ps1 = '>>> '\n" + LOOP.format("ab"),
         "import pytest\n" + LOOP.format("ab"),
