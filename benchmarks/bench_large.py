@@ -65,7 +65,7 @@ GROUP = GroupId(1)
 BATCH_JOBS = 100_000
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def send_receipt(order: int, email: str) -> str:
     if order == BAD:
         raise ConnectionError("the mail server has refused the message")

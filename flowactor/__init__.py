@@ -94,6 +94,7 @@ if TYPE_CHECKING:
     from flowactor.script import run
     from flowactor.worker import Worker
     from flowactor.workflow import (
+        FAIL_ON_ERROR,
         ActorRef,
         App,
         Cancelled,
@@ -173,6 +174,7 @@ else:
     hide_subpackage(__name__, "workflow")  # it has the name of the decorator
 
 __all__ = [
+    "FAIL_ON_ERROR",
     "ActorHandle",
     "ActorRef",
     "AlreadyClosed",

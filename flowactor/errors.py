@@ -39,7 +39,7 @@
     |-- QueryFailed                a query method raised; the run itself is not affected
     |-- StepError                  a failed step, raised in the workflow where it was awaited
     |   |-- StepFailed             the step raised a type that this process does not know
-    |   |-- StepOutcomeUnknown     an at-most-once step was interrupted, and is not run again
+    |   |-- StepOutcomeUnknown     a step was interrupted, and must not run again
     |   |-- WorkerLost             the worker or executor of an attempt failed or is unreachable
     |   `-- StepTimedOut           ``kind`` names the timeout that expired
     |-- NonRetryableError          for users to raise or subclass in a step: no more attempts
@@ -351,8 +351,9 @@ class StepFailed(StepError):
 
 
 class StepOutcomeUnknown(StepError):
-    """An at-most-once step was interrupted, so it may or may not have had its effect. It is not run
-    again. If a timeout interrupted it, ``__cause__`` is the ``StepTimedOut``.
+    """A step with ``at_most_once=True`` or ``maximum_attempts=1`` was interrupted, so it may or may
+    not have had its effect. It is not run again. If a timeout interrupted an at-most-once step,
+    ``__cause__`` is the ``StepTimedOut``.
     """
 
     outcome_unknown = True

@@ -1,4 +1,4 @@
-"""A workload of at-most-once steps, and of attempts that faults cut off."""
+"""A workload of steps that must not be repeated, and of attempts that faults cut off."""
 
 from collections import Counter
 from contextlib import suppress
@@ -9,8 +9,9 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.extending import never_after_interruption
-from flowactor.levels import AT_MOST_ONCE_ATTEMPTS, ONLY_FAILURES_COUNT
+from flowactor.extending import Reason, give_reason, never_after_interruption
+from flowactor.levels import AT_MOST_ONCE_ATTEMPTS, ATTEMPT_REASONS, ONLY_FAILURES_COUNT
+from flowactor.limits import LOST_COMMITS_MAX
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, Start
 from flowactor.simulation.world import World, current_world
@@ -55,6 +56,30 @@ async def send_statement() -> None:
         raise ConnectionError("the mail server is busy")
 
 
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+async def pay_fee() -> str:
+    """A single attempt, whose host cannot call it at first."""
+    info = fa.step_info()
+    if info.attempt == 1:
+        error = ConnectionError("the host is not ready")
+        give_reason(error, Reason.NOT_BEGUN, delay=0.05)
+        raise error
+    await current_world().ledger("transfers").record((info.workflow_id, "fee"))
+    await trio.sleep(0.6)
+    return "paid"
+
+
+@fa.step(retry=fa.FAIL_ON_ERROR)
+async def book_payout() -> None:
+    """Loses every commit, as a transaction does that always outlasts its database's limit."""
+    await trio.sleep(0.05)
+    error = ConnectionError("the commit was lost")
+    give_reason(error, Reason.COMMIT_LOST, delay=0.05)
+    if fa.step_info().lost_commits > LOST_COMMITS_MAX:
+        await current_world().ledger("calls").record((fa.step_info().workflow_id, "too often"))
+    raise error
+
+
 @fa.workflow
 class Payout:
     """Returns the outcomes of its transfers, which it makes in pairs."""
@@ -68,6 +93,11 @@ class Payout:
         if has_level(AT_MOST_ONCE_ATTEMPTS):
             with suppress(fa.StepOutcomeUnknown):
                 await never_after_interruption(send_statement)()
+        if has_level(ATTEMPT_REASONS):
+            with suppress(fa.StepOutcomeUnknown):
+                await pay_fee()
+            with suppress(ConnectionError):
+                await book_payout()
         return outcomes
 
     async def _pay(self, number: int) -> str:
@@ -98,6 +128,8 @@ def check_at_most_once(world: World) -> None:
             if outcome != "unknown" and (outcome != expected or not made[name, number]):
                 raise CheckFailed("payouts", f"transfer {number} of {name} is not {outcome}")
         calls = world.ledger("calls").values
+        if (name, "too often") in calls:
+            raise CheckFailed("payouts", f"{name} has repeated a lost commit too often")
         if (failures := calls.count((name, "reminder"))) < REMINDERS and (name, OLDER) not in calls:
             raise CheckFailed("payouts", f"{name} gave up after {failures} failures")
 

@@ -115,7 +115,7 @@ async def report_remotely(text: str) -> str:
     return await _report(expect(text, "worker argument"), "worker")
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def refuse(text: str, kind: str) -> None:
     _fail(text, kind)
 

@@ -20,8 +20,9 @@ disappeared, or is idle although the attempt waits for an answer, it shuts that 
 This ends with the transaction, because a pooler may then close the session while the connection
 stays healthy.
 
-**A database that is down.** If one of flowactor's own statements loses the database, the attempt is
-retried without being counted. An error inside the function is the function's own.
+**A database that is down.** If one of flowactor's own statements fails before the function is
+called, or loses the connection afterwards, the attempt says so (``machine.attempts``). An error
+inside the function is the function's own.
 
 **Rejected alternatives.** A timeout for idle transactions would end a step that waits for an API.
 Keeping the transaction busy from another thread is unsafe with most drivers. The cluster cannot say
@@ -31,7 +32,6 @@ which processes are alive, because it does not know the processes of executors.
 import hashlib
 import logging
 import math
-from collections import deque
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import Context
@@ -48,7 +48,7 @@ from flowactor.ext import time_limits
 from flowactor.ext.once import OnceCall
 from flowactor.ext.outbox import Tables, questions
 from flowactor.ext.server_sessions import Sessions
-from flowactor.extending import advise_retry
+from flowactor.extending import Reason, give_reason
 
 LOOK_SECONDS: Final = 3.0
 """How often a watcher looks. It connects only for transactions that it has seen before."""
@@ -57,15 +57,6 @@ _PAUSE_SECONDS_MAX: Final = 1.0
 """The pause between two tries to take a mark doubles within these limits."""
 _RETRY_SECONDS_MAX: Final = 10
 """While the database is down, the wait before the next attempt grows to this length."""
-_REPEATS_MAX: Final = 2
-"""How often a process gives back an attempt whose function has returned. A function that always
-outlasts the server's limit for idle transactions must not be repeated forever.
-"""
-
-_AFTER_THE_FUNCTION: Final = "flowactor_after_the_function"
-
-_REPEATED: Final[deque[str]] = deque(maxlen=10_000)
-"""The key of the step for each of the latest such attempts."""
 
 OnNewConnection = Callable[[Callable[[Tables], Any]], Any]
 """Calls a function in a transaction, on a connection that belongs to no pool. It blocks."""
@@ -216,17 +207,15 @@ class WatchedAttempt:
             self.limit_cleanup()
             sessions.release(self.mark)
 
-    def give_back(self, error: Exception) -> None:
-        """The database could not be reached, and ``error`` is about to be raised. Have the step
-        retried without counting this attempt, unless the error came from the function.
+    def explain(self, error: Exception, *, is_lost: bool) -> None:
+        """Give the reason for an error of the database that is about to be raised, unless it came
+        from the function or its writes. ``is_lost`` says that the connection has ended.
         """
-        if self._is_called:
-            if not self._has_returned or _REPEATED.count(self._call.key) >= _REPEATS_MAX:
-                return
-            _REPEATED.append(self._call.key)
-            vars(error)[_AFTER_THE_FUNCTION] = True
         delay = min(fa.step_info().attempt, _RETRY_SECONDS_MAX)
-        advise_retry(error, is_counted=False, delay=delay)
+        if not self._is_called:
+            give_reason(error, Reason.DATABASE_LOST, delay)
+        elif is_lost and self._has_returned and not give_reason(error, Reason.COMMIT_LOST, delay):
+            give_reason(error, Reason.RAISED)  # it is an ordinary failure, with the usual backoff
 
     def check_connection(self, sessions: Sessions) -> None:
         """In the watcher's thread: shut the connection down if the server will never answer it."""
@@ -246,11 +235,6 @@ class WatchedAttempt:
             is_lost = (state == "gone" and wait.looks > 1) or (state == "idle" and is_overdue)
         if is_lost:
             self._socket.limit(0)
-
-
-def followed_the_function(error: BaseException) -> bool:
-    """True if an attempt was given back with this error although its function had run."""
-    return hasattr(error, _AFTER_THE_FUNCTION)
 
 
 class _Wait:

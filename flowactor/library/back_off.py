@@ -118,7 +118,7 @@ def retry(
 
     Prefer ``@fa.step(retry=fa.RetryPolicy(...))`` unless you need a feature that it lacks. With
     this wrapper, each attempt is a separate step with its own idempotency key. Give the step
-    ``RetryPolicy(maximum_attempts=1)``, or each attempt will itself be retried.
+    ``retry=fa.FAIL_ON_ERROR``, or each attempt will itself be retried.
 
     Each attempt gets its own copy of the arguments, so it does not see changes made by an earlier
     attempt.

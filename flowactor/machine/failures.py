@@ -8,7 +8,14 @@ from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
-from flowactor.levels import FAILING_STEPS, ONLY_FAILURES_COUNT, RETRY_AFTER, TRACEBACKS
+from flowactor.levels import (
+    ATTEMPT_REASONS,
+    FAILING_STEPS,
+    ONLY_FAILURES_COUNT,
+    RETRY_AFTER,
+    TRACEBACKS,
+)
+from flowactor.machine.attempts.reasons import Reason
 
 
 @record(16)
@@ -46,11 +53,12 @@ class Failure:
     fields, or ``b""``. ``notes`` are the strings passed to ``add_note``. ``traceback`` has the
     outermost frame first. It is stored for people and never compared, because lines move.
     ``was_handled`` means that the failure occurred while ``cause`` was handled, and is not a
-    consequence that the code declared. ``was_cut_off`` means that an attempt of a step did not fail
-    by itself: the program around the node cancelled it. If ``retry_after_ns`` is set, the step
+    consequence that the code declared. ``was_cut_off`` is what levels below 13 have in place of a
+    ``reason``: the attempt does not count. If ``retry_after_ns`` is set, the step
     raised ``RetryAfter``: its next attempt waits that long, and at least until ``retry_at_ns``.
     ``log`` has the last lines that a failed attempt wrote with ``fa.logger``. Like the traceback,
-    it is only for people.
+    it is only for people. ``reason`` says why the attempt has ended. It is set only on the way from
+    a runner to the run's owner, which moves it into ``FailAttempt``.
     """
 
     error_type: str
@@ -65,6 +73,7 @@ class Failure:
     retry_after_ns: int | None = since(RETRY_AFTER, default=None)
     retry_at_ns: int = since(RETRY_AFTER, default=0)
     log: tuple[LogLine, ...] = since(FAILING_STEPS, default=(), eq=False)
+    reason: Reason = since(ATTEMPT_REASONS, default=Reason.RAISED)
 
 
 def without_log(failure: Failure) -> Failure:

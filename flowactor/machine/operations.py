@@ -15,6 +15,7 @@ from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
 from flowactor.levels import (
+    ATTEMPT_REASONS,
     ENDLESS_LOOPS_FAIL,
     KEPT_TASKS,
     PARKED_RUNS_RECOVER,
@@ -23,6 +24,7 @@ from flowactor.levels import (
     SOLE_SUSPECTS,
     SUSPECTS,
 )
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.commands import Command
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.failures import Failure
@@ -114,6 +116,7 @@ class FailAttempt:
     step: StepKey
     attempt: int
     failure: Failure
+    reason: Reason = since(ATTEMPT_REASONS, default=Reason.RAISED)
 
 
 @record(54)

@@ -86,6 +86,8 @@ def _at_level(record: T, level: int) -> T:
     given: Any = record
     if isinstance(given, RunStarted) and given.origin:
         given = evolve(given, origin=without_later_fields(given.origin, level))
+    if isinstance(given, ScheduleStep):
+        given = evolve(given, retry=without_later_fields(given.retry, level))
     if isinstance(given, Advance):
         given = evolve(given, commands=tuple(_at_level(each, level) for each in given.commands))
     elif isinstance(given, Arrived | BeginMessage):

@@ -22,6 +22,7 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.codec.row_keys import RowKeys
 from flowactor.levels import (
     ATTEMPT_DETAILS,
+    ATTEMPT_REASONS,
     AWAITED_CLEANUP,
     AWAITED_TASKS,
     FAIR_PROCESSES,
@@ -197,8 +198,24 @@ class TasksEnding:
     number: int
 
 
+@record(2750)
+@frozen
+class AtGate:
+    """An attempt with ``Begin.asks_at_gate`` is ready to call its body, and awaits ``OpenGate``."""
+
+    number: int
+
+
 AboutAttempt = (
-    Take | Report | Ended | BodyEnded | TasksEnding | Unknown | SaveCheckpoint | LoadCheckpoints
+    Take
+    | AtGate
+    | Report
+    | Ended
+    | BodyEnded
+    | TasksEnding
+    | Unknown
+    | SaveCheckpoint
+    | LoadCheckpoints
 )
 FromWorker = Join | Beat | AboutAttempt
 
@@ -244,10 +261,11 @@ class Begin:
         reports_end: for Python workers. Send ``BodyEnded`` once the function has really ended.
         module: for Python workers, the module of the step that the workflow has called.
         queue, priority: for Python workers, from ``StepInfo.place``.
-        is_repeatable: for Python workers. A step with ``in_process`` is not at-most-once. An older
-            node does not say so, and the worker then treats the step with the same care.
+        is_repeatable: for Python workers; see ``RetryRule``. Below level 13, a node says so only
+            for a step with ``in_process``.
         cancel_timeout_ms: for Python workers; see ``StepCall`` and ``TasksEnding``.
-        row_keys: for Python workers; see ``StepInfo``.
+        row_keys, lost_commits: for Python workers; see ``StepInfo``.
+        asks_at_gate: for Python workers. Send ``AtGate`` before you call the body.
     """
 
     number: int
@@ -283,6 +301,8 @@ class Begin:
     is_repeatable: bool = since(FAIR_PROCESSES, default=False)
     cancel_timeout_ms: int = since(AWAITED_TASKS, default=0)
     row_keys: RowKeys | None = since(SEALED_ROWS, default=None)
+    lost_commits: int = since(ATTEMPT_REASONS, default=0)
+    asks_at_gate: bool = since(ATTEMPT_REASONS, default=False)
 
 
 @record(1302)
@@ -316,6 +336,14 @@ class TimeOut:
     number: int
 
 
+@record(2751)
+@frozen
+class OpenGate:
+    """The answer to ``AtGate``: the log has the start of the attempt, so its body may begin."""
+
+    number: int
+
+
 @record(1304)
 @frozen
 class Nodes:
@@ -343,4 +371,4 @@ class CheckpointAnswer:
     error: Failure | None = None
 
 
-FromNode = Offer | Begin | Nothing | Stop | TimeOut | Nodes | CheckpointAnswer
+FromNode = Offer | Begin | Nothing | Stop | OpenGate | TimeOut | Nodes | CheckpointAnswer

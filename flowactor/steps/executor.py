@@ -33,10 +33,12 @@ from flowactor.concurrency.bridge import (
     current_loop,
     has_mock_clock,
 )
+from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.concurrency.gil import GIL_WATCH
-from flowactor.machine.failures import Failure
 from flowactor.observability.events import Observer
 from flowactor.ports import Clock
+from flowactor.steps.attempts.collector import Collector
+from flowactor.steps.attempts.stop_evidence import StopEvidence
 from flowactor.steps.block_watch import BlockWatch
 from flowactor.steps.connection_users import add_user
 from flowactor.steps.django_connections import close_spare_connections, with_own_connections
@@ -44,14 +46,13 @@ from flowactor.steps.engine_share import share_engines
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.host_loop import host_loop
 from flowactor.steps.inline import InlineSteps
-from flowactor.steps.jobs import BodyRunner, Job, ReviewedJob, attend
+from flowactor.steps.jobs import BodyRunner, Job
 from flowactor.steps.loop_threads import AsyncioThread, LoopThread, SideAsyncioThread, TrioThread
 from flowactor.steps.loops import OneLoop, OwnLoops
 from flowactor.steps.outcomes import Body, Outcome, StepExecutor
 from flowactor.steps.processes import Recycling, WorkerProcesses
 from flowactor.steps.signal_reach import Canary
 from flowactor.steps.slots import Slots
-from flowactor.steps.stopping import Disturbances, StopReview
 from flowactor.steps.threads import WorkerThreads
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
@@ -75,8 +76,8 @@ class IsolatedSteps:
         processes: for those that ask for one.
         executors: for the bodies with these labels.
         side_loop: returns the runner for the async bodies that no other body may hold up.
-        stop: finds the failures that a stop has caused.
-        tasks: runs its reviews, and watches for signals.
+        collector: receives the outcomes of all runners.
+        tasks: watches for signals.
     """
 
     def __init__(
@@ -91,7 +92,7 @@ class IsolatedSteps:
         processes: WorkerProcesses,
         executors: Mapping[str, BodyRunner],
         side_loop: Callable[[], BodyRunner],
-        stop: StopReview,
+        collector: Collector,
         tasks: trio.Nursery,
     ) -> None:
         self.slots = slots
@@ -103,10 +104,9 @@ class IsolatedSteps:
         self._processes: Final = processes
         self._executors: Final = executors
         self._side_loop: Final = side_loop
-        self._canary: Final = Canary(stop.is_stopping)
+        self._canary: Final = Canary(collector.is_stopping)
         tasks.start_soon(self._canary.watch, name="canary")
-        self._stop: Final = stop
-        self._tasks: Final = tasks
+        self._collector: Final = collector
 
     async def open_resources(
         self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
@@ -119,17 +119,18 @@ class IsolatedSteps:
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:
         """See ``StepExecutor``."""
-        disturbances = self._disturbances()
-        job = Job(call, info, seconds, ended, disturbances)
-        outcome = await attend(job, self._runner_for(job))
-        if isinstance(outcome, Failure) and self._stop.is_needed(call, info, outcome, disturbances):
-            return await self._stop.review(info, outcome, disturbances)
-        return outcome
+        job = Job(call, info, seconds, ended, self._evidence())
+        return await self._collector.run(job, self._runner_for(job))
 
     def begin(self, call: StepCall, info: StepInfo, ended: Callable[[], None]) -> Body:
         """See ``StepExecutor``."""
-        job = Job(call, info, None, ended, self._disturbances())
-        return ReviewedJob(job, self._runner_for(job), self._stop, self._tasks)
+        job = Job(call, info, None, ended, self._evidence())
+        return self._collector.begin(job, self._runner_for(job))
+
+    def asks_at_gate(self, call: StepCall) -> bool:
+        """True if the runner of this call would respect ``Job.gate``."""
+        is_in_pool = call.in_process and call.on not in self._executors
+        return is_in_pool and self._processes.asks_at_gate
 
     def is_on_executor(self, call: StepCall) -> bool:
         """True if the body runs on one of the app's executors."""
@@ -137,8 +138,8 @@ class IsolatedSteps:
         # cannot import.
         return call.on in self._executors and not call.is_replaced
 
-    def _disturbances(self) -> Disturbances:
-        return Disturbances(self._canary.has_hit_programs, self._stop.is_stopping)
+    def _evidence(self) -> StopEvidence:
+        return StopEvidence(self._canary.has_hit_programs, self._collector.is_stopping)
 
     def _runner_for(self, job: Job) -> BodyRunner:
         """Choose the job's runner. Also wake the watchdogs, and register the job for the shares of
@@ -164,6 +165,11 @@ class IsolatedSteps:
         self._watch.stir()
         job.call = with_own_connections(call)
         return self._loops[call.loop or self._default_loop]()
+
+
+def asks_at_gate(executor: StepExecutor, call: StepCall) -> bool:
+    """True if the body may wait long for its runner, which would then ask at ``Job.gate``."""
+    return isinstance(executor, IsolatedSteps) and executor.asks_at_gate(call)
 
 
 @contextmanager
@@ -234,13 +240,10 @@ def open_steps(
             tasks.start_soon(program_loop.watch_end, name="event loop of the program")
             loops[host.kind] = lambda: fallback() if host.has_ended else program_loop
         shared_loop = partial(_shared_loop, current_loop(), host, node_loops["asyncio"])
-        threads, external = WorkerThreads(back, own_slots, variables, shared_loop), {}
+        threads = WorkerThreads(back, own_slots, variables, shared_loop)
         closing.callback(threads.close)
-        for label, create in executors.items():
-            external[label] = ExternalExecutor(label, create, default_loop, back)
-            closing.callback(external[label].close)
-        stop = StopReview(is_stopping or (lambda: own_slots.is_draining))
-        pool = WorkerProcesses(tasks, processes, recycling or Recycling(), stop.is_stopping, share)
+        is_stopping = is_stopping or (lambda: own_slots.is_draining)
+        pool = WorkerProcesses(tasks, processes, recycling or Recycling(), is_stopping, share)
         own_slots.on_drain = pool.wake
         own_slots.process_waits = pool.waits
         yield IsolatedSteps(
@@ -251,11 +254,25 @@ def open_steps(
             default_loop=default_loop,
             threads=threads,
             processes=pool,
-            executors=external,
+            executors=_open_executors(closing, executors, default_loop, back),
             side_loop=cache(partial(own_loops, OneLoop, SideAsyncioThread)),
-            stop=stop,
+            collector=Collector(is_stopping, tasks),
             tasks=tasks,
         )
+
+
+def _open_executors(
+    closing: ExitStack,
+    executors: Mapping[str, Callable[[], Executor]],
+    loop: LoopKind,
+    back: Crossing,
+) -> dict[str, BodyRunner]:
+    """Return a runner for each of the app's executors. ``closing`` closes them."""
+    runners: dict[str, BodyRunner] = {}
+    for label, create in executors.items():
+        runner = runners[label] = ExternalExecutor(label, create, loop, back)
+        closing.callback(runner.close)
+    return runners
 
 
 @contextmanager

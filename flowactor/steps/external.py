@@ -23,6 +23,8 @@ from flowactor._support.thread_errors import keep_running, log_thread_error
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.errors import ConfigurationError, WorkerLost, WorkflowMisuse
 from flowactor.limits import STEP_GRACE_SECONDS
+from flowactor.machine.attempts.reasons import Reason
+from flowactor.steps.attempts.endings import ended_by
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome
 from flowactor.steps.worker import WorkerJob, call_body
@@ -107,8 +109,10 @@ class ExternalExecutor:
             self._cancel(job)
             self._futures.pop(job, None)
             # Skip only the jobs that the node gave up before they began.
+            reason = job.phase.reason_for(Reason.HOST_LOST)
             if job.take(self) or job.running is self:
-                self._settle(job, self._lost(f"failed while it had step {job.info.name}", error))
+                what = f"failed while it had step {job.info.name}"
+                self._settle(job, self._lost(what, error, reason))
             self._jobs.discard(job)
 
     def _submit(self, job: Job, number: int) -> None:
@@ -140,7 +144,9 @@ class ExternalExecutor:
             future.add_done_callback(lambda _: self._calls.put(partial(self._done, job, ready)))
         except Exception as error:  # noqa: BLE001  # an executor may raise anything
             self._discard(ready)
-            self._settle(job, self._lost(f"did not accept step {job.info.name}", error))
+            # These errors mean that it is broken or shut down. Others may be the step's own fault.
+            reason = Reason.NOT_BEGUN if isinstance(error, RuntimeError) else Reason.HOST_LOST
+            self._settle(job, self._lost(f"did not accept step {job.info.name}", error, reason))
 
     def _ready(self, number: int) -> Executor | Outcome:
         """Return the executor, or the failure of the job with this number if there is none."""
@@ -152,7 +158,10 @@ class ExternalExecutor:
                 created: object = self._create()
             except (Exception, SystemExit) as error:  # noqa: BLE001  # users' code
                 # Creating may take a long time, so the jobs that have waited share the failure.
-                self._refused = self._received, self._lost("could not be created", error)
+                self._refused = (
+                    self._received,
+                    self._lost("could not be created", error, Reason.NOT_BEGUN),
+                )
                 return self._refused[1]
             if not isinstance(created, Executor):
                 text = (
@@ -198,10 +207,12 @@ class ExternalExecutor:
             with suppress(Exception):  # it may be broken
                 executor.shutdown(wait=False)
 
-    def _lost(self, what: str, error: BaseException | None = None) -> Outcome:
+    def _lost(
+        self, what: str, error: BaseException | None = None, reason: Reason = Reason.HOST_LOST
+    ) -> Outcome:
         why = "" if error is None else f": {type(error).__name__}: {error}"
         lost = WorkerLost(f"the executor for the label {self._label!r} {what}{why}")
-        return encode_failure(lost)
+        return ended_by(reason, lost)
 
     def _settle(self, job: Job, outcome: Outcome | None) -> None:
         self._jobs.discard(job)

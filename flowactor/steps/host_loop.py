@@ -18,15 +18,16 @@ from attrs import evolve
 
 from flowactor.concurrency.bridge import AsyncioLoop, EventLoop, current_loop
 from flowactor.errors import Unavailable
-from flowactor.levels import ONLY_FAILURES_COUNT
 from flowactor.limits import WATCH_SECONDS
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.failures import Failure
+from flowactor.steps.attempts.endings import as_cause, ended_by
 from flowactor.steps.block_watch import BlockWatch, WatchedAsyncio, WatchedLoop, WatchedTrio
 from flowactor.steps.jobs import Job
 from flowactor.steps.loop_threads import scope_of
 from flowactor.steps.outcomes import Outcome, failure_of, perform
 from flowactor.steps.variables import StepVariables
-from flowactor.workflow import encode_failure, step_context
+from flowactor.workflow import step_context
 from flowactor.workflow.engine.errors.tracebacks import stopped_at
 from flowactor.workflow.steps.calls import current_step
 
@@ -76,7 +77,7 @@ class HostLoop(ABC):
                 await self._has_jobs.wait()
             await trio.sleep(WATCH_SECONDS)
         for job in list(self._jobs):
-            self._settle(job, _cut_off(job))
+            self._settle(job, _lost_its_task(job, job.phase.reason_for(Reason.STOPPED)))
 
     def _settle(self, job: Job, outcome: Outcome | None) -> None:
         # Both the body and ``watch_end`` may report an outcome, and only the first counts.
@@ -165,7 +166,7 @@ class _AsyncioHost(HostLoop):
         """Clean up after a task that has not reached ``_finish``, which removes this callback."""
         job = self._running.pop(task)
         if task.cancelled() and job.take(self):  # before its first line
-            self._end(job, _cut_off(job))
+            self._end(job, _lost_its_task(job, Reason.NOT_BEGUN))
 
     def _cancel(self, job: Job) -> None:
         if not job.running.done():
@@ -239,26 +240,16 @@ class _AsyncioHost(HostLoop):
                 job.info.stopped_at[:] = stopped_at(error)
                 if by_node:
                     return None
-                return _cut_off(job) if by_program else _lost_its_task(job)
+                return _lost_its_task(job, Reason.STOPPED if by_program else Reason.HOST_LOST)
             failure = failure_of(error, job.info, (KeyboardInterrupt, GeneratorExit))
             # The body may turn the cancellation into another error, or fail while it cleans up.
-            return _cut_off(job, failure) if by_program else failure
+            return _lost_its_task(job, Reason.STOPPED, failure) if by_program else failure
 
 
-def _lost_its_task(job: Job) -> Failure:
-    """Return a failure that counts towards the retry limit, unlike a ``_cut_off``."""
+def _lost_its_task(job: Job, reason: Reason, raised: Failure | None = None) -> Failure:
+    """The failure of a body whose task or event loop was ended. It ``raised`` this in response."""
     text = f"the event loop of step {job.info.name} was closed, or other code cancelled its task"
-    return encode_failure(Unavailable(text))
-
-
-def _cut_off(job: Job, error: Failure | None = None) -> Failure:
-    """The program cancelled the body or closed its event loop, as it does when it shuts down. The
-    attempt does not count. ``error`` is what the body raised in response.
-    """
-    # Every attempt counts if the run started at an older level.
-    if job.call.run_level < ONLY_FAILURES_COUNT:
-        return error or _lost_its_task(job)
-    return evolve(_lost_its_task(job), cause=error, was_cut_off=True)
+    return evolve(ended_by(reason, Unavailable(text)), cause=raised and as_cause(raised))
 
 
 def host_loop(host: EventLoop, watch: BlockWatch, variables: StepVariables) -> HostLoop:

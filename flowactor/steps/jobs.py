@@ -20,10 +20,12 @@ from attrs import define, field
 
 from flowactor.concurrency import Promise
 from flowactor.limits import LOOK_SECONDS, STEP_GRACE_SECONDS
-from flowactor.machine.failures import Failure
+from flowactor.machine.attempts.reasons import Phase, Reason
+from flowactor.steps.attempts.endings import ended_by
+from flowactor.steps.attempts.gate import StartGate
+from flowactor.steps.attempts.stop_evidence import StopEvidence
 from flowactor.steps.outcomes import Outcome
-from flowactor.steps.stopping import Disturbances, StopReview
-from flowactor.workflow import StepCall, StepInfo, encode_failure
+from flowactor.workflow import StepCall, StepInfo
 
 
 @define(eq=False)
@@ -33,7 +35,7 @@ class Job:
     Attributes:
         seconds: the time limit, or None.
         ended: called once the body has really ended or can no longer begin, to return its slots.
-        disturbances: tells whether a stop may have made the body fail. None in simulations.
+        evidence: tells whether a stop may have made the body fail. None in simulations.
         begun: when the body began, by the clock of the node's event loop; infinite until then.
         waited: the seconds for which the body has been held back since it began. They do not
             count toward its time limit.
@@ -48,7 +50,7 @@ class Job:
     info: StepInfo
     seconds: float | None
     ended: Callable[[], None]
-    disturbances: Disturbances | None = None
+    evidence: StopEvidence | None = None
     outcome: Promise[Outcome | None] = field(factory=Promise)
     running: Any = None
     begun: float = math.inf
@@ -58,6 +60,18 @@ class Job:
     _waiting_since: float | None = None
     _takers: list[object] = field(factory=list)
     _now: Callable[[], float] = field(factory=lambda: trio.lowlevel.current_clock().current_time)
+
+    @property
+    def gate(self) -> StartGate | None:
+        """If there is one, the runner must ask at it right before it calls the body."""
+        return getattr(self.info.reporter, "gate", None)
+
+    @property
+    def phase(self) -> Phase:
+        """How far the attempt has come, as far as the node knows."""
+        if self.outcome.done:
+            return Phase.ENDED
+        return Phase.WAITING if self.begun == math.inf else Phase.MAY_HAVE_BEGUN
 
     @property
     def is_taken(self) -> bool:
@@ -188,42 +202,6 @@ class BegunJob:
         await _wait_for_cleanup(self._job, self._runner)
 
 
-class ReviewedJob(BegunJob):
-    """A ``BegunJob`` whose failure may have to wait for a ``StopReview`` in ``tasks``."""
-
-    __slots__ = ("_stop", "_tasks")
-
-    def __init__(self, job: Job, runner: BodyRunner, stop: StopReview, tasks: trio.Nursery) -> None:
-        super().__init__(job, runner)
-        self._stop = stop
-        self._tasks = tasks
-        self.outcome = Promise()
-        if job.outcome.done:
-            self._ended()
-        else:
-            job.outcome.then(self._ended)
-
-    def _ended(self) -> None:
-        job = self._job
-        assert job.disturbances is not None, "only simulated jobs have none"
-        try:
-            outcome = job.outcome.result()
-        except BaseException as error:  # noqa: BLE001  # ``result`` raises it again
-            self.outcome.fail(error)
-            return
-        if (
-            isinstance(outcome, Failure)
-            and not job.is_given_up
-            and self._stop.is_needed(job.call, job.info, outcome, job.disturbances)
-        ):
-            self._tasks.start_soon(self._review, outcome, job.disturbances)
-        else:
-            self.outcome.set(outcome)
-
-    async def _review(self, failure: Failure, disturbances: Disturbances) -> None:
-        self.outcome.set(await self._stop.review(self._job.info, failure, disturbances))
-
-
 async def attend(job: Job, runner: BodyRunner) -> Outcome | None:
     """Run the job with ``runner`` and wait for its outcome. Return None after a timeout.
 
@@ -241,6 +219,7 @@ async def attend(job: Job, runner: BodyRunner) -> Outcome | None:
     except trio.Cancelled:
         await _end(job, runner)
         raise
+    job.info.stop.note(Reason.TIMED_OUT)
     return await _end(job, runner)
 
 
@@ -249,7 +228,7 @@ def _begin(job: Job, runner: BodyRunner) -> None:
         runner.begin(job)
     except RuntimeError as error:  # the system has no more threads
         job.give_up()
-        job.settle(encode_failure(error))
+        job.settle(ended_by(Reason.NOT_BEGUN, error))
 
 
 async def _end(job: Job, runner: BodyRunner) -> Outcome | None:
@@ -262,6 +241,7 @@ def _cancel(job: Job, runner: BodyRunner) -> None:
     """Prevent the body from beginning, or tell it to end."""
     if job.outcome.done:
         return
+    job.info.stop.note(Reason.CANCELLED)
     taker = job.give_up()
     if taker is not None and runner.cancels:
         runner.cancel(job, taker)

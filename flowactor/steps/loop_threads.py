@@ -27,11 +27,13 @@ from flowactor.concurrency.system_clock import SteadyClock, SteadyLoop
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.concurrency.wakeups import waker
 from flowactor.errors import Unavailable
+from flowactor.machine.attempts.reasons import Reason
+from flowactor.steps.attempts.endings import ended_by
 from flowactor.steps.block_watch import BlockWatch, WatchedAsyncio, WatchedLoop, WatchedTrio
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of, perform
 from flowactor.steps.variables import StepVariables
-from flowactor.workflow import Lifespan, Resources, encode_failure, step_context
+from flowactor.workflow import Lifespan, Resources, step_context
 from flowactor.workflow.engine.errors.tracebacks import stopped_at
 
 _NUMBERS: Final = count(1)
@@ -143,7 +145,7 @@ class LoopThread(ABC):
         self._serves.set()
         for job in list(self._jobs):
             text = f"the event loop of step {job.info.name} ended: {reason}"
-            self._end(job, encode_failure(Unavailable(text)))
+            self._end(job, ended_by(Reason.HOST_LOST, Unavailable(text)))
         if self._watched is not None:
             self._owner.block_watch.remove(self._watched)
         self._back.put(self._owner.ended, self)
@@ -393,7 +395,10 @@ class AsyncioThread(LoopThread):
             try:
                 self._end(job, await self._perform(job))
             except Exception as error:  # noqa: BLE001  # asyncio would only log it
-                self._end(job, encode_failure(Unavailable(f"the event loop failed: {error!r}")))
+                self._end(
+                    job,
+                    ended_by(Reason.HOST_LOST, Unavailable(f"the event loop failed: {error!r}")),
+                )
                 log_thread_error(error)
             self._cancelled.discard(job)
 
@@ -409,7 +414,7 @@ class AsyncioThread(LoopThread):
                 if job in self._cancelled:
                     return None
                 text = f"other code cancelled the task of step {job.info.name}"
-                return encode_failure(Unavailable(text))
+                return ended_by(Reason.HOST_LOST, Unavailable(text))
             # The empty tuple means that no error stops this loop: even ``SystemExit`` is an
             # outcome.
             return failure_of(error, job.info, ())

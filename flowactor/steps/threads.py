@@ -16,16 +16,18 @@ import trio
 
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.concurrency.gil import PACER, EngineLoop, Enrolled, PacedBody
+from flowactor.machine.attempts.reasons import Reason
+from flowactor.steps.attempts.endings import ended_by, withdrawal
+from flowactor.steps.attempts.stop_evidence import STOP_CHECK
 from flowactor.steps.django_connections import invoke_like_a_request
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.steps.shared_loop import SHARED_LOOP, LoopAccess
 from flowactor.steps.slots import Slots
-from flowactor.steps.stopping import CUT_OFF_CHECK, may_be_cut_off, withdrawal
 from flowactor.steps.task_modules import import_task, needs_import
 from flowactor.steps.variables import StepVariables
-from flowactor.workflow import encode_failure, step_context
+from flowactor.workflow import step_context
 from flowactor.workflow.engine.errors.tracebacks import stopped_at
 
 
@@ -66,9 +68,9 @@ class WorkerThreads:
         trio.lowlevel.start_thread_soon(body, lambda ended: ended.unwrap(), name)
 
     def _refuse(self, job: Job, error: RuntimeError) -> None:
-        """Fail the attempt because the system cannot start another thread."""
+        """End the attempt because the system cannot start another thread."""
         if job.take(self):
-            self._back.put(job.settle, encode_failure(error))
+            self._back.put(job.settle, ended_by(Reason.NOT_BEGUN, error))
             self._back.flush()
 
     def _add_wait(self, job: Job, seconds: float) -> None:
@@ -80,11 +82,11 @@ class WorkerThreads:
         """Run the job in the worker thread, unless it was given up or the node is stopping."""
         try:
             is_draining = self._slots.is_draining
-            if is_draining and (failure := withdrawal(job.call, job.info)):
+            if is_draining and (failure := withdrawal(job.info)):
                 if job.take(self):
                     self._back.put(job.settle, failure)
             # The start of an at-most-once step is in the log, so no other node could run it.
-            elif is_draining and not job.call.at_most_once:
+            elif is_draining and not job.info.is_at_most_once:
                 self._back.put(job.withdraw)
             elif job.take(self):
                 SHARED_LOOP.set(partial(_loop_for, job, self._shared_loop))
@@ -103,7 +105,7 @@ def _perform(job: Job, paced: PacedBody) -> Outcome | None:
     None if the node has cancelled its coroutine.
     """
     name = getattr(job.call.function, "__qualname__", "")
-    CUT_OFF_CHECK.set(partial(_is_cut_off, job))
+    STOP_CHECK.set(partial(_blames_stop, job))
     try:
         with step_context(job.info), Enrolled(partial(PACER.is_busy, paced), name) as thread:
             paced.enter(thread)
@@ -124,18 +126,18 @@ def _perform(job: Job, paced: PacedBody) -> Outcome | None:
 @contextmanager
 def _loop_for(job: Job, access: LoopAccess) -> Iterator[asyncio.AbstractEventLoop | None]:
     """Provide the shared loop. A program that shuts down may cancel all tasks of its loop before it
-    stops its node, so a cancellation disturbs the attempt.
+    stops its node, so a cancellation is evidence of a stop.
     """
-    assert job.disturbances is not None, "threads are not simulated"
+    assert job.evidence is not None, "threads are not simulated"
     try:
         with access() as loop:
             yield loop
     except asyncio.CancelledError:
-        job.disturbances.note_disturbance()
+        job.evidence.note()
         raise
 
 
-def _is_cut_off(job: Job, may_repeat: bool) -> bool:
-    assert job.disturbances is not None, "threads are not simulated"
-    may_repeat = may_repeat and may_be_cut_off(job.call)
-    return job.disturbances.is_cut_off(may_repeat, job.set_waiting)
+def _blames_stop(job: Job, may_repeat: bool) -> bool:
+    assert job.evidence is not None, "threads are not simulated"
+    may_repeat = may_repeat and not job.call.at_most_once
+    return job.evidence.blames_stop(may_repeat, job.set_waiting)

@@ -38,6 +38,7 @@ from flowactor.concurrency.gil.system import monotonic
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError, Unavailable, WorkflowMisuse
 from flowactor.machine.failures import Failure
+from flowactor.steps.attempts.stop_evidence import STOP_CHECK
 from flowactor.steps.connection_users import add_user
 from flowactor.steps.django_connections import (
     close_spare_connections,
@@ -54,7 +55,6 @@ from flowactor.steps.processes.signals import StopSignals
 from flowactor.steps.processes.tickets import received_jobs
 from flowactor.steps.shared_loop import SHARED_LOOP, LoopOfProcess
 from flowactor.steps.signal_reach import children_of
-from flowactor.steps.stopping import CUT_OFF_CHECK, Disturbed
 from flowactor.steps.task_modules import (
     import_task,
     load_project_in_own_process,
@@ -109,12 +109,14 @@ class Ending(NamedTuple):
         outcome: None if the node has killed it.
         seconds, cpu_seconds: what it took without the imports. The CPU time includes its programs.
         is_last: the worker exits, to be replaced.
+        was_signalled: a stop signal may have made the attempt fail.
     """
 
-    outcome: Outcome | Disturbed | None
+    outcome: Outcome | None
     seconds: float = 0.0
     cpu_seconds: float = 0.0
     is_last: bool = False
+    was_signalled: bool = False
 
 
 @frozen
@@ -421,12 +423,16 @@ def _perform(
     began, cpu_began, forks = monotonic(), _cpu_seconds(), FORKS.events
     try:
         with logs.forwarding_run_logs():
-            outcome = copy_context().run(_call_reviewed, function, hooks, job, info, signals)
+            outcome, was_signalled = copy_context().run(
+                _call_reviewed, function, hooks, job, info, signals
+            )
     finally:
         reporter.is_over = attempt.is_given_up = True
     if FORKS.events != forks:  # a fork may still use the session, or keep it alive after a kill
         close_spare_connections()
-    return Ending(outcome, monotonic() - began, _cpu_seconds() - cpu_began)
+    return Ending(
+        outcome, monotonic() - began, _cpu_seconds() - cpu_began, was_signalled=was_signalled
+    )
 
 
 def _cpu_seconds() -> float:
@@ -456,18 +462,17 @@ def _call_reviewed(
     job: WorkerJob,
     info: StepInfo,
     signals: StopSignals,
-) -> Outcome | Disturbed:
-    """Run a body, and tell the node if a stop signal may have made it fail."""
-    disturbances = signals.begin_attempt()
-    CUT_OFF_CHECK.set(partial(disturbances.is_cut_off, set_waiting=None))
+) -> tuple[Outcome, bool]:
+    """Run a body, and also return whether a stop signal may have made it fail."""
+    evidence = signals.begin_attempt()
+    STOP_CHECK.set(partial(evidence.blames_stop, set_waiting=None))
     outcome = call_body(function, hooks, job, info)
     if not isinstance(outcome, Failure):
-        return outcome
+        return outcome, False
     raised = outcome.cause and outcome.cause.error_type
     if raised in _RAISED_BY_HANDLERS and signals.is_replaced:
-        disturbances.note_disturbance()
-    is_cut_off = disturbances.is_cut_off(may_repeat=True, set_waiting=None)
-    return Disturbed(outcome) if is_cut_off else outcome
+        evidence.note()
+    return outcome, evidence.blames_stop(may_repeat=True, set_waiting=None)
 
 
 def _found(module: str, name: str) -> Callable[..., Any]:

@@ -261,7 +261,9 @@ class DisplayRows:
             case "attempt_failed" | "attempt_started" if found := _ATTEMPT.fullmatch(detail):
                 if (row := find_row(("step", found["key"]))) is None:
                     return
-                if event.kind == "attempt_failed":
+                if event.reason == "owner_lost":  # the step itself has not failed
+                    _end_bar(row, stamp, "lost", "its node was lost")
+                elif event.kind == "attempt_failed":
                     row.error = found["error"] or "failed"
                     _end_bar(row, stamp, "failed", found["error"] or "")
                     row.bars.append(Bar("backoff", stamp))

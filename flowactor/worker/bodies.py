@@ -32,23 +32,35 @@ from functools import partial
 from typing import Final, Protocol
 
 import trio
-from attrs import evolve
 
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.errors import MalformedDataError, WorkerLost
 from flowactor.identity import RunId
+from flowactor.levels import ATTEMPT_REASONS
 from flowactor.limits import TASK_DRAIN_SECONDS, WORKER_RESULTS_BYTES_MAX
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.execution.traces import TraceContext
 from flowactor.machine.failures import Failure
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.observability.events import Observer, StepAbandoned, StepFinished, StepStarted
 from flowactor.observability.tracing import below
-from flowactor.protocol.workers import Begin, BodyEnded, Ended, OutOfTime, TasksEnding, Unknown
+from flowactor.protocol.workers import (
+    AtGate,
+    Begin,
+    BodyEnded,
+    Ended,
+    OutOfTime,
+    TasksEnding,
+    Unknown,
+)
 from flowactor.steps import StepExecutor, TakenSlots
+from flowactor.steps.attempts.endings import ended_by, stopped
+from flowactor.steps.attempts.gate import StartGate
+from flowactor.steps.attempts.old_reports import without_reason
+from flowactor.steps.executor import asks_at_gate
 from flowactor.steps.leftovers import has_leftovers, wait_for_leftovers
-from flowactor.steps.stopping import cut_off, may_be_cut_off
 from flowactor.worker.reports import BodyReports
-from flowactor.workflow import StepCall, StepInfo, encode_failure
+from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.steps.attempt_tasks import AttemptTasks
 from flowactor.workflow.steps.checkpoints import Checkpoints
 
@@ -93,7 +105,7 @@ class WorkerBody:
         is_awaited: owners want the outcome even after they have cancelled the body.
         task: names the background task that the body executes. Empty for any other step.
         released_at: when an owner last let go of the body on purpose, as it does when it stops.
-        is_cut_off: the worker has cancelled the body, because it is stopping.
+        is_stopped: the worker has cancelled the body, because it is stopping.
         is_out_of_time: an owner has cancelled the body, because it has exceeded a time limit.
     """
 
@@ -105,7 +117,7 @@ class WorkerBody:
         self.scope: Final = trio.CancelScope()
         self.reports: Final = reports(self)
         self.outcome: bytes | Failure | OutOfTime | None = None
-        self.is_delivered = self.is_awaited = self.is_cut_off = self.is_out_of_time = False
+        self.is_delivered = self.is_awaited = self.is_stopped = self.is_out_of_time = False
         self.task = ""
         self.claimed_until = self.released_at = -math.inf
 
@@ -129,9 +141,10 @@ def is_adoptable(body: WorkerBody) -> bool:
     """True if another attempt may adopt the body or its result.
 
     The stream values of a body may have died with its owner. An attempt that adopted it would then
-    succeed with a gap in the stream.
+    succeed with a gap in the stream. A body that waits at its gate has nothing to hand over.
     """
-    return not (body.has_failed or body.is_cancelled or body.has_streamed)
+    is_at_gate = body.reports.gate is not None and not body.reports.gate.opened.done
+    return not (is_at_gate or body.has_failed or body.is_cancelled or body.has_streamed)
 
 
 def lease_end(claimant: Claimant, lease: float) -> float:
@@ -244,7 +257,7 @@ class Bodies:
         """Cancel all bodies except tasks, so that they run elsewhere. Return their number."""
         steps = [body for body in self._running if not (body.task or body.is_cancelled)]
         for body in steps:
-            body.is_cut_off = True
+            body.is_stopped = True
             body.scope.cancel()
         return len(steps)
 
@@ -368,6 +381,8 @@ class Bodies:
 
         try:
             with body.scope:
+                if reports.gate is not None:
+                    await self._pass_gate(body, reports.gate, call, ended)
                 seconds = begin.timeout_ms / 1000 or None  # 0 means no timeout
                 outcome = await self._executor.run(call, info, seconds, ended)
                 # The executor returns None for a timeout. So ``outcome`` stays None only if the
@@ -390,15 +405,39 @@ class Bodies:
         if begin.cleanup_ms and not has_ended.is_set():
             with trio.move_on_after(begin.cleanup_ms / 1000):
                 await has_ended.wait()
-        if outcome is None and body.is_cut_off:
-            outcome = evolve(cut_off(info), was_cut_off=may_be_cut_off(call))
+        if outcome is None and body.is_stopped:
+            outcome = stopped(info)
         elif outcome is None:
-            outcome = encode_failure(WorkerLost(f"another owner has cancelled step {info.name}"))
+            lost = WorkerLost(f"another owner has cancelled step {info.name}")
+            outcome = ended_by(Reason.HOST_LOST, lost)
+        if isinstance(outcome, Failure) and begin.level < ATTEMPT_REASONS:
+            outcome = without_reason(outcome)
         self._finish(body, outcome)
         self.probe.finished(body, begin)
 
+    async def _pass_gate(
+        self, body: WorkerBody, gate: StartGate, call: StepCall, ended: Callable[[], None]
+    ) -> None:
+        """Tell the owner when the body is at its gate. Wait there, unless its runner will."""
+
+        def tell_owner() -> None:
+            for claimant, number in body.claims:
+                claimant.send(AtGate(number))
+
+        if asks_at_gate(self._executor, call):
+            gate.asked.then(tell_owner)
+            return
+        tell_owner()
+        try:
+            await gate.opened.wait()
+        except trio.Cancelled:
+            ended()
+            raise
+
     def _info(self, begin: Begin, call: StepCall, reports: BodyReports) -> StepInfo:
         trace = TraceContext.parse(begin.trace) if begin.trace else None
+        has_reasons = begin.level >= ATTEMPT_REASONS
+        knows_rule = has_reasons or call.in_process
         return StepInfo(
             workflow_id=begin.workflow_id,
             run_id=RunId(begin.run_id),
@@ -414,7 +453,8 @@ class Bodies:
             task=begin.task,
             row_keys=begin.row_keys,
             place=QueuePlace(begin.queue, priority=begin.priority) if begin.queue else None,
-            is_at_most_once=not begin.is_repeatable if call.in_process else call.at_most_once,
+            is_at_most_once=not begin.is_repeatable if knows_rule else call.at_most_once,
+            lost_commits=begin.lost_commits if has_reasons else begin.attempt - 1,
             around=None if trace is None else partial(below, trace),
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,

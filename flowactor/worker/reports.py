@@ -30,6 +30,7 @@ from flowactor.protocol.workers import (
     Report,
     SaveCheckpoint,
 )
+from flowactor.steps.attempts.gate import StartGate
 from flowactor.steps.reports import ask_in_loop, size_of_value
 from flowactor.workflow import Cancelled, decode_failure
 
@@ -55,6 +56,7 @@ class BodyReports:
 
     Attributes:
         last_details: the payload of the last heartbeat of earlier attempts, or empty.
+        gate: see ``Job.gate``.
         is_over: the body has ended or was cancelled, so further reports do not count.
         has_streamed: the body has sent a value to a stream.
     """
@@ -68,6 +70,7 @@ class BodyReports:
         to_loop: Crossing,
     ) -> None:
         self.last_details = begin.details if isinstance(begin.details, bytes) else b""
+        self.gate: Final = StartGate() if begin.asks_at_gate else None
         self.is_over = self.has_streamed = False
         self._tasks: Final = tasks
         self._on_news: Final = on_news

@@ -5,8 +5,11 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.cluster.attempts.at_most_once import StartRecords
+from flowactor.cluster.attempts.start_records import StartRecords
 from flowactor.concurrency import Promise
+from flowactor.machine.attempts import decision
+from flowactor.machine.attempts.reasons import Reason
+from flowactor.machine.commands import RetryRule
 from flowactor.machine.execution import steps
 from flowactor.machine.state import PendingStep
 from flowactor.simulation.faults import Crash
@@ -39,7 +42,12 @@ def _one_crash(seed: int) -> Scenario:
 
 @mutant(StartRecords.record, rule="at_most_one_start", workload=AT_MOST_ONCE)
 async def body_starts_without_a_record(
-    original: Original, starts: StartRecords, run: Any, step: PendingStep, progress: Any
+    original: Original,
+    starts: StartRecords,
+    run: Any,
+    step: PendingStep,
+    progress: Any,
+    holder: str,
 ) -> None:
     """The owner starts the body of an at-most-once step without telling the log."""
     starts._unused[step.command.step] = Promise()
@@ -65,3 +73,25 @@ def interruption_counts_as_an_error(original: Original, live: Any, run: Any) -> 
 @mutant(steps._leave_uncounted, rule="only_failures_count", workload=Workload(_one_crash))
 def crash_uses_up_an_attempt(original: Original, step: PendingStep) -> None:
     """An attempt that a change of the owner cuts off counts towards the limit."""
+
+
+@mutant(decision._leaves_doubt, rule="single_attempt", workload=Workload(_one_crash))
+def single_attempt_is_repeated(original: Original, rule: RetryRule, reason: Reason) -> bool:
+    """A step with ``maximum_attempts=1`` runs again after an interruption."""
+    return bool(original(evolve(rule, is_single=False), reason))
+
+
+@mutant(decision.decide, rule="unbegun_attempts_are_free", workload=AT_MOST_ONCE)
+def unbegun_attempt_fails(
+    original: Original, rule: RetryRule, attempt: int, reason: Reason, *rest: Any
+) -> Any:
+    """An attempt whose body was never called is treated like an error of the body."""
+    return original(rule, attempt, Reason.RAISED if reason is Reason.NOT_BEGUN else reason, *rest)
+
+
+@mutant(decision._counts, rule="lost_commits_are_bounded", workload=AT_MOST_ONCE)
+def lost_commits_never_count(
+    original: Original, rule: RetryRule, reason: Reason, lost_commits: int
+) -> bool:
+    """A step whose commit is always lost is repeated without end."""
+    return bool(original(rule, reason, 0))

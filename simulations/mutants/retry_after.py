@@ -4,9 +4,10 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.machine.execution import steps
+from flowactor.machine.attempts import decision
+from flowactor.machine.attempts.reasons import Reason
+from flowactor.machine.commands import RetryRule
 from flowactor.machine.failures import Failure
-from flowactor.machine.state import PendingStep
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
@@ -18,10 +19,10 @@ RETRY_AFTER: Final = Workload(
 )
 
 
-@mutant(steps._delay_ns, rule="error_sets_retry_delay", workload=RETRY_AFTER)
+@mutant(decision.delay_ns, rule="error_sets_retry_delay", workload=RETRY_AFTER)
 def policy_caps_retry_after(
-    original: Original, step: PendingStep, failure: Failure, now_ns: int
+    original: Original, rule: RetryRule, attempt: int, reason: Reason, failure: Failure, now_ns: int
 ) -> int:
     """The delay that an error asks for is cut to the maximum interval of the retry policy."""
-    delay_ns: int = original(step, failure, now_ns)
-    return delay_ns if failure.retry_after_ns is None else min(delay_ns, step.rule.maximum_ns)
+    delay_ns: int = original(rule, attempt, reason, failure, now_ns)
+    return delay_ns if failure.retry_after_ns is None else min(delay_ns, rule.maximum_ns)

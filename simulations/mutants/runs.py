@@ -23,6 +23,8 @@ from flowactor.codec.sealing import Sealer
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
 from flowactor.levels import QUOTED_IDS
 from flowactor.machine import Machine
+from flowactor.machine.attempts import decision
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.clients.sessions import Sessions, SessionState
 from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.entries import Batch, ClientOperation
@@ -248,7 +250,7 @@ def result_stays_pending(
     return item if not isinstance(item, InboxRef) else original(state, run, item)
 
 
-@mutant(steps._may_retry, rule="errors_are_values")
+@mutant(decision._policy_allows, rule="errors_are_values")
 def one_attempt_too_many(
     original: Original, rule: RetryRule, attempt: int, failure: Failure
 ) -> bool:
@@ -263,6 +265,7 @@ def last_failure_lost(
     run: RunState,
     step: PendingStep,
     failure: Failure,
+    reason: Reason,
     outcome: Failure | None = None,
 ) -> None:
     """The code of a run is not told that the last attempt of a step failed."""

@@ -18,7 +18,7 @@ from flowactor.simulation.world import World
 from simulations.scenario_test import ScenarioTest
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def pay_without_answer() -> None:
     """Fail with an error that contains the idempotency key."""
     await trio.sleep(0.5)

@@ -11,7 +11,7 @@ from flowactor.simulation.scenario import Fork, Scenario, Start
 from simulations.scenario_test import ScenarioTest
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def export_report() -> None:
     if fa.step_info().workflow_id != "last":
         raise ConnectionError("the archive is down")

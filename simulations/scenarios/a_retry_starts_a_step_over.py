@@ -19,7 +19,7 @@ async def current_customer() -> str:
     return str(fa.current_context()["customer"])
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def credit_customer() -> None:
     """Fail with an error that contains the recorded customer and the original key."""
     customer = await fa.compute("customer", current_customer)

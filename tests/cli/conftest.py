@@ -24,7 +24,7 @@ class Order:
     amount: int
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def charge(order: Order) -> str:
     await trio.lowlevel.checkpoint()
     if order.amount < 0:

@@ -10,7 +10,7 @@ from tests.cluster.upgrading import upgrade
 pytestmark = pytest.mark.long
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def pay() -> None:
     raise ConnectionError
 

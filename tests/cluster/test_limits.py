@@ -63,7 +63,7 @@ async def complain(size: int) -> None:
     raise ValueError("x" * size)
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def break_heavily(size: int) -> None:
     await trio.lowlevel.checkpoint()
     raise HeavyError(bytes(size), bytes(size))

@@ -69,7 +69,7 @@ VALID = [
 ]
 
 
-@fa.step(on="gpu", retry=fa.RetryPolicy(maximum_attempts=1), start_to_close=60)
+@fa.step(on="gpu", retry=fa.FAIL_ON_ERROR, start_to_close=60)
 def render() -> Any:
     raise NotImplementedError
 

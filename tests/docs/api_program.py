@@ -372,7 +372,7 @@ def run_script() -> None:
             use_threads(node.address)
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1), start_to_close=0.01)
+@fa.step(retry=fa.FAIL_ON_ERROR, start_to_close=0.01)
 async def hang() -> None:
     await trio.sleep_forever()
 

@@ -26,6 +26,7 @@ from flowactor._support import silent_sockets
 from flowactor.ext import lost_attempts, server_sessions, time_limits
 from flowactor.ext.outbox import questions
 from flowactor.ext.outbox.relay import Round
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.steps.outcomes import failure_of
 from flowactor.testing import step_attempt
 from tests.ext import freezing
@@ -98,12 +99,16 @@ def relay(site, address, port):
 
 def book(site, key, port, *, first=1, pause=lambda: None, may_count=0):
     """Attempt the step until it succeeds. At most ``may_count`` failures may use up an attempt."""
+    lost_commits = 0
     for number in range(first, first + TRIES_MAX):
         with step_attempt(attempt=number, idempotency_key=key):
+            object.__setattr__(fa.step_info(), "lost_commits", lost_commits)  # as a node does
             try:
                 return site.book(port, key, pause)
             except Exception as error:
-                may_count -= not failure_of(error, fa.step_info(), ()).was_cut_off
+                reason = failure_of(error, fa.step_info(), ()).reason
+                lost_commits += reason is Reason.COMMIT_LOST
+                may_count -= reason is Reason.RAISED
                 if may_count < 0:
                     raise
     raise AssertionError("the step has never succeeded")

@@ -22,7 +22,7 @@ WEB = """
 import os
 import flowactor as fa
 
-@fa.step(process=True, retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(process=True, retry=fa.FAIL_ON_ERROR)
 def square(number: int) -> int:
     return number * number
 

@@ -45,7 +45,7 @@ async def push_contacts(failures: int) -> None:
     raise ConnectionError(f"attempt {attempt} was refused " * 50)
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def fail_if_broken() -> None:
     assert not BROKEN[0]
 

@@ -22,7 +22,7 @@ from flowactor.flows import (
     task,
 )
 
-once = fa.RetryPolicy(maximum_attempts=1)
+once = fa.FAIL_ON_ERROR
 eager = fa.RetryPolicy(initial_interval=0.01, backoff_coefficient=1)
 
 

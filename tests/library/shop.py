@@ -8,7 +8,7 @@ from attrs import frozen
 import flowactor as fa
 
 ran: Counter[str] = Counter()
-once = fa.RetryPolicy(maximum_attempts=1)
+once = fa.FAIL_ON_ERROR
 
 
 class Size(enum.Enum):

@@ -5,9 +5,9 @@ from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.machine import OperationRefused, StepsDue, StepState
+from flowactor.machine.attempts.decision import backoff_ns
 from flowactor.machine.commands import CancelStep, RetryRule, SetVariable
 from flowactor.machine.events import StepCompleted, StepEnded
-from flowactor.machine.execution.steps import backoff_ns
 from flowactor.machine.failures import Failure
 from flowactor.machine.history import AttemptFailed, AttemptStarted
 from flowactor.machine.level import RaiseLevel

@@ -16,7 +16,7 @@ import flowactor as fa
 from flowactor.observability.events import NodeStarted, NodeStopped
 from flowactor.transport.addresses import is_loopback
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 SLEEPS = {"trio": trio.sleep, "asyncio": asyncio.sleep}
 TENANT: ContextVar[str] = ContextVar("TENANT", default="nobody")
 BELLS: dict[str, trio.Event | asyncio.Event] = {}

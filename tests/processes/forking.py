@@ -12,7 +12,7 @@ import sniffio
 
 import flowactor as fa
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 FORK = multiprocessing.get_context("fork")
 LOOP_AT_IMPORT = asyncio.get_event_loop()
 try:

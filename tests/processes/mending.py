@@ -11,7 +11,7 @@ def early(folder: str) -> None:
         calls.write(".")
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 def late(folder: str) -> None:
     Path(folder, "mended").stat()
 

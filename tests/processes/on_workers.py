@@ -47,7 +47,7 @@ def traced() -> None:
         pass
 
 
-@fa.step(on="heavy", process=True, start_to_close=0.5, retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(on="heavy", process=True, start_to_close=0.5, retry=fa.FAIL_ON_ERROR)
 def crunch() -> int:
     fa.logger.warning("crunching")
     return os.getpid()

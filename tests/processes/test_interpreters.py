@@ -15,7 +15,7 @@ APP = """
 import sys
 import flowactor as fa
 
-@fa.step(process=True, retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(process=True, retry=fa.FAIL_ON_ERROR)
 def double(number: int) -> int:
     return 2 * number
 

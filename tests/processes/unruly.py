@@ -10,7 +10,7 @@ import trio
 import flowactor as fa
 from tests.processes.outside import Outside
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 LONG_SECONDS = 30.0
 
 

@@ -20,7 +20,7 @@ async def send_link(link: str, padding: str) -> str:
     return link
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def call_back(token: str) -> None:
     raise ValueError(f"cannot call {token:.38}")
 

@@ -52,7 +52,7 @@ def call(name: str) -> None:
     function(*arguments)
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def leave(name: str) -> None:
     await trio.sleep(0.01)
     call(name)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import flowactor as fa
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 
 
 @fa.step(process=True, retry=ONCE)

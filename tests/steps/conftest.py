@@ -7,14 +7,14 @@ import pytest
 
 import flowactor as fa
 from flowactor.observability import ObservedEvent
-from flowactor.steps import stopping
+from flowactor.steps.attempts import stop_evidence
 from tests.steps.pools import entered_pool
 
 
 @pytest.fixture(autouse=True)
 def short_wait_for_a_stop(monkeypatch):
     """Many of these tests let a process die, and no stop follows."""
-    monkeypatch.setattr(stopping, "_STOP_WAIT_SECONDS", 0.1)
+    monkeypatch.setattr(stop_evidence, "_STOP_WAIT_SECONDS", 0.1)
 
 
 @pytest.fixture(params=["embedded", "apart"])

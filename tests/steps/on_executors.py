@@ -12,7 +12,7 @@ from attrs import frozen
 
 import flowactor as fa
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 QUICKLY = fa.RetryPolicy(initial_interval=0.01, maximum_attempts=3)
 PATIENCE_SECONDS = 60
 progress = fa.Stream("progress", int)

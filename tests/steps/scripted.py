@@ -8,7 +8,7 @@ from pathlib import Path
 import flowactor as fa
 
 
-@fa.step(process=True, retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(process=True, retry=fa.FAIL_ON_ERROR)
 def act(folder: str, name: str, padding: str = "") -> int:
     with Path(folder, "log").open("a") as log:
         log.write(f"{name}\n")
@@ -33,7 +33,7 @@ def act_once(folder: str, name: str) -> int:
     return act.function(folder, name)
 
 
-@fa.step(process=True, heartbeat=2, retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(process=True, heartbeat=2, retry=fa.FAIL_ON_ERROR)
 def act_briskly(folder: str, name: str, heartbeats: int) -> int:
     process = act.function(folder, name)
     for _ in range(heartbeats):

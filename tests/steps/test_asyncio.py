@@ -19,7 +19,7 @@ from tests.cluster.harness import cluster
 
 pytestmark = pytest.mark.processes
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 LONG_SECONDS = 1.5
 
 

@@ -64,7 +64,7 @@ def wake_and_compute(number: int, seconds: float) -> int:
 
 
 meet = fa.step(name="meet")(meet_and_compute)
-LIMITS = {"start_to_close": 4, "heartbeat": 4, "retry": fa.RetryPolicy(maximum_attempts=1)}
+LIMITS = {"start_to_close": 4, "heartbeat": 4, "retry": fa.FAIL_ON_ERROR}
 remote = fa.step(name="remote", on="cpu", **LIMITS)(wake_and_compute)
 limited = fa.step(name="limited", **LIMITS)(wake_and_compute)
 
@@ -191,7 +191,7 @@ def never_end() -> None:
         sum(range(200_000))
 
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 ENDLESS = {
     f"{limit} {place}": fa.step(name=f"{limit}_{place}", retry=ONCE, **{limit: 0.2}, **options)(
         never_end

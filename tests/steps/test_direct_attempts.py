@@ -34,7 +34,7 @@ def holds_on() -> None:
     MAY_END.wait(30)
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 def speaks() -> None:
     for number in range(5000):
         WORDS.send(str(number))

@@ -201,7 +201,7 @@ def test_an_executor_that_cancels_a_body_fails_the_attempt(tmp_path):
 
 
 def test_an_unusable_executor_is_created_again(tmp_path):
-    """Neither a failed creation nor an executor that was shut down stops later attempts."""
+    """Neither a failed creation nor an executor that was shut down uses up an attempt."""
     closed = ThreadPoolExecutor(1)
     closed.shutdown()
     results = [ConnectionError("no scheduler"), closed, ThreadPoolExecutor(1)]
@@ -213,11 +213,13 @@ def test_an_unusable_executor_is_created_again(tmp_path):
 
     with ExitStack() as closing:
         client = start_node(closing, tmp_path, create)
-        first, second = (error_of(client, steps.sold_out) for _ in range(2))
-        assert isinstance(first, fa.WorkerLost)
-        assert "could not be created: ConnectionError: no scheduler" in str(first)
-        assert "did not accept step sold_out" in str(second)
-        assert isinstance(error_of(client, steps.sold_out), steps.OutOfStock)
+        run = client.start(steps.sold_out.run)
+        run.wait()
+        first, second, third = (each for each in run.history() if each.reason)
+        assert [first.reason, second.reason, third.reason] == ["not_begun", "not_begun", "raised"]
+        assert "could not be created: ConnectionError: no scheduler" in first.detail
+        assert "did not accept step sold_out" in second.detail
+        assert "OutOfStock" in third.detail
 
 
 def test_a_worker_has_executors_too(tmp_path):

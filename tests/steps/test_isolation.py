@@ -12,7 +12,7 @@ from flowactor.observability.events import StepAbandoned, StepBlocked, StepFinis
 
 pytestmark = pytest.mark.processes
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 LONG_SECONDS = 1.5
 SHORT_SECONDS = 0.2
 SOON_SECONDS = 1.0

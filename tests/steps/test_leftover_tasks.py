@@ -49,7 +49,7 @@ def test_an_embedded_node_leaves_the_tasks_of_its_program_alone(tmp_path):
     CANCELLED.clear()
 
 
-@fa.step(loop="asyncio", retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(loop="asyncio", retry=fa.FAIL_ON_ERROR)
 async def fail_in_gather() -> None:
     async def fail() -> None:
         raise ConnectionError("busy")
@@ -62,7 +62,7 @@ def test_ending_leftovers_does_not_disturb_other_steps_in_the_programs_loop(tmp_
     """If the program then cancels another step, that attempt still does not count."""
     bodies, errors = [], []
 
-    @fa.step(loop="asyncio", retry=fa.RetryPolicy(maximum_attempts=1))
+    @fa.step(loop="asyncio", retry=fa.FAIL_ON_ERROR)
     async def wait_once() -> int:
         bodies.append(asyncio.current_task())
         if len(bodies) == 1:

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.long
 SCRIPT = """
 import flowactor as fa
 
-@fa.step(process=True, retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(process=True, retry=fa.FAIL_ON_ERROR)
 def compute() -> None:
     pass
 

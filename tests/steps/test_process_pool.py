@@ -10,6 +10,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.failures import Failure
 from flowactor.steps.processes import Recycling
 from flowactor.steps.processes import pool as process_pool
@@ -147,7 +148,9 @@ async def test_a_drain_returns_the_tasks_that_have_not_begun(pool_of):
         await pool.start("ahead")
         await pool.start("waiting", once=True)
         pool.steps.slots.close()
-        assert [each.was_cut_off for each in await pool.results("ahead", "waiting")] == [True] * 2
+        assert {each.reason for each in await pool.results("ahead", "waiting")} == {
+            Reason.NOT_BEGUN
+        }
         pool.release("wait")
         assert await pool.results("wait") == [pool.outcomes["warm-0"]]
         assert pool.log() == ["wait"]

@@ -11,7 +11,7 @@ from attrs import define, field
 import flowactor as fa
 from tests.cluster.harness import cluster
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 
 
 @define

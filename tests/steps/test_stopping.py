@@ -32,7 +32,7 @@ async def test_only_a_disturbed_attempt_of_a_stopping_node_is_repeated(
     of_other_tests = signal_reach.children_of("self")
     monkeypatch.setattr(signal_reach, "OWN_CHILDREN", set(of_other_tests))
     begun = []
-    once = {"at_most_once": True} if at_most_once else {"retry": fa.RetryPolicy(maximum_attempts=1)}
+    once = {"at_most_once": True} if at_most_once else {"retry": fa.FAIL_ON_ERROR}
 
     @fa.step(**once)
     def convert() -> None:

@@ -10,7 +10,7 @@ from functools import cache
 
 import flowactor as fa
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 SLEEPS = ["/bin/sleep", "60"]
 
 if multiprocessing.current_process().name == "flowactor worker":

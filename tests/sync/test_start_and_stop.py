@@ -119,7 +119,7 @@ def test_a_script_does_not_replace_its_node(notebook, monkeypatch):
 @pytest.mark.processes
 def test_a_process_step_in_a_notebook_says_where_it_belongs(tmp_path):
     """A worker process cannot import a cell, or a program that was given with ``-c``."""
-    once = "@fa.step(process=True, retry=fa.RetryPolicy(maximum_attempts=1))"
+    once = "@fa.step(process=True, retry=fa.FAIL_ON_ERROR)"
     program = (DEFINE + START).format(data="data", shared=False, word="hello", mark=".")
     program = program.replace("@fa.step", once) + "node.client.execute(Greet.run)"
     command = [sys.executable, "-c", program]

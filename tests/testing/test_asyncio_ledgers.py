@@ -9,7 +9,7 @@ from flowactor.simulation.scenario import Start
 from flowactor.testing import Depth, Scenario, check, current_world
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def charge() -> None:
     ledger = current_world().ledger("payments")
     await asyncio.gather(ledger.record("slow", seconds=0.5), ledger.record("fast"))

@@ -31,7 +31,7 @@ class Tally:
         return self.total
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def work(name: str) -> str:
     if name in BROKEN:
         raise ValueError(name)

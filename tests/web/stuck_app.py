@@ -29,7 +29,7 @@ def release(_result: None) -> None:
     raise PermissionError("no refunds")
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def clean(name: str) -> None:
     fa.logger.info("cleaning %s", name)
     if name in BROKEN:

@@ -14,7 +14,7 @@ SECONDS: dict[str, float] = {}
 """How long the step takes for each workflow id. It fails for all other ids."""
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def deliver_parcel() -> None:
     await trio.sleep(SECONDS[fa.step_info().workflow_id])
 

@@ -32,7 +32,7 @@ class Fatal(fa.NonRetryableError):
     """Ends a step at once."""
 
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 
 
 @fa.step(retry=ONCE)

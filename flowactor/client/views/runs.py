@@ -53,6 +53,7 @@ def failure(value: Failure | None) -> Json | None:
             "retry_after_ns",
             "retry_at_ns",
             "log",
+            "reason",
         ),
     )
     if value.log:
@@ -166,4 +167,5 @@ def step(view: StepView) -> Json:
 def event(view: EventView) -> Json:
     """One event of a history."""
     logged = {"failure": failure(view.failure)} if view.failure else {}
-    return shape(view, _RENAMED, without=("failure",)) | logged
+    reason = {"reason": view.reason} if view.reason else {}
+    return shape(view, _RENAMED, without=("failure", "reason")) | logged | reason

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
 from flowactor._support.lazy_classes import frozen
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.failures import Failure
 from flowactor.steps import Outcome
 from flowactor.workflow import StepCall, StepInfo
@@ -17,10 +18,10 @@ CRASHED: Final = Failure(
     "flowactor.errors.WorkerLost",
     "the crash test has cut this attempt off",
     retry_after_ns=0,
-    was_cut_off=True,
+    reason=Reason.OWNER_LOST,
 )
 """As after a real crash, the next attempt starts at once, and this one does not count towards the
-limit. An at-most-once step ends with an unknown outcome.
+limit. A step that is not repeatable ends with an unknown outcome.
 """
 
 

@@ -22,6 +22,7 @@ from flowactor.identity import (
 )
 from flowactor.machine import commands, events, history
 from flowactor.machine.actors.rows import LAYOUT, subject_of
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.commands import Send
 from flowactor.machine.events import MessageAnswered, ReplyReceived
 from flowactor.machine.failures import Failure
@@ -85,7 +86,7 @@ def event_views(
         count = len(entries)
         entry_at = entries.__getitem__
     # An event carries the whole failure only if it has log lines, which the detail cannot show.
-    failure = record.failure if isinstance(record, history.AttemptFailed) else None
+    failed = record if isinstance(record, history.AttemptFailed) else None
     for offset in range(count)[part]:
         kind, detail, payload = entry_at(offset)
         if kind:
@@ -100,7 +101,8 @@ def event_views(
                 detail,
                 NodeId(row.node),
                 payload,
-                failure if failure and failure.log else None,
+                failed.failure if failed and failed.failure.log else None,
+                failed.reason.label if failed else "",
             )
 
 
@@ -119,10 +121,9 @@ def _entries(record: history.HistoryRecord) -> Iterator[_Entry]:
         case history.Arrived():
             yield _arrival(record.event)
         case history.AttemptFailed():
-            text = (
-                f"{describe_key(record.step)} attempt {record.attempt}: {_failure(record.failure)}"
-            )
-            yield "attempt_failed", text, b""
+            attempt = f"{describe_key(record.step)} attempt {record.attempt}"
+            why = "" if record.reason is Reason.RAISED else f"({record.reason.label}) "
+            yield "attempt_failed", f"{attempt}: {why}{_failure(record.failure)}", b""
         case history.AttemptStarted():
             yield "attempt_started", f"{describe_key(record.step)} attempt {record.attempt}", b""
         case history.Checkpoint():

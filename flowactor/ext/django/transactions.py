@@ -20,16 +20,15 @@ from flowactor.ext import databases, system
 from flowactor.ext.django import own_connections, routing
 from flowactor.ext.django.schemas import at_home, home_prefix, raw_query
 from flowactor.ext.django.tables import Tables
-from flowactor.ext.lost_attempts import WatchedAttempt, followed_the_function
+from flowactor.ext.lost_attempts import WatchedAttempt
 from flowactor.ext.once import Once, OnceCall
 from flowactor.ext.server_sessions import Sessions
-from flowactor.extending import decide_retry
+from flowactor.extending import mark_transactional
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 _BLOCKED: Final = object()
-_IS_ONCE: Final = "flowactor_once"
 
 
 class _Decorator(Protocol):
@@ -71,28 +70,8 @@ def once(function: Callable[..., Any] | None = None, /, *, using: str = DEFAULT_
         with transactional.call([_comparable(each) for each in args], kwargs) as call:
             return _transact(tables, call, functools.partial(function, *args, **kwargs))
 
-    vars(call_once)[_IS_ONCE] = True  # ``functools.wraps`` copies this to outer decorators
+    mark_transactional(call_once)
     return call_once
-
-
-def give_task_attempt_back(
-    task_function: Callable[..., Any], error: BaseException, *, may_repeat: bool
-) -> bool:
-    """In a task that has raised: if ``once`` could not reach its database, have the task retried
-    without counting this attempt, and return True.
-
-    That needs ``once`` around the whole task. A task that only calls such a function may have done
-    other work before, which it would repeat throughout the outage. So its own options decide.
-    They also do if the function has already run, unless ``may_repeat`` is true.
-    """
-    advice = fa.step_info().retry_advice
-    is_advised = any(each.error is error and not each.is_counted for each in advice)
-    is_allowed = may_repeat or not followed_the_function(error)
-    if is_advised and is_allowed and hasattr(task_function, _IS_ONCE):
-        decide_retry(is_retried=True, is_counted=False)
-        return True
-    advice[:] = [each for each in advice if each.is_counted]
-    return False
 
 
 def _check_function(function: Any) -> None:
@@ -142,7 +121,7 @@ def _transact(tables: Tables, call: OnceCall, function: Callable[[], Any]) -> An
 def _try_once(
     tables: Tables, call: OnceCall, function: Callable[[], Any], attempt: WatchedAttempt
 ) -> Any:
-    """Connect, and call ``_commit``. Give the attempt back if the database cannot be reached."""
+    """Connect, and call ``_commit``. Errors of flowactor's own statements do not count."""
     connection = connections[tables.alias]
     is_in_test_case = connection.in_atomic_block
     driver = None
@@ -160,10 +139,11 @@ def _try_once(
                     with suppress(Error):  # it is broken, and the mark ends with its session
                         attempt.release_mark(sessions)
     except Error as error:
-        if connection.vendor != "sqlite" and own_connections.is_lost(driver, error):
-            attempt.give_back(error)
-            if driver is not None:
-                own_connections.drain_pool(connection)
+        is_lost = connection.vendor != "sqlite" and own_connections.is_lost(driver, error)
+        if not is_in_test_case:  # whose transaction would stay broken
+            attempt.explain(error, is_lost=is_lost)
+        if is_lost and driver is not None:
+            own_connections.drain_pool(connection)
         raise
 
 

@@ -147,7 +147,8 @@ def _build(
     # Values are stored and validated by their type hints, so put in the agent's own types.
     returned: Any = tuple[Optional[output_hint], str, list[PendingCall]]  # noqa: UP045
     turn.__annotations__ |= {"deps": deps_hint, "return": returned}
-    policy = fa.RetryPolicy(maximum_attempts=durable.maximum_attempts) if retry is None else retry
+    default = fa.RetryPolicy(maximum_attempts=durable.maximum_attempts, repeats_interrupted=True)
+    policy = default if retry is None else retry
     if isinstance(policy, fa.RetryPolicy):  # otherwise ``fa.step`` refuses it
         # ``Durable`` judges ``UnexpectedModelBehavior``, because some of its kinds are temporary.
         always_final = (

@@ -28,6 +28,7 @@ from flowactor.ext.sqlalchemy import engines
 from flowactor.ext.sqlalchemy.connection_guard import ConnectionGuard
 from flowactor.ext.sqlalchemy.joining import JoinedSession, prepare
 from flowactor.ext.sqlalchemy.table_access import TableAccess, connecting_in_time
+from flowactor.extending import mark_transactional
 
 if TYPE_CHECKING:  # importing this needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -69,6 +70,7 @@ class Transactions:
         step.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
         hints = read_annotations(function)
         set_annotations(step, {key: hint for key, hint in hints.items() if key != session.name})
+        mark_transactional(step)
         return step
 
     def _check(self, function: object) -> None:
@@ -168,7 +170,7 @@ class Transactions:
 
     @contextmanager
     def _connecting(self, attempt: WatchedAttempt) -> Iterator[None]:
-        """Around taking a connection: give the attempt back if the database cannot be reached."""
+        """Around taking a connection: the attempt does not count if that fails."""
         try:
             with connecting_in_time() if attempt.has_time_limits else nullcontext():
                 yield
@@ -176,8 +178,8 @@ class Transactions:
             # SQLAlchemy does not wrap all errors that asyncpg raises while it connects.
             is_of_driver = type(error).__module__.startswith("asyncpg.")
             is_unreachable = isinstance(error, sql.exc.DBAPIError | sql.exc.TimeoutError | OSError)
-            if self._engine.dialect.name != "sqlite" and (is_of_driver or is_unreachable):
-                attempt.give_back(error)
+            if is_of_driver or is_unreachable:
+                attempt.explain(error, is_lost=True)
             raise
 
 
@@ -268,16 +270,17 @@ class _Transaction:
             raise
 
     def fail(self, error: Exception) -> None:
-        """Give the attempt back if ``error`` means that the connection is lost."""
+        """Tell the attempt about an error of the database."""
         dialect = self._connection.dialect
         if isinstance(error, dialect.loaded_dbapi.Error):  # from a call that bypasses SQLAlchemy
             is_lost = self._connection.invalidated or dialect.is_disconnect(
                 error, self._connection.connection.dbapi_connection, None
             )
-        else:
-            is_lost = isinstance(error, sql.exc.SQLAlchemyError) and self._connection.invalidated
-        if is_lost:
-            self._attempt.give_back(error)
+            self._attempt.explain(error, is_lost=is_lost)
+        elif isinstance(error, sql.exc.SQLAlchemyError):
+            is_lost = self._connection.invalidated
+            if is_lost or isinstance(error, sql.exc.DBAPIError):
+                self._attempt.explain(error, is_lost=is_lost)
 
     def clean_up(self) -> None:
         """Roll back whatever is left, and restore the connection's settings."""

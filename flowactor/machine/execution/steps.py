@@ -8,11 +8,12 @@ An attempt ends in one of three ways:
 - The run gets a new owner, and the next attempt starts at once.
 
 Each of them checks the number of the attempt, so an outcome counts only once, and late outcomes of
-earlier attempts are ignored. Only failures count towards the limit of attempts: for each attempt
-that is cut off, the limit of the pending step rises by one.
+earlier attempts are ignored. ``machine.attempts.decision`` says what follows an attempt without a
+result. For each attempt that does not count, the limit of the pending step rises by one.
 
-An at-most-once step has a single attempt, whose start is recorded before its body runs. A new owner
-takes over the attempt if it has not started. Otherwise the step ends with an unknown outcome.
+The start of a step that is not repeatable is recorded before its body runs. A new owner takes over
+the attempt if it has not started. Otherwise the step ends with an unknown outcome, unless it is a
+single attempt on a worker, whose body the new owner may still adopt.
 
 A step with a place in a queue is ``QUEUED`` before each attempt, and the attempt starts when the
 queue admits it (``queues.queued_steps``).
@@ -35,16 +36,22 @@ from flowactor.codec import records
 from flowactor.codec.records import encode
 from flowactor.codec.truncation import shortened
 from flowactor.identity import RunId, StepKey, describe_key
-from flowactor.levels import BRIEF_FAILURES, FAILING_STEPS, IDLE_STEPS_LEAVE_QUEUES, QUIETER_REPORTS
+from flowactor.levels import (
+    ATTEMPT_REASONS,
+    BRIEF_FAILURES,
+    FAILING_STEPS,
+    IDLE_STEPS_LEAVE_QUEUES,
+    QUIETER_REPORTS,
+)
 from flowactor.limits import (
     BRIEF_FAILURE_BYTES_MAX,
-    CUT_OFF_RETRY_SECONDS,
     NANOSECONDS,
     QUEUE_DECLARATION_SECONDS,
-    RETRY_WAIT_SECONDS_MAX,
     WHOLE_FAILURES,
 )
-from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
+from flowactor.machine.attempts.decision import Verdict, decide, delay_ns, outcome_unknown
+from flowactor.machine.attempts.reasons import Phase, Reason
+from flowactor.machine.commands import CancelStep, ScheduleStep
 from flowactor.machine.events import StepEnded
 from flowactor.machine.execution.timers import DueKind
 from flowactor.machine.failures import CLEANED_UP, CLEANUP_LOST, CLEANUP_TIMED_OUT, Failure
@@ -63,29 +70,19 @@ from flowactor.machine.values.shared_values import joined, shared_checkpoint
 if TYPE_CHECKING:
     from flowactor.machine.queues.declarations import Declarations
 
-WAIT_NS_MAX: Final = RETRY_WAIT_SECONDS_MAX * NANOSECONDS
+_OWNER_LOST: Final = Failure(
+    "flowactor.errors.WorkerLost", "its node crashed, stopped or lost the run"
+)
+_PAUSED: Final = Failure("flowactor.errors.Unavailable", "its run was paused")
 
 
-def backoff_ns(rule: RetryRule, attempt: int) -> int:
-    """The delay after ``attempt`` (from 1) has failed: initial * coefficient ** (attempt - 1), at
-    most ``maximum_ns`` and ``RETRY_WAIT_SECONDS_MAX``. Computed in integers, so that all nodes
-    agree.
-    """
-    ceiling = min(rule.maximum_ns, WAIT_NS_MAX) if rule.maximum_ns > 0 else WAIT_NS_MAX
-    wait = max(rule.initial_ns, 0)
-    for _ in range(attempt - 1):
-        longer = wait * rule.coefficient_milli // 1000
-        if longer == wait or wait >= ceiling:
-            break
-        wait = max(longer, 0)
-    return min(wait, ceiling)
-
-
-def wait_after_ns(step: PendingStep, failure: Failure, now_ns: int) -> int | None:
+def wait_after_ns(
+    step: PendingStep, failure: Failure, lost_commits: int, now_ns: int
+) -> int | None:
     """How long the next attempt will wait if this one fails now; None if there is none."""
-    if not _may_retry(step.rule, step.attempt, failure):
+    if not decide(step.rule, step.attempt, failure.reason, failure, lost_commits).runs_again:
         return None
-    wait_ns = _delay_ns(step, failure, now_ns)
+    wait_ns = delay_ns(step.rule, step.attempt, failure.reason, failure, now_ns)
     return None if step.deadline_ns and now_ns + wait_ns >= step.deadline_ns else wait_ns
 
 
@@ -118,20 +115,19 @@ def cancel_step(live: LiveState, run: RunState, command: CancelStep) -> None:
 def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
     """Schedule a retry of the step, or end it. Returns its run, unless the operation is refused.
 
-    A report from an earlier epoch is refused. A failure that ``was_cut_off`` is an interruption,
-    and does not count towards the limit of attempts.
+    A report from an earlier epoch is refused.
     """
     run = live.open.get(operation.run_id)
     if run is None or run.status is not RunStatus.RUNNING or run.epoch != operation.epoch:
         epoch = "none" if run is None else f"{run.epoch} ({run.status.value})"
-        reason = f"of epoch {operation.epoch}, the run's is {epoch}"
-        live.refuse(operation.run_id, "FailAttempt", reason)
+        why = f"of epoch {operation.epoch}, the run's is {epoch}"
+        live.refuse(operation.run_id, "FailAttempt", why)
         return None
     key = operation.step
     step = run.steps.get(key)
     if step is None or step.state is not StepState.RUNNING or step.attempt != operation.attempt:
-        reason = f"attempt {operation.attempt} of {describe_key(key)} is not running"
-        live.refuse(operation.run_id, "FailAttempt", reason)
+        why = f"attempt {operation.attempt} of {describe_key(key)} is not running"
+        live.refuse(operation.run_id, "FailAttempt", why)
         return None
     # The failure has three forms: ``reported`` decides about the retry, ``failure`` is stored with
     # the step, and ``recorded`` may be shortened for the history.
@@ -139,7 +135,9 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
     if reported.was_cut_off or reported.retry_after_ns is not None:
         # Older clients could not read these fields in a view or a history.
         failure = evolve(reported, was_cut_off=False, retry_after_ns=None, retry_at_ns=0)
-    due_ns = live.clock_ns + _delay_ns(step, reported, live.clock_ns)
+    reason = Reason.DEFERRED if reported.was_cut_off else operation.reason
+    verdict = _verdict(live, run, step, reason, reported)
+    due_ns = live.clock_ns + delay_ns(step.rule, step.attempt, reason, reported, live.clock_ns)
     # Failing steps are indexed by their last error, so take the step out while that changes.
     live.failing.leave(run, step)
     if live.level >= FAILING_STEPS:
@@ -154,16 +152,33 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
         live.queued_steps.leave(run, key)
     if step.is_cancelled:
         _give_up(live, run, step, CLEANED_UP)
-    elif not _may_retry(step.rule, step.attempt, reported):
-        _end(live, run, step, failure)
+    elif not verdict.runs_again:
+        _end(live, run, step, failure, operation.reason)
     elif step.deadline_ns and due_ns >= step.deadline_ns:
-        _end(live, run, step, failure, _out_of_time(step))
+        _end(live, run, step, failure, operation.reason, _out_of_time(step))
     else:
-        if reported.was_cut_off:
+        if not verdict.counts:
             _leave_uncounted(step)
+        if reason is Reason.COMMIT_LOST:
+            live.progress.note_lost_commit(run.run_id, key)
+        elif reason is Reason.NOT_BEGUN:
+            _forget_start(live, run, step)
         live.steps.change(run, step, StepState.BACKING_OFF, due_ns)
-        live.record(run, AttemptFailed(key, step.attempt, recorded, due_ns))
+        live.record(run, AttemptFailed(key, step.attempt, recorded, due_ns, operation.reason))
     return run
+
+
+def _verdict(
+    live: LiveState, run: RunState, step: PendingStep, reason: Reason, failure: Failure
+) -> Verdict:
+    lost_commits = live.progress.of(run.run_id, step.command.step).lost_commits
+    return decide(step.rule, step.attempt, reason, failure, lost_commits)
+
+
+def _forget_start(live: LiveState, run: RunState, step: PendingStep) -> None:
+    """Let an at-most-once step start again, because its body was not called after all."""
+    if step.rule.at_most_once and not step.rule.retries_errors:
+        live.progress.drop(run.run_id, step.command.step)
 
 
 def _for_history(step: PendingStep, failure: Failure) -> Failure:
@@ -250,22 +265,48 @@ def restart_steps(live: LiveState, run: RunState) -> None:
             continue  # the previous owner never saw this attempt
         if step.is_cancelled:
             _give_up(live, run, step, CLEANUP_LOST)
-        elif step.rule.at_most_once:
-            # Only if its body has not started can the new owner still execute it.
-            if live.progress.has_started(run.run_id, step):
-                failure = outcome_unknown(key, "its node stopped or lost the run")
-                _end(live, run, step, failure)
-            elif lacks_slot:
-                send_to_queue(live, run, step)
-        elif key in released and not lacks_slot:
+            continue
+        if step.rule.is_repeatable:
+            may_have_begun = key not in released
+        else:
+            may_have_begun = live.progress.has_started(run.run_id, step)
+        if may_have_begun or lacks_slot:
+            phase = Phase.MAY_HAVE_BEGUN if may_have_begun else Phase.WAITING
+            _replace_attempt(live, run, step, phase.reason_for(Reason.OWNER_LOST))
+        elif step.rule.is_repeatable:
             live.steps.begin_attempt(run, step)  # the attempt keeps its number
-        else:  # the attempt may have been interrupted, so another one replaces it
-            if step.rule.counts_only_failures:
-                _leave_uncounted(step)
-            if step.command.place is None:
-                _next_attempt(live, run, step)
-            else:
-                send_to_queue(live, run, step)
+
+
+def _replace_attempt(live: LiveState, run: RunState, step: PendingStep, reason: Reason) -> None:
+    """End an attempt that has lost its owner, and start the next one at once if there is one."""
+    key = step.command.step
+    has_reasons = live.level >= ATTEMPT_REASONS
+    verdict = _verdict(live, run, step, reason, _OWNER_LOST)
+    counts = verdict.counts
+    if not has_reasons:
+        counts = step.rule.at_most_once or not step.rule.counts_only_failures
+    if not verdict.runs_again:
+        if not (step.rule.is_single and live.progress.of(run.run_id, key).holder):
+            failure = outcome_unknown(key, step.rule, "its node stopped or lost the run")
+            _end(live, run, step, failure, reason if has_reasons else Reason.RAISED)
+            return
+        live.progress.await_adoption(run.run_id, key)
+    _note_interruption(live, run, step, reason, _OWNER_LOST)
+    if not counts:
+        _leave_uncounted(step)
+    if step.command.place is None:
+        _next_attempt(live, run, step)
+    else:
+        send_to_queue(live, run, step)
+
+
+def _note_interruption(
+    live: LiveState, run: RunState, step: PendingStep, reason: Reason, failure: Failure
+) -> None:
+    """Record why an attempt has ended without a report. The step does not count as failing."""
+    if live.level >= ATTEMPT_REASONS:
+        retry_ns = max(live.clock_ns, 1)
+        live.record(run, AttemptFailed(step.command.step, step.attempt, failure, retry_ns, reason))
 
 
 def release_slots(live: LiveState, run: RunState) -> None:
@@ -288,6 +329,7 @@ def return_slot(live: LiveState, operation: ReturnSlot) -> None:
         _give_up(live, run, step, CLEANED_UP)
     else:
         live.queued_steps.leave(run, operation.step)
+        _note_interruption(live, run, step, Reason.NOT_BEGUN, _PAUSED)
         _leave_uncounted(step)
         send_to_queue(live, run, step)
 
@@ -342,28 +384,6 @@ def admit(live: LiveState, run: RunState, message: Admit) -> bool:
     return True
 
 
-def outcome_unknown(step: StepKey, reason: str, cause: Failure | None = None) -> Failure:
-    """The error of an at-most-once step that was interrupted."""
-    return Failure(
-        "flowactor.errors.StepOutcomeUnknown",
-        f"the outcome of step {describe_key(step)} is unknown: it was interrupted ({reason}), and"
-        " an at-most-once step is not run again. Check whether it had its effect",
-        cause=cause,
-        retryable=False,
-    )
-
-
-def _delay_ns(step: PendingStep, failure: Failure, now_ns: int) -> int:
-    """Return the delay before the next attempt. A delay that the failure asks for comes first.
-    Otherwise an interrupted attempt gets a fixed delay, and a failed one gets the policy's backoff.
-    """
-    if failure.was_cut_off and failure.retry_after_ns is None:
-        return CUT_OFF_RETRY_SECONDS * NANOSECONDS
-    if failure.retry_after_ns is not None:
-        return min(max(failure.retry_after_ns, failure.retry_at_ns - now_ns, 0), WAIT_NS_MAX)
-    return backoff_ns(step.rule, step.attempt)
-
-
 def _leave_uncounted(step: PendingStep) -> None:
     """Allow one more attempt in place of the current one. The caller must store the step."""
     if step.rule.attempts_max:
@@ -383,32 +403,19 @@ def _next_attempt(live: LiveState, run: RunState, step: PendingStep) -> None:
     live.record(run, AttemptStarted(step.command.step, step.attempt))
 
 
-def _may_retry(rule: RetryRule, attempt: int, failure: Failure) -> bool:
-    """True if the retry policy allows another attempt after this failure. ``non_retryable`` may
-    list an error type by its qualified name or by its class name.
-    """
-    if (rule.at_most_once and not rule.retries_errors) or not failure.retryable:
-        return False
-    if failure.was_cut_off:  # an interruption is not the step's fault
-        return True
-    names = (failure.error_type, failure.error_type.rpartition(".")[2])
-    if any(name in rule.non_retryable for name in names):
-        return False
-    return rule.attempts_max == 0 or attempt < rule.attempts_max  # 0 means no limit
-
-
 def _end(
     live: LiveState,
     run: RunState,
     step: PendingStep,
     failure: Failure,
+    reason: Reason,
     outcome: Failure | None = None,
 ) -> None:
     """End the step after an attempt failed with ``failure``. Unlike ``_give_up``, this also records
     the failed attempt. The run's code gets ``outcome``, or else ``failure``.
     """
     # A retry time of 0 means that no retry follows.
-    live.record(run, AttemptFailed(step.command.step, step.attempt, failure, 0))
+    live.record(run, AttemptFailed(step.command.step, step.attempt, failure, 0, reason))
     _give_up(live, run, step, outcome or failure)
 
 

@@ -14,11 +14,13 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final
 
+from attrs import evolve
+
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.bytes_kinds import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
-from flowactor.levels import DELTAS, KEY_LIMITS, STEP_CHECKPOINTS, STEP_HOLDERS
+from flowactor.levels import ATTEMPT_REASONS, DELTAS, KEY_LIMITS, STEP_CHECKPOINTS, STEP_HOLDERS
 from flowactor.machine.interaction.streams import Streams
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.tables import pack_key
@@ -59,7 +61,9 @@ class Progress:
     """The latest report of a step, with the latest details and holder of any of its attempts.
 
     ``attempt`` and ``number`` identify the report, and are 0 before the first one. ``reported_ns``
-    is the log time at which the step's body last reported, or 0 if it never has.
+    is the log time at which the step's body last reported, or 0 if it never has. ``lost_commits``
+    counts the attempts that have ended with that reason. A single attempt ``awaits_adoption`` if it
+    has lost its owner while a worker had its body.
     """
 
     attempt: int = 0
@@ -67,6 +71,8 @@ class Progress:
     details: Payload = b""
     reported_ns: int = 0
     holder: str = since(STEP_HOLDERS, default="")
+    lost_commits: int = since(ATTEMPT_REASONS, default=0)
+    awaits_adoption: bool = since(ATTEMPT_REASONS, default=False)
 
 
 _NONE: Final = Progress()
@@ -88,11 +94,22 @@ class StepProgress:
         return _NONE if by_step is None else by_step.get(_key(step), _NONE)
 
     def has_started(self, run_id: RunId, step: PendingStep) -> bool:
-        """True if an at-most-once step has the report that it makes before its body starts. If it
-        ``retries_errors``, only its current attempt counts.
+        """True if a step that is not repeatable has the report that it makes before its body
+        starts. If it can have several attempts, only the current one counts.
         """
         last = self.of(run_id, step.command.step)
-        return last.attempt == step.attempt if step.rule.retries_errors else last is not _NONE
+        if step.rule.retries_errors or step.rule.is_single:
+            return last.attempt == step.attempt or last.awaits_adoption
+        return last is not _NONE
+
+    def note_lost_commit(self, run_id: RunId, step: StepKey) -> None:
+        """Count an attempt that has ended with ``Reason.COMMIT_LOST``."""
+        last = self.of(run_id, step)
+        self._table.put(run_id, _key(step), evolve(last, lost_commits=last.lost_commits + 1))
+
+    def await_adoption(self, run_id: RunId, step: StepKey) -> None:
+        """Let later attempts only adopt the body that has started, and never start another."""
+        self._table.put(run_id, _key(step), evolve(self.of(run_id, step), awaits_adoption=True))
 
     def is_next(self, run: RunState, report: ReportProgress) -> bool:
         """False if the report is a duplicate, or its attempt is no longer current."""
@@ -113,7 +130,15 @@ class StepProgress:
         is_announcement = report.holder or report.has_begun
         is_from_body = report.details or report.values or not is_announcement
         reported_ns = now_ns if is_from_body else last.reported_ns
-        progress = Progress(report.attempt, report.number, details, reported_ns, holder)
+        progress = Progress(
+            report.attempt,
+            report.number,
+            details,
+            reported_ns,
+            holder,
+            last.lost_commits,
+            last.awaits_adoption,
+        )
         self._table.put(report.run_id, _key(report.step), progress)
         # A counter for the metrics. Its key is a tuple, hence the comma.
         self._tally["step_heartbeats",] += bool(report.details)

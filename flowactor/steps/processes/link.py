@@ -42,7 +42,9 @@ from flowactor._support.fork_safety import hide_from_forks
 from flowactor.concurrency import single_error
 from flowactor.errors import Overloaded, Refused, Unavailable
 from flowactor.limits import EXIT_SECONDS, STEP_GRACE_SECONDS, WORKER_IDLE_SECONDS
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.failures import Failure
+from flowactor.steps.attempts.endings import ended_by
 from flowactor.steps.django_connections import share_for_children
 from flowactor.steps.interpreter_path import choose_interpreter
 from flowactor.steps.jobs import Job
@@ -52,7 +54,6 @@ from flowactor.steps.processes.reports import ReportKind, ReportReader
 from flowactor.steps.processes.setups import Code, SetupFailure
 from flowactor.steps.processes.tickets import framed, take_tickets, write_tickets
 from flowactor.steps.signal_reach import OWN_CHILDREN
-from flowactor.steps.stopping import Disturbed
 from flowactor.steps.task_modules import task_module
 from flowactor.steps.worker import Ending, Recycling, WorkerJob, preparation
 from flowactor.steps.worker_guard import PROTOCOL
@@ -333,15 +334,15 @@ class ProcessLink:
         code = code_of(self.entries[0].item) if self.entries else self.loading
         ended = f"ended with code {self._exit_code}"
         trouble = self._trouble or SetupFailure(f"the process {ended}")
-        outcome: Failure | Disturbed | None = None
+        outcome: Failure | None = None
+        was_signalled = False
         if entry is not None and entry.item.is_given_up:
             outcome = None
         elif entry is not None and self._has_begun:
             text = f"the process of step {entry.item.info.name} {ended}"
-            outcome = failure = encode_failure(Unavailable(text))
+            outcome = ended_by(Reason.HOST_LOST, Unavailable(text))
             # A stop signal ends the process only if it has lost its handlers.
-            if self._exit_code in _CODES_OF_STOP_SIGNALS:
-                outcome = Disturbed(failure)
+            was_signalled = self._exit_code in _CODES_OF_STOP_SIGNALS
         elif trouble.final is not None:
             outcome = trouble.final
         else:
@@ -355,7 +356,7 @@ class ProcessLink:
         if entry is not None:
             self.entries.append(entry)
             seconds = trio.current_time() - self.since
-            self._note_end(Ending(outcome, seconds, seconds))
+            self._note_end(Ending(outcome, seconds, seconds, was_signalled=was_signalled))
 
     async def _start(self) -> trio.Process:
         """Start the guard with this interpreter's flags and import path, and return its process."""

@@ -51,12 +51,12 @@ from typing import Final
 import trio
 
 from flowactor.concurrency.cpu_limit import usable_cpus
+from flowactor.steps.attempts.endings import withdrawal
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome
 from flowactor.steps.processes.link import ProcessLink, code_of, not_started
 from flowactor.steps.processes.order import Entry, Line, ProcessOrder, may_overtake
 from flowactor.steps.processes.setups import Code, FailedSetups, SetupFailure
-from flowactor.steps.stopping import Disturbed, withdrawal
 from flowactor.steps.worker import MAIN_GUARD_ADVICE, Ending, Recycling
 from flowactor.workflow import StepCall, StepInfo
 
@@ -96,6 +96,7 @@ class WorkerProcesses:
     """
 
     cancels = True
+    asks_at_gate = False
 
     def __init__(
         self,
@@ -207,13 +208,12 @@ class WorkerProcesses:
         self._order.remove(entry, ending.seconds)
         self._advise_if_mostly_waiting(ending)
         self.wake()
-        assert job.disturbances is not None, "processes are not simulated"
-        if isinstance(ending.outcome, Disturbed):
-            job.disturbances.note_disturbance()
-            job.settle(ending.outcome.failure)
+        assert job.evidence is not None, "processes are not simulated"
+        if ending.was_signalled:
+            job.evidence.note()
         else:
-            job.disturbances.rule_out()  # nothing in this process can have disturbed it
-            job.settle(ending.outcome)
+            job.evidence.rule_out()  # no signal to this process can have reached its body
+        job.settle(ending.outcome)
 
     def note_loaded(self, code: Code) -> None:
         """See ``Pool``."""
@@ -245,9 +245,9 @@ class WorkerProcesses:
 
     def _settle_unbegun(self, entry: Entry[Job], outcome: Outcome | None) -> None:
         job = entry.item
-        assert job.disturbances is not None, "processes are not simulated"
+        assert job.evidence is not None, "processes are not simulated"
         self._order.remove(entry, None)
-        job.disturbances.rule_out()
+        job.evidence.rule_out()
         job.settle(outcome)
 
     def _advise_if_mostly_waiting(self, ending: Ending) -> None:
@@ -330,7 +330,7 @@ class WorkerProcesses:
                 link.take_back()
         for entry in self._order.waiting():
             job = entry.item
-            if (failure := withdrawal(job.call, job.info)) and self._order.take(entry):
+            if (failure := withdrawal(job.info)) and self._order.take(entry):
                 self._settle_unbegun(entry, failure)
 
     def _employ_free_processes(self, now: float) -> None:

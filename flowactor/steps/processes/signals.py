@@ -15,8 +15,8 @@ from types import FrameType
 from typing import Final
 
 from flowactor.concurrency.gil.system import monotonic
+from flowactor.steps.attempts.stop_evidence import StopEvidence
 from flowactor.steps.signal_reach import SAME_MOMENT_SECONDS, has_programs
-from flowactor.steps.stopping import Disturbances
 
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
@@ -37,11 +37,11 @@ class StopSignals:
             before=self._block, after_in_parent=self._unblock, after_in_child=self._reset
         )
 
-    def begin_attempt(self) -> Disturbances:
-        """Return the disturbances of the next attempt."""
+    def begin_attempt(self) -> StopEvidence:
+        """Return the evidence of a stop for the next attempt."""
         self._signalled_at = math.inf
         self._had_programs = False
-        return Disturbances(self._has_hit_programs)
+        return StopEvidence(self._has_hit_programs)
 
     @property
     def is_replaced(self) -> bool:

@@ -183,4 +183,7 @@ DJANGO_TASK: Final = Advice("task", "a stable id (of the record, or context.task
 AT_MOST_ONCE_TASK: Final = evolve(
     DJANGO_TASK, never_repeated="has the option at_most_once, so it is not repeated"
 )
+SINGLE_TASK: Final = evolve(
+    DJANGO_TASK, never_repeated="has maximum_attempts=1, so it is not repeated"
+)
 FUNCTION: Final = Advice("function", "a stable id (of the record or the job)")

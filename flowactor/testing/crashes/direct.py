@@ -37,6 +37,7 @@ from flowactor.testing.crashes.advice import (
     EARLY_CELERY_TASK,
     FUNCTION,
     PERIODIC_CELERY_TASK,
+    SINGLE_TASK,
     STEP,
     Advice,
 )
@@ -62,6 +63,7 @@ from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.signatures import looks_async
 from flowactor.workflow.steps.calls import current_step
 from flowactor.workflow.steps.definition import Step
+from flowactor.workflow.steps.transactional import is_transactional
 
 # The attempt that is enqueuing a task right now. None again inside the body of that task.
 _ENQUEUED_BY: Final[ContextVar[ObservedAttempt | None]] = ContextVar(
@@ -104,7 +106,13 @@ class _DirectCall:
         self._trial: Final = trial
         self._function: Final = function
         self._attempts: Final = trial.direct_attempts(name, function, advice)
-        self._has_step_info: Final = advice in (STEP, AT_MOST_ONCE, DJANGO_TASK, AT_MOST_ONCE_TASK)
+        self._has_step_info: Final = advice in (
+            STEP,
+            AT_MOST_ONCE,
+            DJANGO_TASK,
+            AT_MOST_ONCE_TASK,
+            SINGLE_TASK,
+        )
         # The contexts that provide ``fa.step_info()``. They stay open until the call has ended.
         self._contexts: Final = ExitStack()
 
@@ -238,7 +246,9 @@ def _observe_steps() -> None:
             return function
         if _is_repeatable(function):
             return function
-        return wrap(function, step.name, AT_MOST_ONCE if plan.retry.at_most_once else STEP)
+        return wrap(
+            function, step.name, STEP if plan.retry_of_new_calls.is_repeatable else AT_MOST_ONCE
+        )
 
     def put(step: Any, function: Any) -> None:
         # A test that undoes its patch assigns the wrapper that ``get`` gave it.
@@ -343,7 +353,11 @@ def _django_advice(task: Any) -> Advice:
         return DJANGO_TASK
     tasks = conf.load().tasks
     queue = tasks.of(task.module_path, task.queue_name).queue or task.queue_name
-    return AT_MOST_ONCE_TASK if tasks.of(task.module_path, queue).at_most_once else DJANGO_TASK
+    options = tasks.of(task.module_path, queue)
+    if options.at_most_once:
+        return AT_MOST_ONCE_TASK
+    is_single = options.retry is not None and options.retry.rule().is_single
+    return SINGLE_TASK if is_single and not is_transactional(task.func) else DJANGO_TASK
 
 
 @contextmanager

@@ -10,13 +10,15 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import NamedTuple
 
+from flowactor.machine.attempts.reasons import Reason
+
 
 class RetryAdvice(NamedTuple):
-    """The arguments of ``extending.advise_retry``."""
+    """What an attempt that fails with ``error`` means; see ``extending.advise_retry``."""
 
     error: BaseException
     is_final: bool
-    is_counted: bool
+    reason: Reason
     delay: float | datetime | None
 
 

@@ -18,7 +18,7 @@ from flowactor.transport.link import dial_and_greet
 from tests.cluster.harness import cluster
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def pay() -> None:
     raise ConnectionError
 

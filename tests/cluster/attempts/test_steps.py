@@ -60,7 +60,7 @@ async def slow() -> str:
     return "late"
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1), start_to_close=60)
+@fa.step(retry=fa.FAIL_ON_ERROR, start_to_close=60)
 async def impatient() -> str:
     with trio.fail_after(1):
         await trio.sleep(10)
@@ -80,7 +80,7 @@ class Stubborn:
         return await stubborn()
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def item(number: int, broken: int) -> int:
     OUTSIDE.bump("item")
     await trio.sleep(0.1 * (number % 7))
@@ -98,7 +98,7 @@ class OutOfStockError(Exception):
         self.left = left
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def reserve() -> None:
     OUTSIDE.bump("reserve")
     await trio.lowlevel.checkpoint()

@@ -19,7 +19,7 @@ async def count(number: int) -> int:
     return number
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def broken() -> None:
     await trio.lowlevel.checkpoint()
     raise ValueError("broken")

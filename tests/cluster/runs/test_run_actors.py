@@ -35,7 +35,7 @@ async def exits() -> None:
     sys.exit(3)
 
 
-@fa.step(start_to_close=1, retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(start_to_close=1, retry=fa.FAIL_ON_ERROR)
 async def fails_when_cancelled() -> None:
     async def bad_clean_up() -> None:
         try:

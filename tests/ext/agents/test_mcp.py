@@ -145,7 +145,7 @@ def test_a_toolset_can_be_used_by_one_node_after_another(tmp_path):
     agent = Agent(
         "test", name="a", toolsets=[MCPToolset(server, id="shop")], capabilities=[Durable()]
     )
-    workflow = agent_workflow(agent, retry=fa.RetryPolicy(maximum_attempts=1))
+    workflow = agent_workflow(agent, retry=fa.FAIL_ON_ERROR)
     for name in ("first", "second"):
         config = fa.NodeConfig(data=tmp_path / name, listen="127.0.0.1:0", bootstrap=True)
         with fa.sync.Node(fa.App([workflow]), config) as node:

@@ -110,7 +110,7 @@ def look():
     return repr([seen, len(getattr(connection.connection, "_notice_handlers", ()))])
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 def plain(actions: list[int]) -> tuple[int, str]:
     found = query(SESSION)[0][0], look()
     with suppress(Error, connection.Database.Error):
@@ -119,7 +119,7 @@ def plain(actions: list[int]) -> tuple[int, str]:
     return found
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def in_asyncio(actions: list[int]) -> tuple[int, str]:
     return await sync_to_async(plain.function)(actions)
 

@@ -21,7 +21,7 @@ from tests.ext.django.setups import POOL
 
 pytestmark = pytest.mark.processes
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 POOLS, BODIES, FRESH = {}, [], ['"$user", public', False, False]
 
 

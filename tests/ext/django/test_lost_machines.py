@@ -224,6 +224,37 @@ def test_an_outage_uses_no_attempt_of_a_task(proxy):
     assert CALLS == ["mail", "outage"]
 
 
+@pytest.mark.parametrize("at_most_once", [False, True])
+def test_a_read_only_database_uses_no_attempt_of_a_task(proxy, at_most_once):
+    """The database refuses flowactor's own statement, so the function has not been called."""
+
+    def alter(change):
+        with connections["postgres"].cursor() as cursor:
+            cursor.execute("SET default_transaction_read_only = off")
+            cursor.execute(
+                f"ALTER DATABASE {connections['postgres'].settings_dict['NAME']} {change}"
+            )
+        setups.disconnect()
+
+    options = {book.module_path: {"at_most_once": at_most_once}}
+    with override_settings(FLOWACTOR={**settings.FLOWACTOR, "tasks": options}):
+        get_client().queues.pause("default")
+        waiting = book.enqueue("read-only")
+        until(get_client().search("type=django_task").count)
+        alter("SET default_transaction_read_only = on")
+        try:
+            proxy.disconnect()
+            get_client().queues.resume("default")
+            run = get_client().get_handle(
+                next(iter(get_client().search("type=django_task"))).workflow_id
+            )
+            until(lambda: any("read-only" in each.detail for each in run.history() if each.reason))
+        finally:
+            alter("RESET ALL")
+        assert (outcome(waiting), CALLS) == (Status.SUCCESSFUL, ["read-only"])
+        assert {each.reason for each in run.history()} == {"", "not_begun"}
+
+
 def test_a_task_that_loses_its_connection_itself_is_not_repeated(proxy):
     """An error inside the function is the task's own."""
     assert outcome(end_own_session.enqueue()) == Status.FAILED

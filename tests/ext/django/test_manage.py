@@ -53,7 +53,7 @@ def sell() -> int:
     transaction.on_commit(lambda: os.kill(os.getpid(), 9))
     return fa.step_info().attempt
 
-@fa.step(process=True, retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(process=True, retry=fa.FAIL_ON_ERROR)
 def count() -> int:
     return Sale.objects.count()
 

@@ -40,7 +40,7 @@ def start_process() -> None:
     while len(list(Path().glob("process-*"))) < 5:
         time.sleep(0.02)
 
-@fa.step(process=True, start_to_close=3, retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(process=True, start_to_close=3, retry=fa.FAIL_ON_ERROR)
 def hold(seconds: float) -> None:
     connection.cursor().execute("SELECT pg_sleep(%s)", [seconds])
 

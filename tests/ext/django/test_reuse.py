@@ -48,7 +48,7 @@ def test_nothing_passes_from_one_step_to_the_next(driver, age, options, expected
 DRIVERS = []
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 def connect(alias: str = "postgres", is_careless: bool = False) -> bool:
     was_atomic = connections[alias].in_atomic_block
     if is_careless:
@@ -104,7 +104,7 @@ def test_an_open_atomic_block_ends_with_its_step_on_sqlite(node, configure, name
         each.close()
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 def execute(statement: str, is_raw: bool = False) -> None:
     connection = connections["postgres"]
     with transaction.atomic("postgres"):

@@ -155,7 +155,7 @@ def test_an_untested_database_gets_a_warning(databases, caplog, monkeypatch):
     assert "'legacy' is oracle, which flowactor has never been tested with" in caplog.text
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 def hold(alias: str) -> int:
     query("SELECT sleep(0.2)" if alias == "mysql" else "SELECT pg_sleep(0.2)", alias)
     return len(budget._BUDGETS[alias].holders)

@@ -16,7 +16,7 @@ import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
 from tests.ext.conftest import free_port
 
-ONE_ATTEMPT = fa.RetryPolicy(maximum_attempts=1)
+ONE_ATTEMPT = fa.FAIL_ON_ERROR
 SOON = fa.RetryPolicy(initial_interval=0.01, maximum_attempts=3)
 
 

@@ -225,7 +225,6 @@ def test_an_outage_uses_no_attempt(site, monkeypatch):
 
     calls = []
     monkeypatch.setattr(site, "book", come_back_at_the_third)
-    monkeypatch.setattr(lost_attempts, "_REPEATED", [])
     with freezing.Proxy(site.port) as proxy:
         assert book(site, "a", proxy.port, pause=go_down_once) == 4
     assert (calls, site.booked("a")) == ([3, 4], 1)

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.processes
 SECRET = "the code of the safe"
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 def read(folder: str, blob: fa.Blob[str]) -> str:
     if fa.step_info().original_key == fa.step_info().idempotency_key:
         raise ConnectionError("only a fork succeeds")

@@ -18,7 +18,7 @@ from tests.ext.lost_machines import until
 
 pytestmark = pytest.mark.processes
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 SMALL = {"pool_size": 3, "max_overflow": 2, "pool_timeout": 0.2}
 ENGINES, HOLDING, MAY_END = [], [], threading.Event()
 THREAD = ThreadPoolExecutor(1)

@@ -22,7 +22,7 @@ import flowactor as fa
 
 DRAIN_SECONDS = 3
 PROCESSES = 6
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 LABEL = os.environ.get("SERVICE_LABEL") or None
 PROGRAM = ["/bin/sh", "-c", 'echo >> "$0"; until [ -e go ]; do sleep 0.1; done']
 

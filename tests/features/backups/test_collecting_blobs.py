@@ -73,7 +73,7 @@ async def test_encrypted_references_keep_their_blobs(tmp_path, autojump_clock):
     async def store_blob() -> fa.Blob[str]:
         return await blobs.put("result")
 
-    @fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+    @fa.step(retry=fa.FAIL_ON_ERROR)
     async def fail_with_blob() -> None:
         raise ValueError((await blobs.put("error")).id)
 

@@ -307,7 +307,7 @@ async def test_a_reused_id_names_another_message(tmp_path, autojump_clock, monke
     check_calls(repeated=2, distinct=4)
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def bill_without_answer() -> None:
     CALLS.append(("unanswered", fa.step_info().idempotency_key))
     raise TimeoutError

@@ -13,7 +13,7 @@ from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.steps import inline_calls
 from flowactor.testing import step_attempt
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 
 
 @fa.workflow

@@ -9,7 +9,7 @@ import trio
 
 import flowactor as fa
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 
 
 @fa.step(retry=fa.RetryPolicy(initial_interval=0.1))

@@ -7,7 +7,7 @@ import flowactor as fa
 from tests.cluster.harness import OUTSIDE
 from tests.features.messages.family import Broken
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 
 
 @fa.step(retry=ONCE)

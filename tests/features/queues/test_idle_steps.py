@@ -20,7 +20,7 @@ async def work(name: str, seconds: float) -> str:
     return name
 
 
-call = fa.step(name="call", retry=fa.RetryPolicy(maximum_attempts=1))(work)
+call = fa.step(name="call", retry=fa.FAIL_ON_ERROR)(work)
 
 
 @fa.step(at_most_once=True)

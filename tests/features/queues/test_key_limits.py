@@ -46,7 +46,7 @@ async def impatient(queue: str) -> str:
 @fa.workflow
 async def fails_afterwards() -> None:
     await call.options(queue="q", key="a")("a", 0, 0, 0)
-    await call.options(queue="q", key="a", retry=fa.RetryPolicy(maximum_attempts=1))("a", 0, 1, 0)
+    await call.options(queue="q", key="a", retry=fa.FAIL_ON_ERROR)("a", 0, 1, 0)
 
 
 @fa.step

@@ -12,7 +12,7 @@ from itertools import count
 
 import flowactor as fa
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 NAMING = ("named", "context")
 """A retry of a job that has only these operations needs no decision."""
 ANYWHERE = (*NAMING, "named", "number", "key", "time", "total", "chained", "nested", "cleanup")

@@ -6,7 +6,7 @@ from datetime import datetime
 
 import flowactor as fa
 
-step = fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+step = fa.step(retry=fa.FAIL_ON_ERROR)
 done = Counter()
 """The effects that must happen once."""
 state = {}

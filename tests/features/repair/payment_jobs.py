@@ -12,7 +12,7 @@ import flowactor as fa
 ERRORS: dict[str, type[Exception]] = {}
 KEYS: dict[str, list[str]] = defaultdict(list)
 SECONDS: dict[str, float] = {}
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 
 
 async def _transfer(name: str, _time_ns: int = 0) -> None:

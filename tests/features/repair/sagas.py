@@ -10,7 +10,7 @@ DOWN: set[str] = set()
 EFFECTS: list[str] = []
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def do(what: str, seconds: float = 0) -> str:
     await trio.sleep(seconds)
     if what in DOWN or what == "ship early":
@@ -19,7 +19,7 @@ async def do(what: str, seconds: float = 0) -> str:
     return what
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def undo(what: str, seconds: float = 0) -> None:
     if "undo" in DOWN:
         DOWN.remove("undo")

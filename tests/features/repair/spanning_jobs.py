@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 import flowactor as fa
 
-step = fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+step = fa.step(retry=fa.FAIL_ON_ERROR)
 ITEMS = {
     "names": ["ann", "bob", "cid", "dan", "eve", "fay"],
     "small numbers": [1, 2, 3, 4, 5, 6],

@@ -5,7 +5,7 @@ import pytest
 import flowactor as fa
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def fail_in(run_id: str) -> str:
     if fa.step_info().run_id == run_id:
         raise ValueError("only a fork gets past this")

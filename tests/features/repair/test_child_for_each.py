@@ -15,7 +15,7 @@ BROKEN = set()
 DONE = Counter()
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def perform(action: str, order: int) -> None:
     if action == "ship" and order in BROKEN:
         raise ConnectionError

@@ -15,7 +15,7 @@ def tax() -> Decimal:
     return (Decimal("10.50") * Decimal("0.05")).quantize(Decimal("0.01"))
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def charge(amount: Decimal) -> Decimal:
     if DECLINES:
         raise ConnectionError(DECLINES.pop())

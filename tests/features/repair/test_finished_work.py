@@ -75,7 +75,7 @@ def shop(*fields):
     order = make_dataclass("Order", [("name", str), *fields])
     order.__module__, globals()["Order"] = __name__, order
 
-    @fa.step(name="checkout", retry=fa.RetryPolicy(maximum_attempts=1))
+    @fa.step(name="checkout", retry=fa.FAIL_ON_ERROR)
     async def checkout(given: order) -> None:
         await fa.compute("debit", _debit, given.name)
         if given.name in BROKEN:

@@ -16,7 +16,7 @@ parcels = []
 down = set()
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def ship(carrier: str) -> None:
     if carrier in down:
         raise fa.NonRetryableError(f"{carrier} is down")

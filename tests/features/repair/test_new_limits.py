@@ -7,7 +7,7 @@ import flowactor as fa
 from tests.cluster.harness import cluster
 from tests.features.repair.retrying import settled
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 SHORT, WORK, LONG = 4, 8, 600
 charges = []
 

@@ -33,7 +33,7 @@ def _numbers_in(parts: list[Any]) -> set[int]:
     return {each for _, number, inner in parts for each in (number, *_numbers_in(inner))}
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def act(number: int) -> int:
     if number in BROKEN:
         raise ConnectionError("down" if number % 2 else f"{number} is down")

@@ -8,7 +8,7 @@ from tests.cluster.harness import cluster
 from tests.codec.sealers import RING, sealer
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def fail(kind: str) -> None:
     if kind == "down":
         raise ConnectionError

@@ -7,7 +7,7 @@ from tests.features.tracing.recorded_spans import cluster, provider, spans
 
 __all__ = ["provider", "spans"]
 
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 
 
 def refuse(card: str) -> None:

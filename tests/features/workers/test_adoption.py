@@ -247,6 +247,31 @@ async def test_an_at_most_once_step_never_starts_again(sites, autojump_clock, lo
         assert OUTSIDE.count("a") == 1
 
 
+@pytest.mark.parametrize("lost", ["node", "worker", "both"])
+async def test_a_single_attempt_is_adopted_but_never_starts_again(sites, autojump_clock, lost):
+    """It survives the loss of its owner only as long as its worker has the body."""
+    async with sites() as site:
+        await site.start("w")
+        await site.client.start(remote.wire.run, "a", id="a")
+        await site.until(lambda: OUTSIDE.count("a"))
+        if lost != "worker":
+            site.nodes.kill(1)
+            await site.nodes.dead(1)
+        if lost != "node":
+            await site.stop("w")
+            await site.start("next")
+        if lost != "worker":
+            await site.nodes.start(1)
+        await trio.sleep(30)
+        OUTSIDE.open("a")
+        if lost == "node":
+            assert await site.client.get_handle("a").result() is None
+        else:
+            with pytest.raises(fa.WorkflowFailed, match="StepOutcomeUnknown"):
+                await site.client.get_handle("a").result()
+        assert OUTSIDE.count("a") == 1
+
+
 async def test_a_waiting_at_most_once_step_survives_a_restart(sites, autojump_clock):
     """Its start is recorded only when a worker has room for it."""
     async with sites() as site:

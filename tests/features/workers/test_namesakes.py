@@ -37,7 +37,7 @@ async def both_steps() -> list[str]:
 @fa.workflow
 async def on_worker(which: str) -> str:
     step = {"mail": mail.deliver, "sms": sms.deliver, "stub": deliver}[which]
-    return await step.options(retry=fa.RetryPolicy(maximum_attempts=1))()
+    return await step.options(retry=fa.FAIL_ON_ERROR)()
 
 
 APP = fa.App([mail.send, mail.notify, parent, both_steps, on_worker])

@@ -44,7 +44,7 @@ async def unbook_without_a_step(_seconds: float) -> None:
 @fa.workflow
 async def trip(how: str, seconds: float, remotely: bool = False) -> None:
     step = (book_remotely if remotely else book).options(**OPTIONS)
-    once = fa.RetryPolicy(maximum_attempts=1)
+    once = fa.FAIL_ON_ERROR
     with fa.fail_after(2 if how == "deadline" else 1000):
         async with fa.saga() as saga:
             match how:

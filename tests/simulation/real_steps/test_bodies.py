@@ -462,7 +462,7 @@ def test_crash_points_do_nothing_in_production():
 
 def test_a_negative_duration_is_refused():
     """The step fails with an error that names the value."""
-    step = logging_step("plain", -1, retry=fa.RetryPolicy(maximum_attempts=1))
+    step = logging_step("plain", -1, retry=fa.FAIL_ON_ERROR)
     [error] = simulate(scenario_of(step)).failed
     assert InvalidInput.__name__ in error
     assert "-1" in error

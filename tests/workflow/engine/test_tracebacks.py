@@ -36,7 +36,7 @@ def caught(function, *args) -> Exception:
     raise AssertionError("it raises")
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=fa.FAIL_ON_ERROR)
 async def average(count: int) -> float:
     return divide(count)
 

@@ -7,6 +7,7 @@ import pytest
 
 import flowactor as fa
 from flowactor.extending import advise_retry, finishing_calls
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.steps.outcomes import failure_of
 from flowactor.testing import step_attempt
 from flowactor.workflow import StepCall
@@ -150,7 +151,7 @@ def test_advice_applies_only_to_its_error():
     def outcome(error, cause=None):
         error.__cause__ = cause
         failure = failure_of(error, fa.step_info(), ())
-        return failure.retryable, failure.retry_after_ns, failure.was_cut_off
+        return failure.retryable, failure.retry_after_ns, failure.reason is Reason.DEFERRED
 
     with step_attempt():
         advise_retry(final, is_final=True)
@@ -164,5 +165,5 @@ def test_a_foreign_cancellation_follows_the_retry_policy():
     """The attempt is retried, and counts."""
     with step_attempt():
         failure = failure_of(asyncio.CancelledError(), fa.step_info(), ())
-    assert (failure.retryable, failure.was_cut_off) == (True, False)
+    assert (failure.retryable, failure.reason) == (True, Reason.RAISED)
     assert "asyncio.shield" in failure.message

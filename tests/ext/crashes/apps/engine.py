@@ -12,7 +12,7 @@ from flowactor.ext.sqlalchemy import Database
 from flowactor.testing import check_every_crash
 
 CALLS = []
-NO_RETRY = fa.RetryPolicy(maximum_attempts=1)
+NO_RETRY = fa.FAIL_ON_ERROR
 
 
 def write(statement, *values):

@@ -56,7 +56,7 @@ PLACES = {
     "in_a_workers_process": {"on": "far", "process": True},
     "on_an_executor": {"on": "pool"},
 }
-ONCE = fa.RetryPolicy(maximum_attempts=1)
+ONCE = fa.FAIL_ON_ERROR
 for body in (plain, with_asgiref, with_to_thread, with_trio):
     for place, options in PLACES.items():
         if body is plain or "process" not in options:

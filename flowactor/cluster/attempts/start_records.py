@@ -1,12 +1,12 @@
-"""Starts the body of an at-most-once step only after the log has recorded that it starts.
+"""Starts a body that must not be repeated only after the log has recorded that it starts.
 
 The record is the first report of the attempt, an empty ``ReportProgress``. It is proposed when the
-attempt has its slots, so a step that was still waiting for them survives a change of its owner. An
-owner that has lost the run cannot commit the record, and therefore never starts the body. Once the
-record is committed, only the actor that proposed it may start the body, and only once.
+attempt has its slots, and its process if it needs one (``steps.attempts.gate``). So a step that was
+still waiting survives a change of its owner. An owner that has lost the run cannot commit the
+record, and therefore never starts the body. Once the record is committed, only the actor that
+proposed it may start the body, and only once.
 
-A step that ``retries_errors`` has such a record for each attempt. It is retried after an error that
-its body has raised, but never after an interruption.
+A step that can have several attempts has such a record for each of them.
 
 **Why.** Some effects must never happen twice, and have no idempotency key. An error such as a
 broken connection does not prove that nothing happened. Treating every scheduled step as started
@@ -16,26 +16,16 @@ would save the commit, but a restart would then fail steps that were only waitin
 outcome is reported as unknown although nothing happened.
 """
 
+from collections.abc import Awaitable, Callable
 from typing import Final
-
-from attrs import evolve
 
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import StepKey
-from flowactor.machine.execution.steps import outcome_unknown
-from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgress
 from flowactor.machine.state import PendingStep, RunState
-
-_UNAVAILABLE: Final = "flowactor.errors.Unavailable"
-_INTERRUPTIONS: Final = (
-    "flowactor.errors.StepTimedOut",
-    _UNAVAILABLE,
-    "flowactor.errors.WorkerLost",
-)
-"""The errors of an attempt that timed out, or that lost its event loop, process or worker."""
+from flowactor.steps.attempts.gate import StartGate
 
 
 class StartRecords:
@@ -49,19 +39,33 @@ class StartRecords:
         # promise is set when the record is committed.
         self._unused: Final[dict[StepKey, Promise[None]]] = {}
 
-    async def record(self, run: RunState, step: PendingStep, progress: StepProgress) -> None:
-        """Return when the log has a record of the step's start, from this actor or another."""
+    async def record(
+        self, run: RunState, step: PendingStep, progress: StepProgress, holder: str = ""
+    ) -> None:
+        """Return when the log has a record of the step's start, from this actor or another.
+
+        ``holder`` identifies the worker from which a new owner may adopt the body.
+        """
         key = step.command.step
         if progress.has_started(run.run_id, step):
             return
         recorded = self._unused[key] = Promise()
         # This is report number 1, with no heartbeat and no stream values.
-        report = ReportProgress(run.run_id, run.epoch, key, step.attempt, 1, b"", ())
+        report = ReportProgress(run.run_id, run.epoch, key, step.attempt, 1, b"", (), holder=holder)
         self._proposals.add(recorded, encode(report))
         try:
             await recorded.wait()
         finally:
             self._proposals.settle(recorded)
+
+    async def open_when_asked(
+        self, gate: StartGate, step: StepKey, record: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Call ``record`` when the runner is ready for the body, and then let it begin."""
+        await gate.asked.wait()
+        await record()
+        if self.use(step):
+            gate.opened.set(None)
 
     def use(self, step: StepKey) -> bool:
         """After ``record``: return True if the caller may start the body. True only once."""
@@ -74,13 +78,3 @@ class StartRecords:
                 del self._unused[step]
             elif not recorded.done and progress.has_started(run.run_id, run.steps[step]):
                 recorded.set(None)
-
-
-def final_failure(step: PendingStep, failure: Failure) -> Failure:
-    """Return what to record when an attempt of an at-most-once step ends with ``failure``."""
-    retries_errors = step.rule.retries_errors
-    # The body's own use of a client can raise ``Unavailable`` too, which then has a traceback.
-    is_raised = failure.error_type == _UNAVAILABLE and bool(failure.traceback)
-    if failure.error_type in _INTERRUPTIONS and not (retries_errors and is_raised):
-        return outcome_unknown(step.command.step, failure.message, failure)
-    return failure if retries_errors else evolve(failure, retryable=False)
