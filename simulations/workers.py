@@ -71,6 +71,22 @@ async def publish(film: str) -> None:
     await current_world().ledger("premieres").record((film, "published"), seconds=0.2)
 
 
+@fa.step(on="gpu", retry=fa.RetryPolicy(maximum_attempts=1))
+async def broadcast(show: str) -> None:
+    """A single attempt that takes long enough to be adopted."""
+    await current_world().ledger("premieres").record((show, "broadcast"))
+    await trio.sleep(2)
+
+
+@fa.workflow
+class Show:
+    """Is broadcast once, or has an unknown outcome."""
+
+    async def run(self) -> None:
+        with suppress(fa.StepOutcomeUnknown):
+            await broadcast(fa.workflow_info().workflow_id)
+
+
 @fa.workflow
 class Film:
     """Runs more steps at once than its workers have slots for."""
@@ -85,7 +101,9 @@ class Film:
         return list(parts)
 
 
-studio: Final = fa.App([*(known.cls for known in workflows.app.definitions), Film], name="studio")
+studio: Final = fa.App(
+    [*(known.cls for known in workflows.app.definitions), Film, Show], name="studio"
+)
 
 
 def check_workers(world: World) -> None:
@@ -124,6 +142,7 @@ def with_workers(scenario: Scenario, depth: Depth) -> Scenario:
         scenario.seed, workers, nodes=scenario.nodes, kinds=WORKER_KINDS, seconds=seconds
     )
     moves = moves_near(random, acts, seconds) if depth is Depth.NODE else []
+    acts.append(Start(acts[0].at, "Show", "show"))
     return evolve(
         scenario,
         app=studio,

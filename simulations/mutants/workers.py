@@ -8,6 +8,7 @@ from attrs import evolve
 
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.cluster.workers.offers import Offers
+from flowactor.machine.interaction.heartbeats import StepProgress
 from flowactor.simulation.faults import Crash, WorkerPartition
 from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.steps import TakenSlots
@@ -38,6 +39,20 @@ def _workers_are_cut_off(seed: int) -> Scenario:
     return _one_film(seed, 20, nodes=1, faults=faults, worker_lease_seconds=1.0)
 
 
+def _show_loses_its_owner(seed: int) -> Scenario:
+    """The node is away for longer than the worker's lease."""
+    return Scenario(
+        app=studio,
+        seed=seed,
+        nodes=1,
+        seconds=6.0,
+        acts=(Start(0.5, "Show", "show"),),
+        faults=(Crash(1, 2.0, 5.0),),
+        invariants=(check_workers,),
+        worker_lease_seconds=0.5,
+    )
+
+
 WORKERS: Final = Workload(lambda seed: _only_films(swarm.draw(seed), Depth.CORE))
 MOVING_WORKERS: Final = Workload(
     lambda seed: _only_films(Scenario(app=studio, seed=seed, seconds=6.0), Depth.NODE), Depth.NODE
@@ -55,6 +70,13 @@ def worker_adopts_a_cancelled_body(original: Original, body: WorkerBody) -> bool
 def worker_adopts_a_body_that_streamed(original: Original, body: WorkerBody) -> bool:
     """A new owner takes over a body whose stream values may have died with the old owner."""
     return not (body.has_failed or body.is_cancelled)
+
+
+@mutant(
+    StepProgress.await_adoption, rule="single_attempt", workload=Workload(_show_loses_its_owner)
+)
+def lost_single_attempt_starts_again(original: Original, *arguments: Any) -> None:
+    """A new owner starts the body of a single attempt again if it cannot adopt it."""
 
 
 @mutant(WorkerPool._on_beat, rule="only_the_holder_adopts", workload=Workload(_owner_crashes))

@@ -34,7 +34,13 @@ from flowactor.ext.django.jobs import (
 from flowactor.ext.django.task_arguments import fitted_at_enqueue
 from flowactor.ext.django.task_options import TaskOptions
 from flowactor.ext.django.task_values import ReturnValue
-from flowactor.extending import JSON_LIKE, as_job, never_after_interruption, require_code
+from flowactor.extending import (
+    JSON_LIKE,
+    as_job,
+    is_transactional,
+    never_after_interruption,
+    require_code,
+)
 
 
 def task_workflow(config: conf.Config) -> object:
@@ -53,6 +59,9 @@ def task_workflow(config: conf.Config) -> object:
         key = (job.task, job.queue, may_use_process)
         if key not in steps:
             options = options_of(job, task, config)
+            if options.retry is not None and is_transactional(task.func):
+                policy = attrs.evolve(options.retry, repeats_interrupted=True)
+                options = attrs.evolve(options, retry=policy)
             steps[key] = _step(options if may_use_process else attrs.evolve(options, process=False))
         return steps[key]
 
