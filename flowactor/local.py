@@ -46,6 +46,7 @@ async def local_cluster(
             on_event=on_event,
             keys=keys,
             compress=compress,
+            drain=0,
         )
         world = World(transport=MemoryTransport(network, address), warm_seconds=0)
         nodes.append(Node(app, config, world))

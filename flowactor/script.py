@@ -248,6 +248,7 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         labels=(ALL_LABELS,),
         keys=keys,
         compress=compress,
+        drain=0,
     )
     journal = journal_in(directory, definition.cls.__module__)
     script_call = _ScriptCall(app, config, request, if_running, journal)

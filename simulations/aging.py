@@ -173,6 +173,7 @@ class AgingCluster:
             peers=tuple(map(address_of, range(1, FOUNDERS + 1))) if is_founder else (),
             join=() if is_founder else (address_of(1),),
             insecure=True,
+            drain=0,
             leave=True,
         )
         world = fa.World(

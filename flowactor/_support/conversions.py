@@ -36,6 +36,11 @@ def setting_to_seconds(value: float | timedelta | str) -> float:
     return to_seconds(duration_or_same(value))
 
 
+def optional_setting_to_seconds(value: float | timedelta | str | None) -> float | None:
+    """Like ``setting_to_seconds``, but keeps None."""
+    return None if value is None else setting_to_seconds(value)
+
+
 def not_a_duration(value: object) -> str:
     """The error message for an argument that takes seconds or a ``timedelta``."""
     return (

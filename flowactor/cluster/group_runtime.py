@@ -100,8 +100,7 @@ class GroupRuntime:
         self.variables: Final = _start_variables(replica)
         self._spans: Final = RunSpans(group, node, incarnation, clock, spans)
         runner = StepRunner(group, observer, steps, calls, self._spans, serve, step_client, workers)
-        runner.cluster, runner.run_by_size = cluster, LargeSealing(replica, code).run
-        runner.housekeeping = app.housekeeping_types
+        self._runner: Final = _connected(runner, replica, app, code, cluster)
         self._news: Final = OldEventFilter(group, node, incarnation, observer)
         shared = (runner, calls, clock, self._news, code, receivers)
         make = _actor_factory(group, app, node, incarnation, *shared)
@@ -136,6 +135,11 @@ class GroupRuntime:
         )
         self.service: Final = GroupService(context)
         self._connect(replica.callbacks, others)
+
+    def kept_runs(self) -> set[RunId]:
+        """The runs that stay with this node during the long wait of a handover."""
+        awaited = (run.run_id for run in self.run_actors.awaited_runs() if not run.is_adoptable)
+        return {*awaited, *self._runner.saga_bodies.awaited_runs()}
 
     def learn_secret(self, secret: str) -> None:
         """Take the cluster's secret from the topology, and continue the runs that wait for it."""
@@ -225,6 +229,20 @@ def _start_scheduler(replica: Replica) -> RunScheduler:
     scheduler = RunScheduler()
     replica.start_soon(scheduler.run, name=f"runs of {replica.group.name}")
     return scheduler
+
+
+def _connected(
+    runner: StepRunner,
+    replica: Replica,
+    app: App,
+    code: UserCode,
+    cluster: Callable[[], tuple[str, str]],
+) -> StepRunner:
+    """Give a new runner what it needs to know about its node, and return it."""
+    runner.cluster = cluster
+    runner.run_by_size = LargeSealing(replica, code).run
+    runner.housekeeping = app.housekeeping_types
+    return runner
 
 
 def _start_variables(replica: Replica) -> VariableActors:

@@ -96,7 +96,7 @@ def _end_moves(
         if move.phase is MigrationPhase.FORGETTING:
             continue
         # The source still serves the slots, and no rows have been copied yet.
-        if move.phase is MigrationPhase.FINISHING:
+        if move.phase.is_before_freeze:
             yield ReleaseMove(number, move.slots)
         # Keep the slots by calling off an outgoing move, or by completing an incoming one.
         # Otherwise get rid of them by doing the opposite.

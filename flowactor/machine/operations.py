@@ -207,8 +207,8 @@ class DrainNode:
 @record(2190)
 @frozen
 class FinishSteps:
-    """A node has begun to drain. It keeps its runs until it releases them or proposes
-    ``DrainNode``, and gets a new one only if no other node can take it. Since level 10.
+    """A node is about to stop or to leave the group. It keeps its runs until it releases them or
+    proposes ``DrainNode``, and gets a new one only if no other node can take it. Since level 10.
 
     With ``hands_over``, the node has stopped waiting for its runs, except for the ``kept`` runs.
     The other runs go to nodes that are not stopping, if there are any.

@@ -4,6 +4,7 @@
 - ``assembly``: creates the parts of a node, connects them, and runs their tasks.
 - ``membership``: what a node knows about the members of its cluster, and how it stores that.
 - ``identity``: finds out which member a node is, from its data directory or by joining a cluster.
+- ``drain``: waits for the running steps before a node stops.
 - ``leaving``: takes a node out of its cluster before it stops.
 - ``sharing``: one node for several processes, such as the workers of a web server.
 - ``redirection``: lets a test give the program's node another data directory and clock.
@@ -15,7 +16,7 @@ to leave the cluster, as configured.
 
 import logging
 import math
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
@@ -67,17 +68,17 @@ from flowactor.errors import (
 )
 from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.limits import LEAVE_SECONDS
+from flowactor.machine.owners.waits import HandoverWait, Occasion, wait_for
 from flowactor.metrics import NodeMetrics
 from flowactor.node.assembly import Assembly
+from flowactor.node.drain import drain
 from flowactor.node.leaving import leave
 from flowactor.node.redirection import REDIRECTIONS
 from flowactor.node.sharing import SharedNode, using_directory
-from flowactor.node.task_drain import drain_with_tasks
 from flowactor.node_config import NodeConfig, World, is_seconds, open_sink, open_tokens, open_world
 from flowactor.placement.state import NodeState
 from flowactor.security.key_file import read_ring
 from flowactor.steps import StepExecutor
-from flowactor.steps.task_wait import TaskWait
 from flowactor.steps.worker import HAS_STARTED_HOST
 from flowactor.storage import DirectoryDisk
 from flowactor.transport.websocket import WebSocketTransport
@@ -92,7 +93,7 @@ class Node:
     ``async with Node(app, config) as node`` serves until the block ends. ``node.client`` uses the
     cluster through this node. If the node fails, the block raises a single ``FlowactorError``.
     Its events are logged with ``logging.getLogger("flowactor")``. When the block ends, the node
-    cancels running steps, unless ``NodeConfig.drain`` gives them time to finish.
+    waits up to 7 seconds for running steps (``NodeConfig.drain``), and then cancels them.
 
     The node has an event loop in its own thread, so your program cannot block it. Async steps
     run in the event loop that enters the node, if they are written for it, and can share events and
@@ -129,8 +130,8 @@ class Node:
         self._shared: SharedNode | None = None  # set by ``serve`` if the node is shared
         self.leave_error: FlowactorError | None = None
         """The error that kept ``NodeConfig.leave`` from succeeding. Set when the block ends."""
-        self.task_wait = TaskWait()
-        """How long a stop waits for background tasks. The commands and the simulator set it."""
+        self.on_long_wait: Callable[[float], None] = lambda _: None
+        """For the command ``node``; see ``node.drain.drain``."""
         # True inside the node's block, even if another process runs the shared node.
         self._is_serving = False
 
@@ -142,6 +143,9 @@ class Node:
             app, config = redirection.settings(app, config)
         self.app: App = app
         self.config: NodeConfig = config
+        occasion = Occasion.SHARED_STOP if config.shared else Occasion.EMBEDDED_STOP
+        self.stop_wait = wait_for(occasion, config.drain)
+        """How long a stop waits for steps. The command ``node`` replaces it."""
         self.metrics.data = config.data
         self._observe = open_sink(config, world, self.metrics.observe)
         self._world = open_world(config, world, self._observe)
@@ -206,6 +210,11 @@ class Node:
     def gone(self) -> NodeState | None:
         """The state in which this node left the cluster, once it knows that it was removed."""
         return self._assembly.gone
+
+    @property
+    def winds_down(self) -> bool:
+        """True if the node drains or leaves before it stops."""
+        return bool(self.stop_wait.long_seconds or self.config.leave or self.config.shared)
 
     @property
     def membership(self) -> NodeIdentity:
@@ -274,7 +283,7 @@ class Node:
                     await self.open_resources(opening)
                 await opening.enter_async_context(self._open(context))
                 # Pushed last, so that it runs first on exit, while the node still serves.
-                if self.config.winds_down:
+                if self.winds_down:
                     opening.push_async_exit(self._on_exit)
                 self._stack = opening.pop_all()
         return self
@@ -404,8 +413,8 @@ class Node:
 
     async def drain(self, timeout: float | timedelta | None = None) -> None:
         """Start no more steps on this node, and wait until the outcomes of the running steps are
-        recorded. This cannot be undone, so end the node's block afterwards. ``NodeConfig.drain``
-        does both for you. A process that does not run its shared node just stops competing for it.
+        recorded. This cannot be undone, so end the node's block afterwards, which then does not
+        wait again. A process that does not run its shared node just stops competing for it.
 
         Args:
             timeout: the longest wait in seconds; by default there is no limit.
@@ -432,10 +441,12 @@ class Node:
     async def _drain(self, seconds: float) -> None:
         if self._shared is not None and not self.is_holder:
             await self._shared.withdraw()
-        elif self.task_wait.seconds:
-            await drain_with_tasks(self._assembly, seconds, self.task_wait)
         else:
-            await self._assembly.drain(seconds)
+            await self.drain_by(wait_for(Occasion.PLANNED, seconds))
+
+    async def drain_by(self, wait: HandoverWait) -> None:
+        """Like ``drain``, with both time limits. Call this in the node's event loop."""
+        await drain(self._assembly, wait, self.on_long_wait)
 
     async def _wind_down(self, error: BaseException | None) -> None:
         """Drain and leave as configured. ``error`` is what ended the block, if anything did."""
@@ -447,14 +458,13 @@ class Node:
         if self.config.leave:
             # ``Membership`` cancels this scope once the node has left, which ends ``leave`` below.
             membership.leaving = trio.CancelScope()
-        if self.config.drain:
+        has_had_its_time = self._assembly.has_drained and self.config.drain is None
+        wait = self.stop_wait
+        if wait.long_seconds and not has_had_its_time:
             if self._assembly.steps.slots.taken:
-                others = " other than tasks" if self.task_wait.seconds else ""
-                _LOGGER.info(
-                    "stopping: waiting up to %g s for running steps%s", self.config.drain, others
-                )
+                _LOGGER.info("stopping: waiting up to %g s for running steps", wait.step_seconds)
             try:
-                await self._drain(self.config.drain)
+                await self.drain_by(wait)
             except DeadlineExceeded as late:
                 _LOGGER.warning("%s", late)
         if membership.leaving is not None:

@@ -58,15 +58,16 @@ from flowactor.errors import (
     Unavailable,
 )
 from flowactor.limits import (
-    SHARED_DRAIN_SECONDS,
     SHARED_POLL_SECONDS,
     SHARED_RELEASE_SECONDS,
     SHARED_RETRY_SECONDS_MAX,
     SHARED_RETRY_SECONDS_MIN,
     SHARED_START_SECONDS,
 )
+from flowactor.machine.owners.waits import Occasion, wait_for
 from flowactor.node.assembly import Assembly
 from flowactor.node.directories import SHARED_FOLDER
+from flowactor.node.drain import drain
 from flowactor.node.key_checks import check_sharing_process
 from flowactor.node_config import NodeConfig
 from flowactor.ports import Connection, Entropy
@@ -116,7 +117,7 @@ class SharedNode:
         self._data: Final = config.data.resolve()
         self._folder: Final = self._data / SHARED_FOLDER
         self._socket: Final = self._folder / "socket"
-        self._drain_seconds: Final = config.drain or SHARED_DRAIN_SECONDS
+        self._stop_wait: Final = wait_for(Occasion.SHARED_STOP, config.drain)
         self._entropy: Final = entropy
         self._run: Final = run
         # A local socket needs no random WebSocket masks, and is faster without them.
@@ -299,7 +300,7 @@ class SharedNode:
             ) from error
         await self._must_withdraw.wait()
         try:
-            await assembly.drain(self._drain_seconds)
+            await drain(assembly, self._stop_wait)
         except DeadlineExceeded as late:
             _LOGGER.warning("%s", late)
 

@@ -40,6 +40,7 @@ from flowactor.placement.slots import (
     abort_with_followers,
     advance_move,
     assign_slots,
+    narrow_move,
     ready_groups,
     size_move,
     start_move,
@@ -288,7 +289,7 @@ def _is_behind(new: GroupReport, known: GroupReport) -> bool:
     )
 
 
-def advance(topology: Topology, operation: AdvanceMove) -> str:
+def advance(topology: Topology, operation: AdvanceMove, clock_ns: int) -> str:
     """Record that a phase of a move is complete. Return why the report was ignored, or an empty
     string.
     """
@@ -297,6 +298,8 @@ def advance(topology: Topology, operation: AdvanceMove) -> str:
         return f"move {operation.move} does not exist, or is over"
     if move.phase is not operation.phase:
         return f"move {move.id} is in phase {move.phase.value}, not {operation.phase.value}"
+    if operation.slots:
+        move = narrow_move(topology, move, operation.slots, clock_ns)
     advance_move(topology, move)
     return ""
 

@@ -194,7 +194,7 @@ class ManagementMachine:
             case ReportGroup():
                 self._note_ignored(operation, report(topology, operation))
             case AdvanceMove():
-                self._note_ignored(operation, advance(topology, operation))
+                self._note_ignored(operation, advance(topology, operation, self._clock_ns))
             case SizeMove():
                 self._note_ignored(operation, size(topology, operation, self._clock_ns))
             case FoundCluster():

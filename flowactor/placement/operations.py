@@ -14,7 +14,7 @@ from attrs import field
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId, SessionId, Slot
-from flowactor.levels import AGREED_LEVEL
+from flowactor.levels import AGREED_LEVEL, PATIENT_HANDOVERS
 from flowactor.machine.operations import OpenSession
 from flowactor.placement.terms import MoveId, MovePhase, Pin
 from flowactor.security import Role
@@ -269,10 +269,13 @@ class ReportGroup:
 class AdvanceMove:
     """A phase of a move is complete. That is committed in the log of the group that did the work,
     so it is true whoever reports it and however late. Valid only in exactly this phase.
+
+    If the source has frozen only some ``slots``, the others become a later move.
     """
 
     move: MoveId
     phase: MovePhase
+    slots: tuple[Slot, ...] = since(PATIENT_HANDOVERS, default=())
 
 
 @record(2432)

@@ -37,7 +37,7 @@ from flowactor.machine.migration.operations import (
     MoveOperation,
     ReleaseMove,
 )
-from flowactor.machine.operations import ForgetNodes
+from flowactor.machine.operations import FinishSteps, ForgetNodes
 from flowactor.placement.operations import (
     AdvanceMove,
     DeclareLiveness,
@@ -82,6 +82,8 @@ class LocalGroup:
         settled: these sizes have been stable for a while.
         freezable: returns how many of these slots, from the first on, may be frozen together.
         former_nodes: the nodes that the group knows, that do not vote, and that it could forget.
+        moving_slots: the slots of each unfinished move, according to the group itself.
+        owners: the incarnation of each voter that is alive, and has not given up its runs.
     """
 
     node: NodeId
@@ -99,6 +101,8 @@ class LocalGroup:
     settled: bool = False
     freezable: Callable[[tuple[Slot, ...]], int] = len
     former_nodes: frozenset[NodeId] = frozenset()
+    moving_slots: Mapping[int, tuple[Slot, ...]] = field(factory=dict)
+    owners: Mapping[NodeId, str] = field(factory=dict)
 
 
 # -- steps ----------------------------------------------------------------------------------------
@@ -168,7 +172,7 @@ class ProposeOperation:
 class ProposeToGroup:
     """Propose this to the group's own log. If it is lost, a later call returns it again."""
 
-    operation: ForgetNodes
+    operation: ForgetNodes | FinishSteps
 
 
 NodeStep = OpenReplica | CloseReplica
@@ -269,12 +273,19 @@ def steps_for_group_leader(topology: Topology, local: LocalGroup) -> tuple[Group
         if next_operation is not None:
             steps.append(AdvanceMigration(move, next_operation(move)))
         elif (move.phase, stage) in _COMPLETED[is_source]:
-            steps.append(ProposeOperation(AdvanceMove(move.id, move.phase)))
+            steps.append(ProposeOperation(_completion(move, local)))
         elif move.phase is MovePhase.SIZE and is_source and has_its_turn(topology, move):
             steps.append(ProposeOperation(SizeMove(move.id, local.freezable(move.slots))))
     if departed := sorted(filter(topology.has_departed, local.former_nodes)):
         steps.append(ProposeToGroup(ForgetNodes(tuple(departed))))
     return (*steps, *_report_steps(topology, local, group))
+
+
+def _completion(move: SlotMove, local: LocalGroup) -> AdvanceMove:
+    """Report that a phase is complete, and name the frozen slots if those are not all."""
+    slots = local.moving_slots.get(move.id, move.slots)
+    is_narrowed = move.phase is MovePhase.FREEZE and slots != move.slots
+    return AdvanceMove(move.id, move.phase, slots if is_narrowed else ())
 
 
 def _freeze(move: SlotMove) -> MoveOperation:
@@ -309,16 +320,18 @@ _NextOperation = Callable[[SlotMove], MoveOperation | None]
 # the source serves them again (THAW) and the target deletes its copy (DISCARD). With a pair that is
 # neither here nor in ``_COMPLETED``, the group waits.
 #
-# A source's own progress is FINISHING while it waits for running steps, and LEAVING once the slots
-# are frozen. A target is ARRIVING until it has all pages, and then ARRIVED. Either is FORGETTING
-# while it deletes rows, and OVER when it has finished its part.
+# A source's own progress is WAITING or FINISHING while steps are running, and LEAVING once the
+# slots are frozen. A target is ARRIVING until it has all pages, and then ARRIVED. Either is
+# FORGETTING while it deletes rows, and OVER when it has finished its part.
 _SOURCE: Final[Mapping[tuple[MovePhase, MigrationPhase], _NextOperation]] = {
     (MovePhase.FREEZE, MigrationPhase.NONE): _freeze,
+    (MovePhase.FREEZE, MigrationPhase.WAITING): _freeze,
     (MovePhase.FREEZE, MigrationPhase.FINISHING): _freeze,
     (MovePhase.COPY, MigrationPhase.LEAVING): _send,
     (MovePhase.FORGET, MigrationPhase.LEAVING): _forget,
     (MovePhase.FORGET, MigrationPhase.FORGETTING): _forget,
     (MovePhase.THAW, MigrationPhase.NONE): _release,
+    (MovePhase.THAW, MigrationPhase.WAITING): _release,
     (MovePhase.THAW, MigrationPhase.FINISHING): _release,
     (MovePhase.THAW, MigrationPhase.LEAVING): _release,
 }
@@ -385,7 +398,25 @@ def _membership_steps(
         if not successors:
             return []  # wait until one has caught up
         return [HandOverLeadership(local.group, min(successors))]
-    return [ChangeMembership(local.group, step)]
+    return _requests_to_finish(topology, local, step) or [ChangeMembership(local.group, step)]
+
+
+def _requests_to_finish(
+    topology: Topology, local: LocalGroup, step: GroupMembers
+) -> list[GroupStep]:
+    """Ask the voters that a step would remove to give up their runs first (``cluster.departure``).
+    A step that removes a silent voter does not wait, because it restores the group's redundancy.
+    """
+    removed = sorted(set(local.configuration.voters).difference(step.voters))
+    for node in removed:
+        record = topology.nodes.get(node)
+        if node not in local.reachable or record is None or record.liveness is not Liveness.ALIVE:
+            return []
+    return [
+        ProposeToGroup(FinishSteps(node, local.owners[node]))
+        for node in removed
+        if node in local.owners
+    ]
 
 
 def _report_steps(

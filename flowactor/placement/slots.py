@@ -7,7 +7,8 @@ deterministic. ``clock_ns`` is the time in the replicated log.
 
 Only the source knows how many runs a slot holds. So since level 12, a move begins with ``SIZE``, in
 which the source says how many of its slots may be frozen together. The other slots become a new
-move, which waits in ``SIZE`` until the first one is over.
+move, which waits in ``SIZE`` until the first one is over. Since level 13, the same happens to the
+slots that the source has not frozen because long attempts are running in them.
 
 A slot belongs to exactly one group at every version of the table. A move advances when a group
 reports that a phase is complete. The report states something that is committed in that group's log,
@@ -79,6 +80,15 @@ def size_move(topology: Topology, move: SlotMove, count: int, clock_ns: int) -> 
     topology.moves[move.id] = evolve(move, slots=now, phase=MovePhase.FREEZE, started_ns=clock_ns)
     if later:
         start_move(topology, later, move.source, move.target, clock_ns)
+
+
+def narrow_move(
+    topology: Topology, move: SlotMove, frozen: Sequence[Slot], clock_ns: int
+) -> SlotMove:
+    """Return the move with only its ``frozen`` slots, and leave the others to a new move."""
+    if later := set(move.slots).difference(frozen):
+        start_move(topology, sorted(later), move.source, move.target, clock_ns)
+    return evolve(move, slots=tuple(frozen), started_ns=clock_ns)
 
 
 def has_its_turn(topology: Topology, move: SlotMove) -> bool:

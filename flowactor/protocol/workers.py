@@ -26,6 +26,7 @@ from flowactor.levels import (
     AWAITED_CLEANUP,
     AWAITED_TASKS,
     FAIR_PROCESSES,
+    KEPT_BODIES,
     SAGAS_AWAIT_STEPS,
     SEALED_ROWS,
     STEP_MODULES,
@@ -139,6 +140,18 @@ class Unknown:
     number: int
 
 
+@record(2790)
+@frozen
+class Unclaimed:
+    """A body or result for which no node waits. The fields repeat those of its ``Begin``."""
+
+    key: str
+    run_id: str
+    scope: tuple[int, ...]
+    step: str
+    occurrence: int
+
+
 @record(1285)
 @frozen
 class Beat:
@@ -148,11 +161,13 @@ class Beat:
         count: chosen by the worker, and repeated in the answer.
         keys: the idempotency keys of the bodies and results that the worker holds.
         is_draining: the worker takes no more offers.
+        unclaimed: what the worker would keep beyond its lease, unless the answer refuses it.
     """
 
     count: int
     keys: tuple[str, ...] = ()
     is_draining: bool = False
+    unclaimed: tuple[Unclaimed, ...] = since(KEPT_BODIES, default=())
 
 
 @record(1289)
@@ -347,10 +362,13 @@ class OpenGate:
 @record(1304)
 @frozen
 class Nodes:
-    """The answer to a ``Beat``: its ``count``, and the id and address of every node."""
+    """The answer to a ``Beat``: its ``count``, and the id and address of every node. ``refused``
+    has the keys among ``Beat.unclaimed`` that no owner will adopt.
+    """
 
     count: int
     nodes: tuple[tuple[int, str], ...]
+    refused: tuple[str, ...] = since(KEPT_BODIES, default=())
 
 
 @record(1305)

@@ -16,7 +16,7 @@ from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import LoopPortal, OwnThread
 from flowactor.concurrency.bridge.inherited_context import InheritedContext
 from flowactor.errors import CallerError
-from flowactor.limits import WORKER_DRAIN_SECONDS, WORKER_LEASE_SECONDS, WORKER_SLOTS
+from flowactor.limits import WORKER_LEASE_SECONDS, WORKER_SLOTS
 from flowactor.observability import Observer, ignore
 from flowactor.steps.task_modules import load_project_for_host
 from flowactor.worker import Worker as AsyncWorker
@@ -41,7 +41,7 @@ class Worker:
         slots: int = WORKER_SLOTS,
         name: str | None = None,
         lease: float | timedelta = WORKER_LEASE_SECONDS,
-        drain: float | timedelta = WORKER_DRAIN_SECONDS,
+        drain: float | timedelta | None = None,
         processes: int | None = None,
         recycle_after: int | None = None,
         recycle_above: int | None = None,

@@ -120,6 +120,7 @@ class _TestNodes:
             peers=(),
             join=(),
             advertise=None,
+            drain=config.drain or 0,  # a test waits for running steps only if it asks to
             leave=False,
             tls=None,
             tls_optional=False,

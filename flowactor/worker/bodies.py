@@ -7,15 +7,19 @@ A body belongs to a step, not to a connection. Each owner that has a claim on it
 Usually there is one claim. There is none while the run changes its owner, and there are two while
 the old owner has not noticed the change. A body without a claim is cancelled after a lease.
 
+Two kinds of body are kept for ten minutes instead, unless a node refuses them first. A body in a
+thread cannot be stopped, so giving it up would only start a second one beside it. And if a node has
+stopped in an orderly way, it is expected back, and nobody else is executing its steps.
+
 When an owner stops waiting, it sends ``Stop``. That cancels the body if the step has ended or the
 attempt has timed out. After a change of owner, a move to another group or a lost connection, the
 body only loses the claim. An outdated owner cannot cancel a body that a later attempt has claimed.
 
 **Adoption.** Beats list the keys of the bodies and results that the worker holds, and a repeated
 attempt goes straight to the holder. If that information was outdated, the worker answers
-``Unknown``, and the attempt is offered as usual. Results are held for a lease, up to 64 MiB,
-because their owner may die before it has recorded them. A first attempt never adopts anything,
-because a held key then belongs to an earlier use of the same run id.
+``Unknown``, and the attempt is offered as usual. ``results`` says how long results are held. A
+first attempt never adopts anything, because a held key then belongs to an earlier use of the same
+run id.
 
 ``is_adoptable`` decides what can be adopted. It excludes bodies that have failed, were cancelled,
 or have sent to a stream. Checkpoints need no such rule: the body waits until each one is committed,
@@ -26,9 +30,9 @@ body, it starts the step again. ``tests/features/workers/test_adoption.py`` chec
 """
 
 import math
-from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import chain, islice
 from typing import Final, Protocol
 
 import trio
@@ -37,7 +41,7 @@ from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.errors import MalformedDataError, WorkerLost
 from flowactor.identity import RunId
 from flowactor.levels import ATTEMPT_REASONS
-from flowactor.limits import TASK_DRAIN_SECONDS, WORKER_RESULTS_BYTES_MAX
+from flowactor.limits import WORKER_KEEP_SECONDS, WORKER_UNCLAIMED_MAX
 from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.execution.traces import TraceContext
 from flowactor.machine.failures import Failure
@@ -51,6 +55,7 @@ from flowactor.protocol.workers import (
     Ended,
     OutOfTime,
     TasksEnding,
+    Unclaimed,
     Unknown,
 )
 from flowactor.steps import StepExecutor, TakenSlots
@@ -60,14 +65,15 @@ from flowactor.steps.attempts.old_reports import without_reason
 from flowactor.steps.executor import asks_at_gate
 from flowactor.steps.leftovers import has_leftovers, wait_for_leftovers
 from flowactor.worker.reports import BodyReports
+from flowactor.worker.results import KeptResults
 from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.steps.attempt_tasks import AttemptTasks
 from flowactor.workflow.steps.checkpoints import Checkpoints
 
 _RESULT_WAIT_SECONDS: Final = 60.0
-"""How long after its node's stop a draining worker still waits to deliver a task's result."""
-_KEY_WEIGHT: Final = 64
-"""Every beat repeats the key of a result, so each byte of the key counts this many times."""
+"""How long a draining worker waits to deliver a result that gets the long wait. The node may have
+been shut down together with this worker, and never collect it.
+"""
 
 MakeCall = Callable[[Begin], StepCall]
 
@@ -98,19 +104,25 @@ class WorkerBody:
         claims: for each connection and number, the attempt that the owner is at.
         watchers: the connections and numbers that are told when the function has really ended.
         patient_claims: the claims whose owners wait for the body's asyncio tasks after a timeout.
-        scope: cancels the body. Its deadline is the end of the lease while there is no claim.
+        scope: cancels the body. It has a deadline while there is no claim.
         outcome: None while the body runs.
         claimed_until: the latest end of a lease among the claims that have ended.
         is_delivered: an owner was sent the outcome.
         is_awaited: owners want the outcome even after they have cancelled the body.
-        task: names the background task that the body executes. Empty for any other step.
-        released_at: when an owner last let go of the body on purpose, as it does when it stops.
+        identity: what a node needs to look the step up.
+        awaited_name: names a task, or a step that cannot be repeated. Empty for any other step.
+        is_in_thread: the function runs in a thread of this process.
+        released_by: the connection whose node has let go of the body on purpose.
+        ended_at: when the body got its outcome.
         is_stopped: the worker has cancelled the body, because it is stopping.
         is_out_of_time: an owner has cancelled the body, because it has exceeded a time limit.
     """
 
-    def __init__(self, key: str, reports: "Callable[[WorkerBody], BodyReports]") -> None:
-        self.key: Final = key
+    def __init__(self, begin: Begin, reports: "Callable[[WorkerBody], BodyReports]") -> None:
+        self.key: Final = begin.key
+        self.identity: Final = Unclaimed(
+            begin.key, begin.run_id, begin.scope, begin.step, begin.occurrence
+        )
         self.claims: Final[dict[tuple[Claimant, int], int]] = {}
         self.watchers: Final[list[tuple[Claimant, int]]] = []
         self.patient_claims: Final[list[tuple[Claimant, int]]] = []
@@ -118,8 +130,10 @@ class WorkerBody:
         self.reports: Final = reports(self)
         self.outcome: bytes | Failure | OutOfTime | None = None
         self.is_delivered = self.is_awaited = self.is_stopped = self.is_out_of_time = False
-        self.task = ""
-        self.claimed_until = self.released_at = -math.inf
+        self.awaited_name = ""
+        self.is_in_thread = False
+        self.released_by: Claimant | None = None
+        self.claimed_until = self.ended_at = -math.inf
 
     @property
     def is_cancelled(self) -> bool:
@@ -209,9 +223,7 @@ class Bodies:
         self._bodies: Final[dict[str, WorkerBody]] = {}  # the newest running body of each key
         # An ordered set of all running bodies, including any that a newer body has replaced.
         self._running: Final[dict[WorkerBody, None]] = {}
-        # By key, each finished body and the Trio time at which it expires, oldest first.
-        self._results: Final[OrderedDict[str, tuple[WorkerBody, float]]] = OrderedDict()
-        self._result_bytes = 0  # the total ``_weight`` of the results
+        self._results: Final = KeptResults[WorkerBody](lease)
 
     def running(self, key: str) -> WorkerBody | None:
         """Return the newest running body of a step. Any thread may call this."""
@@ -219,43 +231,37 @@ class Bodies:
 
     def adoptable_keys(self) -> tuple[str, ...]:
         """Return the keys of the bodies and results that can be adopted, which each beat lists."""
-        self._forget_results()
-        return (*(key for key, body in self._bodies.items() if is_adoptable(body)), *self._results)
+        running = (key for key, body in self._bodies.items() if is_adoptable(body))
+        return (*running, *self._results.all_keys())
+
+    def unclaimed(self) -> tuple[Unclaimed, ...]:
+        """Return the bodies and results without an owner, which a node may refuse."""
+        running = (
+            body
+            for body in self._bodies.values()
+            if not body.claims and is_adoptable(body) and body.scope.deadline > body.claimed_until
+        )
+        bodies = islice(chain(running, self._results.unclaimed()), WORKER_UNCLAIMED_MAX)
+        return tuple(body.identity for body in bodies)
 
     @property
     def is_busy(self) -> bool:
-        """True while a body runs, or a result waits for an owner."""
-        self._forget_results()
-        return bool(self._running) or any(
-            not body.is_delivered for body, _ in self._results.values()
-        )
+        """True while a body runs, or a recent result waits for an owner."""
+        return bool(self._running or self._undelivered())
 
-    def running_tasks(self) -> list[str]:
-        """Name the background tasks that are running, or whose result waits for an owner."""
-        self._forget_results()
-        undelivered = (body for body, _ in self._results.values() if not body.is_delivered)
-        bodies = (*(body for body in self._running if not body.is_cancelled), *undelivered)
-        return [body.task for body in bodies if body.task]
+    def awaited_names(self) -> list[str]:
+        """Name the attempts that get the long wait of a drain (``machine.owners.waits``)."""
+        bodies = (*(body for body in self._running if not body.is_cancelled), *self._undelivered())
+        return [body.awaited_name for body in bodies if body.awaited_name]
 
-    def keep_released_tasks(self, *, is_draining: bool) -> None:
-        """Renew the leases of the background tasks whose node has stopped in an orderly way. Call
-        this while no node can be reached, because a large project takes long to restart.
-        """
-        now = trio.current_time()
-        # The node may have been shut down together with this worker, and never collect a result.
-        result_seconds = _RESULT_WAIT_SECONDS if is_draining else TASK_DRAIN_SECONDS
-        finished = [body for body, _ in self._results.values() if not body.is_delivered]
-        for body in (*self._running, *finished):
-            if not (body.task and is_adoptable(body)):
-                continue
-            if body.outcome is None and now < body.released_at + TASK_DRAIN_SECONDS:
-                body.scope.deadline = body.claimed_until = now + self._lease
-            elif body.outcome is not None and now < body.released_at + result_seconds:
-                self._keep(body)
+    def _undelivered(self) -> list[WorkerBody]:
+        since = trio.current_time() - _RESULT_WAIT_SECONDS
+        unclaimed = self._results.unclaimed()
+        return [body for body in unclaimed if not body.is_delivered and body.ended_at > since]
 
     def cut_off_steps(self) -> int:
-        """Cancel all bodies except tasks, so that they run elsewhere. Return their number."""
-        steps = [body for body in self._running if not (body.task or body.is_cancelled)]
+        """Cancel the bodies of ordinary steps, so that they run elsewhere. Return their number."""
+        steps = [body for body in self._running if not (body.awaited_name or body.is_cancelled)]
         for body in steps:
             body.is_stopped = True
             body.scope.cancel()
@@ -276,10 +282,7 @@ class Bodies:
         if begin.step not in self._calls or not isinstance(begin.arguments, bytes):
             raise MalformedDataError("the node sent a step that this worker cannot execute")
         self.probe.assigned(begin)
-        self._forget_results()
-        body = self._bodies.get(begin.key)
-        if body is None and begin.key in self._results:
-            body, _ = self._results[begin.key]
+        body = self._bodies.get(begin.key) or self._results.get(begin.key)
         if body is not None and begin.attempt > 1 and is_adoptable(body):
             if taken is not None:
                 taken.release()
@@ -288,9 +291,8 @@ class Bodies:
         elif taken is None:
             claimant.send(Unknown(begin.number))
         else:
-            self._drop(begin.key)
-            body = self._bodies[begin.key] = WorkerBody(begin.key, partial(self._reports, begin))
-            body.task = begin.task and f"{begin.task} ({begin.workflow_id})"
+            self._results.drop(begin.key)
+            body = self._bodies[begin.key] = WorkerBody(begin, partial(self._reports, begin))
             self._running[body] = None
             self.probe.began(body, begin, taken)
             self._claim(body, claimant, begin)
@@ -309,11 +311,29 @@ class Bodies:
         if cancel and all(other <= attempt for other in body.claims.values()):
             body.scope.cancel()
         elif not body.claims and is_adoptable(body):
-            # Keep it running until the lease ends, so that another owner can adopt it.
-            body.scope.deadline = body.claimed_until
+            # Keep it running, so that another owner can adopt it.
+            body.scope.deadline = _kept_until(body) if body.is_in_thread else body.claimed_until
             self.on_unclaimed()
         elif not body.claims:
             body.scope.cancel()
+
+    def lose(self, claimant: Claimant) -> None:
+        """End the claims of a connection that has ended. If its node had just let go of bodies, it
+        has stopped in an orderly way.
+        """
+        for number in list(claimant.claims):
+            self.stop(claimant, number, cancel=False)
+        for body in self._running:
+            if body.released_by is claimant and not body.claims and is_adoptable(body):
+                body.scope.deadline = _kept_until(body)
+        self._results.doubt_all()
+
+    def refuse(self, key: str) -> None:
+        """Give up an unclaimed body or result that no owner will want. A body keeps its lease."""
+        body = self._bodies.get(key)
+        if body is not None and not body.claims:
+            body.scope.deadline = body.claimed_until
+        self._results.refuse(key)
 
     def time_out(self, claimant: Claimant, number: int) -> None:
         """Cancel a body, but keep the claim. An outdated owner is ignored, as in ``stop``."""
@@ -326,6 +346,7 @@ class Bodies:
         """Make an owner wait for the body, or send it the outcome if the body has finished."""
         if body.outcome is not None:
             body.is_delivered = True
+            self._keep(body)
             claimant.send(Ended(begin.number, body.outcome))
             return
         body.claims[claimant, begin.number] = begin.attempt
@@ -337,6 +358,7 @@ class Bodies:
         if begin.cancel_timeout_ms:
             body.patient_claims.append((claimant, begin.number))
         body.scope.deadline = math.inf
+        body.released_by = None
         body.reports.repeat()
 
     # -- running ----------------------------------------------------------------------------------
@@ -369,6 +391,9 @@ class Bodies:
         outcome: bytes | Failure | OutOfTime | None = None
         call = self._calls[begin.step](begin)
         info = self._info(begin, call, reports)
+        body.is_in_thread = call.is_plain and not call.in_process
+        if begin.task or info.is_at_most_once:
+            body.awaited_name = f"{begin.task or begin.step} ({begin.workflow_id})"
         reports.prepare(is_plain=call.is_plain, is_slow=call.in_process)
         self._observer(StepStarted(run_id, info.name, begin.attempt))
         has_ended = trio.Event()
@@ -466,6 +491,7 @@ class Bodies:
         """Send the outcome to every waiting owner, and keep it if a later attempt may adopt it."""
         self._report(body)  # the last reports must reach the owner before ``Ended``
         body.outcome = outcome
+        body.ended_at = trio.current_time()
         body.is_delivered = bool(body.claims)
         for claimant, number in body.claims:
             del claimant.claims[number]
@@ -480,33 +506,9 @@ class Bodies:
                 body.scope.deadline = math.inf
                 self._keep(body)
 
-    # -- results ----------------------------------------------------------------------------------
-
     def _keep(self, body: WorkerBody) -> None:
-        """Keep a result for a lease, because its owner may die before the result is recorded."""
-        self._drop(body.key)
-        self._results[body.key] = body, trio.current_time() + self._lease
-        self._result_bytes += _weight(body)
-        if self._result_bytes > WORKER_RESULTS_BYTES_MAX:
-            # Delivered results are dropped first. A tenth is freed, so that this is rare.
-            for old, _ in sorted(self._results.values(), key=lambda each: not each[0].is_delivered):
-                if self._result_bytes <= WORKER_RESULTS_BYTES_MAX * 0.9:
-                    break
-                self._drop(old.key)
-
-    def _forget_results(self) -> None:
-        """Drop the results that have expired."""
-        now = trio.current_time()
-        while self._results:
-            body, until = next(iter(self._results.values()))
-            if until > now:
-                return
-            self._drop(body.key)
-
-    def _drop(self, key: str) -> None:
-        if kept := self._results.pop(key, None):
-            body, _ = kept
-            self._result_bytes -= _weight(body)
+        assert isinstance(body.outcome, bytes), "only results can be adopted"
+        self._results.keep(body.key, body, body.outcome, is_sent=body.is_delivered)
 
 
 _NAMES: Final[dict[type, str]] = {
@@ -517,7 +519,6 @@ _NAMES: Final[dict[type, str]] = {
 }
 
 
-def _weight(body: WorkerBody) -> int:
-    """Return how many bytes a result counts towards ``WORKER_RESULTS_BYTES_MAX``."""
-    size = len(body.outcome) if isinstance(body.outcome, bytes) else 0
-    return size + _KEY_WEIGHT * len(body.key)
+def _kept_until(body: WorkerBody) -> float:
+    """The end of the time for which a body outlives its lease."""
+    return max(body.claimed_until, trio.current_time() + WORKER_KEEP_SECONDS)

@@ -6,6 +6,7 @@ from typing import Any
 from attrs import evolve
 
 from flowactor.cluster.controller import NodeController
+from flowactor.cluster.departure import Departure
 from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
 from flowactor.cluster.group.ticking import Ticking
 from flowactor.cluster.peers import failure_detector
@@ -13,15 +14,16 @@ from flowactor.cluster.runs.catching_up import CatchUp
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.identity import NodeId
 from flowactor.machine.level import Level
-from flowactor.machine.migration.moves import MigrationPhase, SlotMigrations
-from flowactor.machine.migration.operations import ExpectSlots, FreezeSlots
-from flowactor.machine.migration.slots import SlotState
+from flowactor.machine.migration import busy_slots
+from flowactor.machine.migration.moves import SlotMigrations
+from flowactor.machine.migration.slots import SlotPlacement, SlotState
+from flowactor.machine.owners import stopped_bodies
 from flowactor.machine.owners.handover import Handovers
 from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.replies import Rejected
 from flowactor.machine.state import RunState
 from flowactor.node.membership import Membership
-from flowactor.placement import nodes, quorum_safety, tolerance, voter_selection
+from flowactor.placement import nodes, quorum_safety, reconciler, slots, tolerance, voter_selection
 from flowactor.placement.layout import MemberLayout
 from flowactor.placement.operations import AdmitNode
 from flowactor.placement.quorum_safety import QuorumAtRisk
@@ -63,11 +65,15 @@ from simulations.scenarios import (
     a_laggard_at_night,
     a_majority_cannot_write,
     a_sleeping_cluster,
+    long_steps_meet_a_move_and_a_removal,
+    retries_after_timeouts,
 )
 
 IDLE_CLUSTER = scripted(a_sleeping_cluster.STORY)
 DRAINING_CLUSTER = scripted(a_deploy_with_a_drain.STORY)
 LONG_TASKS = scripted(a_deploy_during_long_tasks.STORY)
+LONG_STEPS = scripted(long_steps_meet_a_move_and_a_removal.STORY)
+TIMEOUTS = scripted(retries_after_timeouts.STORY)
 
 # -- configurations -------------------------------------------------------------------------------
 
@@ -303,18 +309,13 @@ def members_not_monitored(original: Original, status: Status) -> Collection[Node
 # -- slots that move ------------------------------------------------------------------------------
 
 
-@mutant(SlotMigrations._begin, rule="slot_hand_off", workload=CHANGING_CLUSTER)
+@mutant(SlotMigrations._stop_serving, rule="slot_hand_off", workload=CHANGING_CLUSTER)
 def served_while_leaving(
-    original: Original,
-    migrations: SlotMigrations,
-    operation: FreezeSlots | ExpectSlots,
-    phase: MigrationPhase,
-    state: SlotState,
+    original: Original, migrations: SlotMigrations, move: Any, moving: Any
 ) -> None:
     """The source serves slots while it copies them to the target."""
-    original(
-        migrations, operation, phase, SlotState.SERVED if state is SlotState.LEAVING else state
-    )
+    original(migrations, move, moving)
+    migrations._slots.put(moving, SlotPlacement(SlotState.SERVED, move.move, move.target))
 
 
 @mutant(
@@ -350,6 +351,37 @@ def running_task_is_handed_over(
 def frozen_during_a_step(original: Original, migrations: SlotMigrations, slots: Any) -> bool:
     """A move of slots does not wait for the steps in progress."""
     return True
+
+
+@mutant(busy_slots.free_slots, rule="planned_handover", workload=LONG_STEPS)
+def busy_slots_are_moved(original: Original, live: Any, moving: Any, since_ns: int) -> Any:
+    """A move gives tasks and payouts only the time of ordinary steps."""
+    return tuple(moving)
+
+
+@mutant(slots.narrow_move, rule="slot_hand_off", workload=LONG_STEPS)
+def unfrozen_slots_change_their_group(
+    original: Original, topology: Topology, move: SlotMove, frozen: Any, clock_ns: int
+) -> SlotMove:
+    """The slots that the source has left out still count as a part of the move."""
+    return move
+
+
+@mutant(reconciler._requests_to_finish, rule="planned_handover", workload=LONG_STEPS)
+def voter_is_removed_at_once(original: Original, *_: Any) -> list[Any]:
+    """The leader removes a running voter without asking it to finish its steps."""
+    return []
+
+
+@mutant(Departure._continue_waiting, rule="planned_handover", workload=LONG_STEPS)
+def voter_leaves_at_once(original: Original, *_: Any) -> bool:
+    """A node that is being removed gives up its runs without waiting for their steps."""
+    return False
+
+
+@mutant(stopped_bodies.note_stopped_body, rule="planned_handover", workload=TIMEOUTS)
+def balanced_after_a_timeout(original: Original, *_: Any) -> None:
+    """Balancing moves a run although the body of its last attempt may still be running."""
 
 
 # -- machines and zones ---------------------------------------------------------------------------

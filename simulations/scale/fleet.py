@@ -187,6 +187,7 @@ class Fleet:
             peers=() if seeds else tuple(map(address_of, range(1, self.shape.replicas + 1))),
             join=tuple(map(address_of, seeds)),
             insecure=True,
+            drain=0,
             core=core,
         )
         world = fa.World(

@@ -46,7 +46,7 @@ def test_the_tables_have_the_tags_and_fields_of_the_records():
         actual = [field.name for field in attrs.fields(cls)]
         shown = len(listed) if name in ("Hello", "HelloReply", "Begin") else None
         assert (name, listed) == (cls.__name__, actual[:shown])
-    assert len(rows) == 15
+    assert len(rows) == 16
 
 
 def as_documented(name, received, documented):

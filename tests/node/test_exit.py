@@ -164,6 +164,17 @@ def test_a_node_without_an_event_loop_drains(tmp_path, end):
     assert (result_after_a_restart(tmp_path), attempts) == ("done", [1])
 
 
+def test_a_node_waits_for_its_steps_by_default(tmp_path, default_waits):
+    """The step is recorded, so the next start does not repeat it."""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App([plain]), config) as node:
+        node.client.start(plain.run, id="mail")
+        assert began.wait(30)
+    with fa.sync.Node(fa.App([plain]), config) as node:
+        assert node.client.get_handle("mail").result() == "done"
+    assert attempts == [1]
+
+
 def test_a_drain_ends_at_its_time_limit(tmp_path, caplog):
     """The step is cancelled then, and runs again after the restart."""
     with fa.sync.Node(app(), config(tmp_path, drain=0.05)) as node:

@@ -81,6 +81,7 @@ async def be_node(options: dict[str, str]) -> None:
         peers=tuple(options["--peers"].split(",")),
         data=Path(options["--data"]),
         on_event=lambda event: say(str(event), sys.stderr),
+        drain=0,
     )
     with Path(options["--digests"]).open("a", buffering=1) as file:  # noqa: ASYNC230  # once
         world = fa.World(

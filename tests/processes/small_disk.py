@@ -47,7 +47,7 @@ def main(folder: str, seed: int) -> None:
     volume = f"size={random.choice((100, 150, 300))}m"
     subprocess.run(["mount", "-t", "tmpfs", "-o", volume, "tmpfs", folder], check=True)
     app = fa.App([keep_rendering, render_pages])
-    config = fa.NodeConfig(data=folder, listen="127.0.0.1:0", bootstrap=True)
+    config = fa.NodeConfig(data=folder, listen="127.0.0.1:0", bootstrap=True, drain=0)
     with fa.sync.Node(app, config) as node:
         for _ in range(3):
             load = (random.choice((50_000, 200_000, 1_000_000)), random.choice((1, 10, 50)))

@@ -40,6 +40,11 @@ pytestmark = pytest.mark.processes
 
 HERE = Path(__file__).parent
 PROGRAMS = session.PROGRAMS
+DRAIN_BY_DEFAULT = re.compile(
+    r"`flowactor (node|worker) --drain`: default was|has another default for 'drain'"
+    r"|NodeConfig\.(drain|winds_down) |Worker\.drain "
+)
+"""An intended difference. Repeating jobs at every orderly stop was a wrong result."""
 BLOB_ENCODING = "breaks programs: flowactor.Blobs.open_sync has another default for 'encoding'"
 """An intended difference. A byte-order mark became part of the first value of an uploaded file."""
 PROBLEM_KINDS = "breaks programs: flowactor.Problem.kind "
@@ -84,6 +89,7 @@ def test_python_names_and_signatures(release, plugin_surface):
     new["modules"]["pytest"] = plugin_surface
     intended = (BLOB_ENCODING,)
     found = [each for each in compare.breaks(old, new) if not each.startswith(intended)]
+    found = [each for each in found if not DRAIN_BY_DEFAULT.search(each)]
     for each in [each for each in found if each.startswith(PROBLEM_KINDS)]:
         before, after = (set(re.findall(r"'\w+'", part)) for part in each.split(" and gives "))
         if before <= after:
@@ -95,7 +101,8 @@ def test_python_names_and_signatures(release, plugin_surface):
 def test_command_lines(release):
     """Each command takes the arguments, options and variables that it took, with their defaults."""
     old = released(release, "command_line")
-    assert_works(command_line.breaks(old, command_line.describe(main)))
+    found = command_line.breaks(old, command_line.describe(main))
+    assert_works(each for each in found if not DRAIN_BY_DEFAULT.search(each))
 
 
 @pytest.mark.parametrize("release", SUPPORTED)

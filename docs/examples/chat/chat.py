@@ -41,7 +41,7 @@ async def answer(question: str) -> str:
 @asynccontextmanager
 async def lifespan(web: FastAPI) -> AsyncIterator[None]:
     config = fa.NodeConfig(
-        data=Path("data"), listen=os.environ.get("NODE", "127.0.0.1:7400"), bootstrap=True, drain=7
+        data=Path("data"), listen=os.environ.get("NODE", "127.0.0.1:7400"), bootstrap=True
     )
     async with fa.Node(fa.App([answer]), config) as node:
         web.state.flows = node.client

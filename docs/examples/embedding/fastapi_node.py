@@ -16,7 +16,7 @@ import flowactor as fa
 @asynccontextmanager
 async def lifespan(web: FastAPI) -> AsyncIterator[None]:
     listen = os.environ.get("NODE", "127.0.0.1:7400")
-    config = fa.NodeConfig(data="data", listen=listen, bootstrap=True, drain=7)
+    config = fa.NodeConfig(data="data", listen=listen, bootstrap=True)
     async with fa.Node(app, config) as node:
         web.state.flows = node.client
         yield

@@ -11,7 +11,7 @@ import flowactor as fa
 
 @asynccontextmanager
 async def lifespan(api: FastAPI) -> AsyncIterator[None]:
-    config = fa.NodeConfig(data="data", listen="127.0.0.1:7400", bootstrap=True, drain=7)
+    config = fa.NodeConfig(data="data", listen="127.0.0.1:7400", bootstrap=True)
     async with fa.Node(app, config) as node:
         api.state.flows = node.client
         yield

@@ -71,13 +71,13 @@ from flowactor.limits import (
     STOP_SECONDS,
     TASK_DRAIN_SECONDS,
 )
+from flowactor.machine.owners.waits import Occasion, wait_for
 from flowactor.node import Node
 from flowactor.node_config import NodeConfig
 from flowactor.placement.state import NodeState
 from flowactor.script import RunCalled, stopping_at_run
 from flowactor.steps import early_asyncio_loop
 from flowactor.steps.task_modules import load_project_in_own_process
-from flowactor.steps.task_wait import default_task_wait
 from flowactor.workflow import App
 
 HASH_SEED: Final = "0"
@@ -92,6 +92,10 @@ LEAVING: Final = "node {} is leaving the cluster; another signal stops it immedi
 NOT_LEFT: Final = (
     "the node was stopped before it had left the cluster: start it again with the same directory,"
     " or remove it with `flowactor members remove`"
+)
+DEFAULT_DRAIN: Final = (
+    f"By default, tasks and steps that cannot be repeated get {TASK_DRAIN_SECONDS:g} seconds, and"
+    f" other steps {DRAIN_SECONDS:g}."
 )
 GRACE_SECONDS: Final = 9.3
 """With the default drain, the process ends this long after the signal, even if a step that was cut
@@ -255,12 +259,9 @@ Example:
 @click.option(
     "--drain",
     type=Seconds(),
-    default=DRAIN_SECONDS,
-    show_default=True,
     metavar="SECONDS",
     help="When stopped, wait this long for steps that are running. New work goes to other nodes"
-    " meanwhile. Steps that take longer are cut off and run again. 0 does not wait. Without this"
-    f" option, Django tasks get up to {TASK_DRAIN_SECONDS:g} seconds.",
+    f" meanwhile. Steps that take longer are cut off. 0 does not wait. {DEFAULT_DRAIN}",
 )
 @click.option(
     "--slots",
@@ -329,7 +330,7 @@ def node(
     peers: str | None,
     cores: int,
     leave: bool,
-    drain: float,
+    drain: float | None,
     log_level: str,
     as_json: bool,
     **settings: Any,  # the other options have the names of NodeConfig's fields
@@ -377,14 +378,7 @@ def node(
         else:
             supervised.report("ready", ready_lines(running, supervised.pid, as_json=as_json))
 
-    waits = has_default_drain()
-    run_node(prepare, announce, output, log_level, supervised, leave=leave, waits_for_tasks=waits)
-
-
-def has_default_drain() -> bool:
-    """True if the current command was not given ``--drain``."""
-    source = click.get_current_context().get_parameter_source("drain")
-    return source is click.core.ParameterSource.DEFAULT
+    run_node(prepare, announce, output, log_level, supervised, leave=leave)
 
 
 def run_node(
@@ -395,7 +389,6 @@ def run_node(
     supervised: Supervised | None = None,
     *,
     leave: bool = False,
-    waits_for_tasks: bool = False,
 ) -> None:
     """Dedicate this process to a node, and exit when the node has stopped.
 
@@ -406,7 +399,6 @@ def run_node(
         log_level: the value of ``--log-level``.
         supervised: the link to the supervisor, in a process of ``--cores``.
         leave: the value of ``--leave``.
-        waits_for_tasks: a stop gives Django tasks more time than steps.
     """
     defer_signals()
     fix_hash_seed(os.environ, os.execve)
@@ -428,8 +420,7 @@ def run_node(
         reset_signals_in_forks()
         forced_end = ForcedEnd(as_json=output.as_json)
         try:
-            settings = (forced_end, supervised, waits_for_tasks)
-            code = run_trio(partial(serve, app, config, on_ready, output, *settings))
+            code = run_trio(partial(serve, app, config, on_ready, output, forced_end, supervised))
         except BaseException:
             forced_end.at_exit(Exit.NODE_FAILED)
             raise
@@ -457,7 +448,6 @@ async def serve(
     output: Output,
     forced_end: ForcedEnd,
     supervised: Supervised | None = None,
-    waits_for_tasks: bool = False,
 ) -> Exit:
     """Run the node until a signal stops it, and return the exit code.
 
@@ -469,10 +459,11 @@ async def serve(
     stop = trio.Event()
     node = Node(app, config, embedded=False)
     stopped_at = inf
+    node.stop_wait = wait_for(Occasion.PLANNED, config.drain)
+    node.on_long_wait = forced_end.postpone
+    drain = node.stop_wait.step_seconds
     # The time limit after the first signal. Leaving has none, because it hands over all data.
-    stop_limit = None if config.leave or isinf(config.drain) else config.drain + STOP_SECONDS
-    if waits_for_tasks:
-        node.task_wait = default_task_wait(app, forced_end.postpone)
+    stop_limit = None if config.leave or isinf(drain) else drain + STOP_SECONDS
     try:
         with trio.open_signal_receiver(*SIGNALS) as signals, ExitStack() as stack:
             is_urgent = None if supervised is None else supervised.is_stop_urgent
@@ -496,8 +487,8 @@ async def serve(
                 # With a longer drain or --leave, Docker's default time limit is too short anyway.
                 # The same holds if the node has waited for tasks beyond that limit.
                 left = stopped_at + GRACE_SECONDS - trio.current_time()
-                is_past_limit = bool(node.task_wait.seconds) and left < -1
-                if config.drain <= DRAIN_SECONDS and not (config.leave or is_past_limit):
+                is_past_limit = node.stop_wait.has_long_wait and left < -1
+                if drain <= DRAIN_SECONDS and not (config.leave or is_past_limit):
                     forced_end.shorten_exit(left)
                 nursery.cancel_scope.cancel()
     except* Refused:  # which is not an error for a node that has served and then left on request

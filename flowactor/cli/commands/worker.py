@@ -12,9 +12,9 @@ import trio
 
 from flowactor._support.garbage import share_one_arena
 from flowactor.cli.commands.node import (
+    DEFAULT_DRAIN,
     finish_loading,
     handle_signals,
-    has_default_drain,
     load_app,
     log_level_option,
     recycle_above_option,
@@ -48,16 +48,14 @@ from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.limits import (
     STOP_SECONDS,
-    TASK_DRAIN_SECONDS,
-    WORKER_DRAIN_SECONDS,
     WORKER_LEASE_SECONDS,
     WORKER_LEASE_SECONDS_MAX,
     WORKER_LEASE_SECONDS_MIN,
     WORKER_SLOTS,
     WORKER_SLOTS_MAX,
 )
+from flowactor.machine.owners.waits import HandoverWait, Occasion, wait_for
 from flowactor.steps import early_asyncio_loop
-from flowactor.steps.task_wait import TaskWait, default_task_wait
 from flowactor.worker import Worker
 
 
@@ -111,11 +109,9 @@ Example:
 @click.option(
     "--drain",
     type=Seconds(),
-    default=WORKER_DRAIN_SECONDS,
-    show_default=True,
     metavar="SECONDS",
     help="When stopped, wait this long for steps that are running. No new steps start meanwhile."
-    f" Without this option, Django tasks get up to {TASK_DRAIN_SECONDS:g} seconds.",
+    f" {DEFAULT_DRAIN}",
 )
 @tls_option
 @token_option
@@ -124,7 +120,7 @@ Example:
 def worker(
     app_path: str,
     addresses: str,
-    drain: float,
+    drain: float | None,
     log_level: str,
     as_json: bool,
     **settings: Any,  # the other options have the names of Worker's arguments
@@ -151,12 +147,10 @@ def worker(
             finish_loading(running.app, handler, level)
         reset_signals_in_forks()
         forced_end = ForcedEnd(as_json=as_json)
-        tasks = TaskWait()
-        if has_default_drain():
-            tasks = default_task_wait(running.app, forced_end.postpone)
+        wait = wait_for(Occasion.PLANNED, drain)
         code = Exit.NODE_FAILED
         try:
-            code = run_trio(partial(_serve, running, drain, tasks, output, forced_end))
+            code = run_trio(partial(_serve, running, wait, output, forced_end))
         except FlowactorError as error:
             code = exit_of(error)
             raise
@@ -169,11 +163,10 @@ def worker(
         call_to_exit(body, output)
 
 
-async def _serve(
-    worker: Worker, drain: float, tasks: TaskWait, output: Output, forced_end: ForcedEnd
-) -> Exit:
+async def _serve(worker: Worker, wait: HandoverWait, output: Output, forced_end: ForcedEnd) -> Exit:
     serving = trio.Event()
     stop = trio.Event()
+    drain = wait.step_seconds
     with trio.open_signal_receiver(*SIGNALS) as signals, single_error(), ExitStack() as stack:
         stop_limit = None if isinf(drain) else drain + STOP_SECONDS
         forced_end.follow(SIGNALS, (stop_limit, STOP_SECONDS), StopRequests())
@@ -192,7 +185,7 @@ async def _serve(
                     worker.name,
                     drain,
                 )
-                await worker.drain(tasks)
+                await worker.drain_by(wait, forced_end.postpone)
             nursery.cancel_scope.cancel()
     return Exit.OK
 

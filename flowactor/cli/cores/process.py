@@ -37,7 +37,8 @@ from flowactor.cli.wrapping_tools import wrapping_tool
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import ConfigurationError, FlowactorError
-from flowactor.limits import LOOK_SECONDS, TASK_DRAIN_SECONDS
+from flowactor.limits import LOOK_SECONDS
+from flowactor.machine.owners.waits import Occasion, wait_for
 from flowactor.node import Node
 from flowactor.node.directories import (
     check_directories,
@@ -79,6 +80,7 @@ def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> Non
     indexes = {*range(cores), *earlier}
     # These processes need not wait for the first process, because they do not have to join it.
     joined = [0, *(index for index, data in earlier.items() if (data / IDENTITY_FILE).exists())]
+    wait = wait_for(Occasion.PLANNED, config.drain)
     plan = {
         "count": cores,
         "joined": joined,
@@ -87,8 +89,8 @@ def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> Non
         "is_newcomer": bool(config.join or config.peers) and not has_identity,
         "absent": [str(path) for path in (config.data, *config.data.parents) if not path.exists()],
         "as_json": as_json,
-        "drain": config.drain,
-        "task_drain": TASK_DRAIN_SECONDS,
+        "drain": wait.step_seconds,
+        "task_drain": wait.long_seconds,
         "leave": config.leave,
         "token": SystemEntropy().token_hex(TOKEN_BYTES),
     }

@@ -100,6 +100,7 @@ def main(
             labels=labels,
             keys=keys,
             compress=compress,
+            drain=0,  # a reload must be quick
         )
 
     def announce(node: Node) -> None:

@@ -75,6 +75,17 @@ class SagaBodies:
                 await body.has_ended.wait()
         return list(dict.fromkeys(step for step, body in bodies if not body.has_ended.is_set()))
 
+    def awaited_runs(self) -> set[RunId]:
+        """The runs with a body that has outlived its attempt, and that a saga would still wait for.
+        Their next owner would know nothing of it.
+        """
+        now = trio.current_time()
+        return {
+            run_id
+            for (run_id, _), bodies in self._bodies.items()
+            if any(now < body.deadline < math.inf for body in bodies)
+        }
+
     def _forget(self, key: tuple[RunId, str], body: SagaBody) -> None:
         bodies = self._bodies.get(key, [])
         if body in bodies:

@@ -50,7 +50,7 @@ from flowactor.cluster.runs.background_check import BackgroundCheck
 from flowactor.cluster.runs.call_waiters import CallWaiters
 from flowactor.cluster.runs.code_session import QueryRequest
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
-from flowactor.cluster.runs.run_actor import Recheck, RunActor, RunActorMessage, RunningTask
+from flowactor.cluster.runs.run_actor import AwaitedRun, Recheck, RunActor, RunActorMessage
 from flowactor.cluster.runs.run_scheduler import ActorScheduler
 from flowactor.cluster.runs.unbegun_runs import has_unchecked_input
 from flowactor.cluster.runs.unloading import Unloader
@@ -338,19 +338,28 @@ class RunActors:
             if run_id not in runs or runs[run_id].workflow_type not in spared_types:
                 actor.ask_steps_to_finish()
 
-    def running_tasks(self) -> list[RunningTask]:
-        """The background tasks that have an attempt in progress, here or on a worker."""
+    def wake_busy(self) -> None:
+        """Give a turn to every actor that is not idle."""
+        for actor in self._at_work.values():
+            actor.wake()
+
+    def awaited_runs(self) -> list[AwaitedRun]:
+        """The runs with an attempt in progress that ``needs_long_wait``, here or on a worker."""
         runs = self._group.machine.runs
         at_work = ((runs.get(run_id), actor) for run_id, actor in self._at_work.items())
-        return [task for run, actor in at_work if run and (task := actor.running_task(run))]
+        return [awaited for run, actor in at_work if run and (awaited := actor.awaited(run))]
 
-    def count_local_steps(self, ignored_types: Container[str]) -> int:
+    def count_local_steps(
+        self, ignored_types: Container[str], ignored_runs: Container[RunId] = ()
+    ) -> int:
         """How many attempts would be cut off if this node stopped now."""
         runs = self._group.machine.runs
         return sum(
             actor.count_local_steps(runs[run_id])
             for run_id, actor in self._at_work.items()
-            if run_id in runs and runs[run_id].workflow_type not in ignored_types
+            if run_id in runs
+            and runs[run_id].workflow_type not in ignored_types
+            and run_id not in ignored_runs
         )
 
     def _check_candidacy(self) -> None:

@@ -61,6 +61,7 @@ from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Admit
 from flowactor.machine.notices import ProgressRecorded
 from flowactor.machine.operations import FailAttempt, ReturnSlot
+from flowactor.machine.owners.stopped_bodies import note_stopped_body
 from flowactor.machine.queues.queued_steps import QueuedStep, name_in_queue
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep, RunState, StepState
@@ -103,6 +104,8 @@ def cancel_step(live: LiveState, run: RunState, command: CancelStep) -> None:
     """
     step = run.steps.get(command.step)
     if step is None or not command.waits:
+        if step is not None and step.state is StepState.RUNNING:
+            note_stopped_body(live, run)
         live.steps.drop(run, command.step)
     elif step.state is StepState.RUNNING:
         # A nonzero due time is what marks a running step as cancelled.
@@ -137,6 +140,8 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
         failure = evolve(reported, was_cut_off=False, retry_after_ns=None, retry_at_ns=0)
     reason = Reason.DEFERRED if reported.was_cut_off else operation.reason
     verdict = _verdict(live, run, step, reason, reported)
+    if reason in (Reason.TIMED_OUT, Reason.HOST_LOST):
+        note_stopped_body(live, run)
     due_ns = live.clock_ns + delay_ns(step.rule, step.attempt, reason, reported, live.clock_ns)
     # Failing steps are indexed by their last error, so take the step out while that changes.
     live.failing.leave(run, step)

@@ -15,7 +15,8 @@ No group serves slots that are ``LEAVING`` or ``ARRIVING``. Their open runs are 
 groups: they have no owner, and nothing in them falls due.
 
 A freeze would cut off the steps in progress. So the source first gives them time to finish, while
-it still serves the slots (``machine.owners.handover``).
+it still serves the slots (``machine.owners.handover``). It leaves out the ``busy_slots``, which the
+coordinator turns into another move.
 
 The coordinator of a move decides only once between activation and release. It proposes a transition
 only after the previous one is visible in the state of its group. Duplicates and late operations are
@@ -71,7 +72,7 @@ from attrs import evolve
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.identity import GroupId, RunId, SessionId, Slot
-from flowactor.levels import MOVED_DECLARATIONS
+from flowactor.levels import MOVED_DECLARATIONS, PATIENT_HANDOVERS
 from flowactor.limits import MOVE_PAGE_BYTES_MAX, MOVE_PAGE_ROWS_MAX, MOVE_RUNS_MAX, SLOTS
 from flowactor.machine.clients.cluster_variables import Variables
 from flowactor.machine.clients.sessions import SESSIONS, Sessions
@@ -79,6 +80,7 @@ from flowactor.machine.forks.imports import Imports
 from flowactor.machine.history import ELSEWHERE, HISTORY
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.lanes import LANES
+from flowactor.machine.migration.busy_slots import free_slots
 from flowactor.machine.migration.operations import (
     ActivateSlots,
     CopyProgress,
@@ -134,12 +136,14 @@ MOVES: Final = declare_table(
 
 
 class MigrationPhase(enum.Enum):
-    """A group's phase in a move. Rows contain ``FINISHING``, ``LEAVING``, ``ARRIVING`` and
-    ``FORGETTING``; the others are derived.
+    """A group's phase in a move. Rows contain ``WAITING``, ``FINISHING``, ``LEAVING``,
+    ``ARRIVING`` and ``FORGETTING``; the others are derived.
     """
 
     NONE = "none"
     """The group has not begun the move."""
+    WAITING = "waiting"
+    """The source serves the slots as usual, because all of them are busy. Since level 13."""
     FINISHING = "finishing"
     """The source still serves the slots, and waits for the steps in progress. Since level 10."""
     LEAVING = "leaving"
@@ -152,6 +156,11 @@ class MigrationPhase(enum.Enum):
     """The group deletes rows of slots that it does not serve."""
     OVER = "over"
     """The group has finished the move and will never begin it again."""
+
+    @property
+    def is_before_freeze(self) -> bool:
+        """True if the source has begun the move, but still serves the slots."""
+        return self in (MigrationPhase.WAITING, MigrationPhase.FINISHING)
 
 
 @frozen
@@ -252,35 +261,63 @@ class SlotMigrations:
     # -- the source -------------------------------------------------------------------------------
 
     def _freeze(self, operation: FreezeSlots) -> str:
-        """Freeze the slots, unless steps are still executing. In that case the move waits in
-        ``FINISHING``, and a repeated operation freezes them when the steps or the patience have
-        ended.
+        """Freeze the slots, unless steps are still executing. In that case the move is ``WAITING``
+        or ``FINISHING``, and a repeated operation continues it. So an empty result means only that
+        the operation is not refused.
         """
         move = self._moves.get(operation.move)
-        # An empty result means only that the operation is not refused. The move may still be
-        # waiting.
-        if move is not None and move.phase is MigrationPhase.FINISHING:
+        if move is None or not move.phase.is_before_freeze:
+            if refusal := self._why_not_begin(operation, SlotState.SERVED):
+                return refusal
+            move = self._new_move(operation, MigrationPhase.WAITING)
+        if move.phase is MigrationPhase.FINISHING:
             is_overdue = self._live.clock_ns >= move.clock_ns + operation.patience_ns
-            if not (is_overdue or self.may_freeze(move.slots)):
-                return ""
-        elif refusal := self._why_not_begin(operation, SlotState.SERVED):
-            return refusal
-        elif operation.patience_ns and not self.may_freeze(operation.slots):
-            self._put(self._new_move(operation, MigrationPhase.FINISHING))
-            for run in self._runs_in(self._live.open, operation.slots):
-                if run.steps:
-                    self._live.steps.notify_owner(run)
+            if is_overdue or self.may_freeze(move.slots):
+                self._stop_serving(move, move.slots)
             return ""
-        self._begin(operation, MigrationPhase.LEAVING, SlotState.LEAVING)
-        for run in self._runs_in(self._live.open, operation.slots):
+        slots = move.slots
+        if operation.patience_ns and self._live.level >= PATIENT_HANDOVERS:
+            slots = free_slots(self._live, slots, move.clock_ns)
+        if not slots:
+            self._put(move)
+        elif operation.patience_ns and not self.may_freeze(slots):
+            self._finish_steps(move, slots)
+        else:
+            self._stop_serving(move, slots)
+        return ""
+
+    def catch_free_slots(self) -> None:
+        """End a log entry: let a waiting move take the slots that are free, before the attempts
+        that begin with this entry make them busy again. One step often follows the other at once.
+        """
+        for move in [move for move in self._moves.values() if move.phase is MigrationPhase.WAITING]:
+            runs = (self._live.open.get(run_id) for run_id, _ in self._live.steps.begun)
+            if any(run is not None and run.slot in move.slots for run in runs) and (
+                slots := free_slots(self._live, move.slots, move.clock_ns)
+            ):
+                self._finish_steps(move, slots)
+
+    def _finish_steps(self, move: SlotMigration, slots: tuple[Slot, ...]) -> None:
+        """Limit the move to these slots, and tell their owners to begin no further attempt."""
+        phase = MigrationPhase.FINISHING
+        self._put(evolve(move, phase=phase, slots=slots, clock_ns=self._live.clock_ns))
+        for run in self._runs_in(self._live.open, slots):
+            if run.steps:
+                self._live.steps.notify_owner(run)
+
+    def _stop_serving(self, move: SlotMigration, slots: tuple[Slot, ...]) -> None:
+        """Limit the move to these slots, and freeze them."""
+        phase = MigrationPhase.LEAVING
+        self._slots.put(slots, SlotPlacement(SlotState.LEAVING, move.move, move.target))
+        self._put(evolve(move, phase=phase, slots=slots, clock_ns=self._live.clock_ns))
+        for run in self._runs_in(self._live.open, slots):
             self._live.freeze_run(run)
         # These three cache due times for the served slots only, which have just changed.
         self._live.retention.expiries.load()
         self._live.signal_ids.load()
         self._live.dormant.load()
-        self._live.outbox.freeze(frozenset(operation.slots))
-        self._live.notices += [SlotsLeft(operation.slots), MoveWentOn(operation.move)]
-        return ""
+        self._live.outbox.freeze(frozenset(slots))
+        self._live.notices += [SlotsLeft(slots), MoveWentOn(move.move)]
 
     def may_freeze(self, slots: Sequence[Slot]) -> bool:
         """True if freezing these slots would cut off no step."""
@@ -372,7 +409,9 @@ class SlotMigrations:
     def _expect(self, operation: ExpectSlots) -> str:
         if refusal := self._why_not_begin(operation, SlotState.AWAY):
             return refusal
-        self._begin(operation, MigrationPhase.ARRIVING, SlotState.ARRIVING)
+        move = self._new_move(operation, MigrationPhase.ARRIVING)
+        self._slots.put(move.slots, SlotPlacement(SlotState.ARRIVING, move.move, move.target))
+        self._put(move)
         self._live.notices.append(MoveWentOn(operation.move))
         return ""
 
@@ -440,7 +479,7 @@ class SlotMigrations:
         move = self._moves.get(operation.move)
         if move is None:
             self._prevent(operation)
-        elif move.phase is MigrationPhase.FINISHING:
+        elif move.phase.is_before_freeze:
             self._end(move)
             self._prevent(operation)
             self._continue_steps(move)
@@ -482,7 +521,7 @@ class SlotMigrations:
             return "this group has no rows of it"
         if move.phase is MigrationPhase.ARRIVING:
             return "it can still be activated"
-        if move.phase is MigrationPhase.FINISHING:
+        if move.phase.is_before_freeze:
             return "its slots have not been frozen"
         if move.phase is MigrationPhase.LEAVING:
             move = self._leave(move, move.target)
@@ -542,13 +581,6 @@ class SlotMigrations:
             if 0 <= slot < SLOTS:
                 placements.setdefault(self._slots[slot], []).append(slot)
         return placements
-
-    def _begin(
-        self, operation: FreezeSlots | ExpectSlots, phase: MigrationPhase, state: SlotState
-    ) -> None:
-        move = self._new_move(operation, phase)
-        self._slots.put(move.slots, SlotPlacement(state, move.move, move.target))
-        self._put(move)
 
     def _new_move(
         self, operation: FreezeSlots | ExpectSlots, phase: MigrationPhase

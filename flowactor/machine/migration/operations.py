@@ -21,7 +21,8 @@ class FreezeSlots:
     """For the source: stop serving these slots and freeze their contents.
 
     If steps are in progress, the operation only announces the move. It must then be repeated, and
-    takes effect once they have finished, or ``patience_ns`` after the announcement.
+    takes effect once they have finished, or ``patience_ns`` after the announcement. Since level 13,
+    it leaves out the ``busy_slots``, and waits if there are no others.
     """
 
     move: int

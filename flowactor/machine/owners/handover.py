@@ -1,8 +1,8 @@
 """Lets a run change its owner between two steps, so that no step is cut off.
 
-A handover is planned when the run's owner drains before it stops, or when the run's hash slot is
-about to move to another group. The log says which attempts are due, but only the owner knows which
-of them it has begun. So the owner decides when the run may go:
+A handover is planned when the run's owner is about to stop or to leave the group, or when the run's
+hash slot is about to move. The log says which attempts are due, but only the owner knows which of
+them it has begun. So the owner decides when the run may go:
 
 1. The log announces the handover, with ``FinishSteps`` for a node or ``FreezeSlots`` for slots.
 2. The owner begins no further attempt of the run, and lets those in progress finish.
@@ -14,8 +14,8 @@ The attempts of a released run have not begun, so they keep their numbers under 
 run without a due attempt needs no release. If a step outlasts the time limit, its run changes the
 owner as it would after a crash. All this applies from level 10 on (rule *planned_handover*).
 
-A node that waits for long background tasks ends that time limit for its other runs with a second
-``FinishSteps``, which lists the runs that it keeps.
+``waits`` has the time limits. A node that waits long for some runs ends the time of its other runs
+with a second ``FinishSteps``, which lists the runs that it keeps.
 """
 
 from collections.abc import Iterable

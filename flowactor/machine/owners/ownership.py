@@ -31,7 +31,8 @@ no voter has announced itself (rule *restore_keeps_queue_order*).
 **Balance.** Work goes where there is capacity (rule *work_follows_capacity*). A run that starts
 stays on the node that took the request, which is fastest, unless another candidate has fewer busy
 runs (``load``). A run that wakes up leaves a busier owner too, which covers timers, signals,
-retries, delayed starts and admissions by a queue. A run never moves while a step is in progress.
+retries, delayed starts and admissions by a queue. A run never moves while a step is in progress,
+or may have outlived its attempt (``stopped_bodies``).
 Round-robin would be simpler, but would make a single run on an idle cluster pay for another hop.
 
 **What a change must preserve.** A different owner always gets a new epoch. Set owners through
@@ -52,6 +53,7 @@ from flowactor.levels import (
     LONG_LIVES,
     PARKED_RUNS_RECOVER,
     PARKING_ADVICE,
+    PATIENT_HANDOVERS,
     QUOTED_IDS,
     RESTORED_QUEUES,
     SOLE_SUSPECTS,
@@ -86,6 +88,8 @@ from flowactor.machine.operations import (
     RecoverRun,
     Suspect,
 )
+from flowactor.machine.owners.stopped_bodies import last_stopped_ns
+from flowactor.machine.owners.waits import LONG_WAIT_NS
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.schema import declare_table
@@ -227,11 +231,13 @@ class Ownership:
         # An attempt that became due in this log entry counts as running, but has not begun.
         retried = self._live.steps.became_due.get(run.run_id, ())
         steps = run.steps.items()
+        stopped_ns = last_stopped_ns(self._live, run)
         return (
             run.version != ACTOR_VERSION
             and all(step.state is not StepState.RUNNING or key in retried for key, step in steps)
             # ``position`` counts the activations to replay, and ``now_ns`` is the time of the last.
             and run.position * MOVE_IDLE_NS_PER_ACTIVATION <= self._live.clock_ns - run.now_ns
+            and (stopped_ns is None or stopped_ns + LONG_WAIT_NS <= self._live.clock_ns)
             and self._recoveries.get(run.run_id) is None
         )
 
@@ -284,7 +290,8 @@ class Ownership:
         if node is None or node.incarnation != operation.incarnation:
             self._live.refuse("", "DrainNode", f"node {operation.node} is unknown or has restarted")
             return
-        if node.draining is operation.draining:
+        ends_finishing = node.is_finishing and self._live.level >= PATIENT_HANDOVERS
+        if node.draining is operation.draining and not ends_finishing:
             return
         node.draining = operation.draining
         node.is_finishing = False
@@ -293,8 +300,12 @@ class Ownership:
             for run in self.owned_by(node.node):
                 if owner := self.choose(run.workflow_type, run.version):
                     self._assign(run, owner)
-        else:
-            self._continue_parked()
+            return
+        if self._live.level >= PATIENT_HANDOVERS:
+            for run in self.owned_by(node.node):
+                if run.steps:  # it may have held back an attempt for its next owner
+                    self._live.steps.notify_owner(run)
+        self._continue_parked()
 
     def configure(self, voters: tuple[NodeId, ...]) -> None:
         """Change the nodes that may own runs."""

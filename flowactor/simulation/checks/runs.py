@@ -33,7 +33,7 @@ from flowactor.identity import (
     describe_key,
     slot_of,
 )
-from flowactor.levels import FAILED_MESSAGES
+from flowactor.levels import FAILED_MESSAGES, PATIENT_HANDOVERS
 from flowactor.machine import Applied, Machine, notices
 from flowactor.machine.actors.rows import PAST_ALL
 from flowactor.machine.commands import (
@@ -63,7 +63,11 @@ from flowactor.simulation.checks.features.actors import (
     check_state,
 )
 from flowactor.simulation.checks.features.admissions import AdmissionsChecker
-from flowactor.simulation.checks.features.balance import check_balance, check_move
+from flowactor.simulation.checks.features.balance import (
+    check_balance,
+    check_move,
+    check_no_body_is_left,
+)
 from flowactor.simulation.checks.features.dormancy import check_dormant_runs, contents_of
 from flowactor.simulation.checks.features.messages import MessagesChecker
 from flowactor.simulation.checks.features.queues import check_idle_slots
@@ -200,6 +204,7 @@ class RunsChecker:
         self.books: Final = books or RunBooks()
         self._app: Final = app
         self._coverage: Final = coverage
+        self._level_ns = 0  # the log time at which the group reached ``_level``
         self._level = 1  # the group's level before the entry that is being checked
         self._trace_event: Final = trace_event
         self._given_away: Final = given_away
@@ -256,7 +261,7 @@ class RunsChecker:
                     self.books.admissions.sent(notice, min(self._level, machine.level))
                 case notices.OwnerBalanced(run_id=run_id):
                     if run_id in machine.runs:  # a run may wake only to be terminated
-                        check_move(machine.runs[run_id], outcome)
+                        self._check_balancing(machine.runs[run_id], outcome, machine)
                 case notices.OwnerChanged(run_id=run_id) if not (restarted or run_id in opened):
                     self._lost(entry, self.runs[run_id].owner, machine)
                 case _:
@@ -270,7 +275,7 @@ class RunsChecker:
         if machine.outbox.unanswered:
             self._coverage["message waited in an outbox"] += 1
         if machine.level > self._level:  # the new level applies from the next entry
-            self._level = machine.level
+            self._level, self._level_ns = machine.level, machine.clock_ns
             self._coverage["level raised under open runs"] += bool(machine.runs)
         if entry.kind is EntryKind.CONFIGURATION:
             self._check_voters(entry, machine)
@@ -298,6 +303,11 @@ class RunsChecker:
                 return notices.ProgressRecorded(run_id, values, opened(checkpoints))
             case _:
                 return notice
+
+    def _check_balancing(self, run: RunState, outcome: Applied, machine: Machine) -> None:
+        check_move(run, outcome)
+        if self._level >= PATIENT_HANDOVERS and (book := self.runs.get(run.run_id)):
+            check_no_body_is_left(run, machine, NodeId(book.owner), self._level_ns)
 
     def _lost(self, entry: Entry, owner: int, machine: Machine) -> None:
         """Check why a run changed its owner. A parked or moving run has none.

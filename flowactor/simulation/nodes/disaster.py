@@ -194,6 +194,7 @@ class _RestoredCluster:
             listen=address_of(number),
             join=() if number == NEW_MACHINES[0] else (address_of(NEW_MACHINES[0]),),
             insecure=True,
+            drain=0,
             compress=keys.compress,
             labels=(ALL_LABELS,),
         )

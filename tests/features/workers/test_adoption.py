@@ -8,7 +8,7 @@ import flowactor as fa
 from flowactor.identity import slot_of
 from flowactor.limits import RECONNECT_SECONDS_MAX
 from flowactor.protocol.workers import Beat, Ended, Nodes, Offer, Raised
-from flowactor.worker import bodies
+from flowactor.worker import results
 from tests.cluster.harness import OUTSIDE
 from tests.features.messages.conftest import add_group
 from tests.features.workers import remote
@@ -312,7 +312,7 @@ async def test_checkpoints_after_a_heartbeat(sites, autojump_clock):
 
 async def test_held_results_are_bounded_in_size_and_time(sites, autojump_clock, monkeypatch):
     """A worker forgets its oldest results first, and all of them after a lease."""
-    monkeypatch.setattr(bodies, "WORKER_RESULTS_BYTES_MAX", 10_000)
+    monkeypatch.setattr(results, "WORKER_RESULTS_BYTES_MAX", 10_000)
     async with sites() as site:
         await site.start("w")
         keys = []

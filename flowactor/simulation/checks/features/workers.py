@@ -2,7 +2,7 @@
 
 A node claims a body for as long as it waits for the result. An unclaimed body may keep running
 for one lease period, so that the run's next owner can adopt it instead of starting the step
-again.
+again. A body in a thread, or one whose node has stopped in an orderly way, may run for ten minutes.
 
 ``Begin`` is the node's message that assigns an attempt.
 """
@@ -17,6 +17,7 @@ from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.cluster.workers.offers import StepKind
 from flowactor.codec.payloads.api import payload_to_json
 from flowactor.identity import describe_key
+from flowactor.limits import WORKER_KEEP_SECONDS
 from flowactor.protocol.workers import Begin
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed
@@ -177,7 +178,7 @@ class WorkersChecker:
         worker.forget_ended()
         for body, execution in worker.bodies.items():
             if body.outcome is None and not body.scope.cancel_called:
-                _check_lease(worker, execution, nodes)
+                _check_lease(worker, body, execution, nodes)
         wanted_slots = {
             number: [kind.slots for kind in waiting_in(node.pool) if kind.label == worker.label]
             for number, node in nodes.items()
@@ -199,7 +200,7 @@ class WorkersChecker:
 
 
 def _check_lease(
-    worker: WatchedWorker, execution: _Execution, nodes: Mapping[int, SeenNode]
+    worker: WatchedWorker, body: WorkerBody, execution: _Execution, nodes: Mapping[int, SeenNode]
 ) -> None:
     """I102: a body ends at most a lease after the last claim on it, or the last answer of a node
     that has claimed it.
@@ -214,7 +215,9 @@ def _check_lease(
     is_heard = any(node.answers for number, node in nodes.items() if number in execution.owners)
     execution.unclaimed = 0.0 if claimants else execution.unclaimed + LOOK_SECONDS
     execution.unheard = 0.0 if is_heard else execution.unheard + LOOK_SECONDS
-    if (seconds := max(execution.unclaimed, execution.unheard)) > worker.lease + _LATE_SECONDS:
+    is_kept = body.is_in_thread or body.released_by is not None
+    allowed = worker.lease + _LATE_SECONDS + (WORKER_KEEP_SECONDS if is_kept else 0)
+    if (seconds := max(execution.unclaimed, execution.unheard)) > allowed:
         raise CheckFailed(
             "I102",
             f"{_shown(execution.begin)} still runs on worker {worker.name}, {seconds:g} s after its"

@@ -5,7 +5,7 @@ import time
 import pytest
 
 from flowactor.cli.cores.supervisor import ECHO_SECONDS
-from flowactor.limits import DRAIN_SECONDS, WORKER_DRAIN_SECONDS
+from flowactor.limits import DRAIN_SECONDS
 from tests.processes.services import descendants, signal_each
 
 pytestmark = pytest.mark.processes
@@ -59,7 +59,7 @@ def test_a_node_and_its_worker_can_be_stopped_together(make_site):
     running = site.begin("hold", "running")
     for process in processes:
         process.terminate()
-    time.sleep(WORKER_DRAIN_SECONDS + 1)
+    time.sleep(DRAIN_SECONDS + 1)
     site.release("running")
     assert [process.wait(60) for process in processes] == [0, 0]
     site.node()
