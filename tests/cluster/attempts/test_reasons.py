@@ -1,12 +1,18 @@
 """Attempts end with a reason, which decides what follows and appears in the history."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
 import flowactor as fa
 from flowactor import flows
+from flowactor.codec.record_layouts import level_of_fields
 from flowactor.extending import Reason, give_reason, mark_transactional
+from flowactor.limits import OLDEST_LEVEL
+from flowactor.protocol.previous_clients import readable_at
 from tests.cluster.harness import OUTSIDE, cluster
+from tests.cluster.upgrading import upgrade
 
 SINGLE = fa.RetryPolicy(maximum_attempts=1)
 
@@ -51,7 +57,21 @@ async def hanging(kind: str) -> str:
         return type(error).__name__
 
 
-APP = fa.App([hanging, excused, excused_once])
+@fa.step(retry=SINGLE)
+async def hang_at_first() -> None:
+    if fa.step_info().attempt == 1:
+        OUTSIDE.bump("hanging")
+        await trio.sleep_forever()
+
+
+@fa.workflow
+async def twice() -> None:
+    await hang_at_first()
+    await fa.sleep(30)
+    await hang_at_first()
+
+
+APP = fa.App([twice, hanging, excused, excused_once])
 
 
 async def reasons(run) -> list[str]:
@@ -119,3 +139,29 @@ async def test_lost_commits_are_counted_with_the_step(tmp_path, autojump_clock):
         with pytest.raises(fa.WorkflowFailed, match="the database is away"):
             await run.result()
         assert await reasons(run) == ["commit_lost"] * 3
+
+
+@pytest.mark.long
+async def test_only_calls_after_an_upgrade_have_a_single_attempt(tmp_path, autojump_clock):
+    """The call that was recorded before is repeated, and the same run's next call is not."""
+    async with cluster(tmp_path, APP, 1, level=OLDEST_LEVEL) as nodes:
+        await nodes.client(1).start(twice, id="run")
+        await nodes.until(lambda: OUTSIDE.count("hanging"))
+        await upgrade(nodes, 1)
+        await trio.sleep(60)
+        assert OUTSIDE.count("hanging") == 2
+        run = await restarted(nodes)
+        with pytest.raises(fa.WorkflowFailed, match="step hang_at_first#1 is unknown"):
+            await run.result()
+        serve = readable_at(OLDEST_LEVEL, nodes.client(1)._sender.send_as_it_is)
+        exported = await fa.Client(SimpleNamespace(request=serve)).get_handle("run").export()
+    assert level_of_fields(exported.rows) <= OLDEST_LEVEL
+
+
+@pytest.mark.long
+async def test_an_older_group_does_not_count_such_attempts_either(tmp_path, autojump_clock):
+    """Its log has no reasons."""
+    async with cluster(tmp_path, APP, 1, level=OLDEST_LEVEL) as nodes:
+        run = await nodes.client(1).start(excused.run, Reason.NOT_BEGUN.value, 3)
+        assert await run.result() == "done"
+        assert level_of_fields((await run.export()).rows) <= OLDEST_LEVEL
