@@ -15,6 +15,7 @@ import flowactor as fa
 from flowactor.levels import ONLY_FAILURES_COUNT
 from tests.cluster.harness import InlineDisk, TrioClock
 from tests.cluster.wires import Wires
+from tests.released.policies import FAIL_ON_ERROR
 from tests.released.recordings import recording
 from tests.steps.computing import kills_its_process
 
@@ -22,7 +23,6 @@ pytestmark = pytest.mark.long
 
 attempts: list[int] = []
 began = threading.Event()
-ONE_ATTEMPT = fa.RetryPolicy(maximum_attempts=1)
 
 
 @pytest.fixture(autouse=True)
@@ -52,7 +52,7 @@ async def waiting(seconds: float) -> str:
     return "done"
 
 
-@fa.step(retry=ONE_ATTEMPT)
+@fa.step(retry=FAIL_ON_ERROR)
 async def cancelled_once(wraps: bool) -> str:
     try:
         if begin():
@@ -64,7 +64,7 @@ async def cancelled_once(wraps: bool) -> str:
     return "done"
 
 
-@fa.step(retry=ONE_ATTEMPT)
+@fa.step(retry=FAIL_ON_ERROR)
 async def cancels_itself() -> None:
     begin()
     asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)

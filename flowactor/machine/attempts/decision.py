@@ -84,8 +84,10 @@ def decide(
 
 def _counts(rule: RetryRule, reason: Reason, lost_commits: int) -> bool:
     match reason:
-        case Reason.NOT_BEGUN | Reason.DEFERRED | Reason.STOPPED:
+        case Reason.NOT_BEGUN | Reason.DEFERRED:
             return False
+        case Reason.STOPPED:  # a limit counts all attempts in runs from before level 6
+            return rule.attempts_max > 0 and not rule.counts_only_failures
         case Reason.OWNER_LOST:
             return not rule.counts_only_failures
         case Reason.DATABASE_LOST:

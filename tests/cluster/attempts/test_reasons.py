@@ -10,7 +10,7 @@ from flowactor import flows
 from flowactor.codec.record_layouts import level_of_fields
 from flowactor.extending import Reason, give_reason, mark_transactional
 from flowactor.limits import OLDEST_LEVEL
-from flowactor.protocol.previous_clients import readable_at
+from flowactor.protocol.validation import readable_at
 from tests.cluster.harness import OUTSIDE, cluster
 from tests.cluster.upgrading import upgrade
 

@@ -3,6 +3,7 @@
 import trio
 
 import flowactor as fa
+from tests.released.policies import FAIL_ON_ERROR
 
 BROKEN: set[str] = set()
 DONE: list[str] = []
@@ -10,7 +11,7 @@ DIVISOR = 0
 """The bug in ``buggy``."""
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=FAIL_ON_ERROR)
 async def load(item: str) -> str:
     if item in BROKEN:
         raise ConnectionError("the server is down")

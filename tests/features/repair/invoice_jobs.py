@@ -8,6 +8,7 @@ import flowactor as fa
 from tests.cluster.harness import OUTSIDE
 from tests.features.repair.payroll_jobs import pay, payroll
 from tests.features.repair.workflows import work
+from tests.released.policies import FAIL_ON_ERROR
 
 NUMBERS = count()
 COUNTED = []
@@ -24,7 +25,7 @@ async def slowly() -> None:
     await trio.sleep(30)
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=FAIL_ON_ERROR)
 async def bill() -> str:
     return await pay.function(fa.current_context()["tenant"])
 

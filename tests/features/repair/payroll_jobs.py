@@ -7,11 +7,12 @@ import pytest
 import flowactor as fa
 from tests.cluster.harness import OUTSIDE, cluster
 from tests.features.repair.workflows import BROKEN, Line, Parent, work
+from tests.released.policies import FAIL_ON_ERROR
 
 KEYS: dict[str, set[str]] = {}
 
 
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+@fa.step(retry=FAIL_ON_ERROR)
 async def pay(name: str, stamp: int = 0) -> str:
     KEYS.setdefault(name, set()).add(fa.step_info().original_key)
     await fa.compute("debit", _debit, name)

@@ -17,7 +17,7 @@ from tests.features.workers.remote import ONCE
 @pytest.mark.parametrize("sends_heartbeats", [True, False])
 async def test_waits_stop_excusing_a_silent_body(nursery, autojump_clock, sends_heartbeats):
     """Each reported wait restarts the node's limits. This body loses half of its time to others."""
-    begin = SimpleNamespace(details=None, heartbeat_ms=2200, timeout_ms=0)
+    begin = SimpleNamespace(asks_at_gate=False, details=None, heartbeat_ms=2200, timeout_ms=0)
     reported_at = []
     reports = BodyReports(begin, nursery, lambda: None, lambda: 0, Crossing())
     reports.begin()
@@ -33,7 +33,7 @@ async def test_waits_stop_excusing_a_silent_body(nursery, autojump_clock, sends_
 
 async def test_bodies_that_pause_together_wake_the_loop_once(nursery):
     """A wake-up releases the GIL while it holds a lock, so a hundred of them take seconds."""
-    begin = SimpleNamespace(details=None, heartbeat_ms=0, timeout_ms=4000)
+    begin = SimpleNamespace(asks_at_gate=False, details=None, heartbeat_ms=0, timeout_ms=4000)
     wakeups = []
     reported = []
     to_loop = Crossing()
@@ -50,7 +50,7 @@ async def test_bodies_that_pause_together_wake_the_loop_once(nursery):
 
 async def test_a_credit_does_not_end_a_pause(nursery, autojump_clock):
     """The body's thread pauses just while the event loop is reporting an earlier wait."""
-    begin = SimpleNamespace(details=None, heartbeat_ms=4000, timeout_ms=0)
+    begin = SimpleNamespace(asks_at_gate=False, details=None, heartbeat_ms=4000, timeout_ms=0)
     sent = []
 
     def send_reports():
