@@ -116,7 +116,8 @@ async def test_a_hold_below_the_oldest_level_ends_there(upgrade, both, tmp_path)
         for node in cluster.nodes.values():
             node.starter = older.node
         cluster.start()
-        assert older.run(tmp_path, "level", "hold", "--connect", cluster.addresses[1])[0] == 0
+        hold = ("level", "hold", "--connect", cluster.addresses[1])
+        await upgrade.until("the level is held", lambda: older.run(tmp_path, *hold)[0] == 0)
         cluster.end(signal.SIGTERM)
     upgrade.start(old)
     await upgrade.until("work at the held level", lambda: upgrade.has_gone_on(NOTHING))

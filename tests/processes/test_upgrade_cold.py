@@ -127,7 +127,7 @@ async def test_old_clients_and_workers_are_told_to_upgrade(tmp_path, starter, re
     with versions(tmp_path / "released", release) as (old, new):
         cluster = Cluster(tmp_path, starter, size=1)
         upgrade = Upgrade(tmp_path, cluster, {})
-        options = ["--connect", cluster.addresses[1], "--app", "tests.processes.errands:APP"]
+        options = ["--connect", cluster.addresses[1], "--app", "tests.processes.labelled:APP"]
         worker = NodeProcess(
             options,
             tmp_path / "worker.log",
