@@ -483,6 +483,7 @@ class Bodies:
             around=None if trace is None else partial(below, trace),
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,
+            run_level=call.run_level,
             checkpoints=None if call.is_plain else Checkpoints(call.run_level),
             tasks=AttemptTasks(begin.cancel_timeout_ms / 1000 or call.cancel_timeout),
         )

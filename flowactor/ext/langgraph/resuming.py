@@ -33,6 +33,8 @@ from flowactor.extending import CheckpointScope, advise_retry, checkpoint_scope,
 _NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
 """The task id under which LangGraph stores the writes of a ``Command``."""
 _INTERRUPT_ID: Final = re.compile(r"[0-9a-f]{32}")
+_TASK_KEYS_LEVEL: Final = 13
+"""From this level on, all nodes give each task of a graph its own idempotency key."""
 _UNCOUNTED_RETRIES: Final = 2
 """How often in a row the step retries in LangGraph's place without using up its own attempts.
 LangGraph's default policy has as many retries.
@@ -52,12 +54,15 @@ class _Progress:
         invoke_id: names the call of ``invoke``.
         commanded: the number of writes that commands have added to the checkpoint.
         interrupts: for each waiting interrupt, a value that changes when it receives its answer.
+        has_task_keys: each task has its own idempotency key. This is recorded, because all attempts
+            of a step must agree on the keys.
     """
 
     invoke_id: str
     checkpoint_id: str | None
     commanded: int
     interrupts: dict[str, list[int]]
+    has_task_keys: bool = False
 
 
 async def invoke(
@@ -122,6 +127,7 @@ class _Call:
             state.config["configurable"].get("checkpoint_id"),
             sum(task == _NO_TASK for task, _, _ in writes),
             await _waiting(self._saver, state),
+            fa.step_info().level >= _TASK_KEYS_LEVEL,
         )
 
 
@@ -183,6 +189,7 @@ async def _continue(
     watcher = TaskWatcher(first.invoke_id, str(options["thread_id"]), kept)
     if not kept.is_edited:  # a call with other data must not get the old key
         watcher.old_steps = interrupted_in
+    watcher.has_task_keys = first.has_task_keys
     await watcher.load(scope)
     config["callbacks"] = watcher.added_to(config.get("callbacks"))
     try:

@@ -36,7 +36,8 @@ from langgraph.errors import GraphBubbleUp, GraphInterrupt
 import flowactor as fa
 from flowactor.ext.langgraph.counters import counting, skip
 from flowactor.ext.langgraph.kept_calls import Entries, KeptCalls
-from flowactor.extending import CheckpointScope, checkpoint_scope
+from flowactor.ext.langgraph.keys import InnerNames, outer_name
+from flowactor.extending import CheckpointScope, call_key, checkpoint_scope
 
 INVOKE_ID_KEY: Final = "flowactor_call"
 """The key in the metadata of tasks and checkpoints that names their call of ``invoke``."""
@@ -80,6 +81,8 @@ class _Task:
         graph: the namespace of the checkpoints that hold its writes.
         call: identifies the call of ``fa.compute`` inside which it runs, if there is one.
         has_own_thread: it belongs to a graph that its caller has invoked with another thread.
+        key_name: what its idempotency key derives from (``keys``).
+        inner_names: names the inner tasks and the tool calls of its current execution.
         enclosing: the scopes of its calls in which inner tasks have run.
         tries: how often LangGraph has executed it.
         first_inner_try: the first of these executions that has started an inner task, or 0.
@@ -106,6 +109,12 @@ class _Task:
         step = kept.original_step(self.graph, metadata["langgraph_step"])
         place = (caller and caller.address, _TASK_ID.sub("", namespace), path, step)
         self.address: Final[str] = blake2b(repr(place).encode(), digest_size=12).hexdigest()
+        self.key_name: Final[str] = (
+            caller.inner_names.of_task(metadata, step, has_own_thread=self.has_own_thread)
+            if caller
+            else outer_name(metadata, step)
+        )
+        self.inner_names: InnerNames = InnerNames(self.key_name, is_retry=False)
         self.call = ""
         self.enclosing: Final[list[object]] = []
         self.inner: Final[list[_Task]] = []
@@ -133,6 +142,7 @@ class TaskWatcher(BaseCallbackHandler):
     Attributes:
         error: why it has stopped the graph, if it has.
         old_steps: see ``old_threads``.
+        has_task_keys: False if the call has begun with one idempotency key for all its tasks.
     """
 
     run_inline = raise_error = True
@@ -141,6 +151,7 @@ class TaskWatcher(BaseCallbackHandler):
     def __init__(self, invoke_id: str, thread: str, kept: KeptCalls) -> None:
         self.error: Exception | None = None
         self.old_steps: dict[str, str] = {}
+        self.has_task_keys = False
         self._invoke_id: Final = invoke_id
         self._thread: Final = thread
         self._kept: Final = kept
@@ -149,6 +160,7 @@ class TaskWatcher(BaseCallbackHandler):
         self._is_closed = False
         self._tasks: Final[dict[str, _Task]] = {}  # by namespace
         self._executions: Final[dict[UUID, _Task]] = {}  # by the id of LangChain's run
+        self._tool_calls: Final[dict[UUID | None, str]] = {}  # also for the runs inside them
         self._numberings: Final = {
             name: value[0] for (kind, _, name), value in kept.entries.items() if kind == "numbering"
         }
@@ -180,9 +192,12 @@ class TaskWatcher(BaseCallbackHandler):
             self._tasks[namespace] = self._new_task(metadata, parent)
         task = self._tasks[namespace]
         if parent != task.parent_run:  # this run is only a part of the task
+            if parent in self._tool_calls:
+                self._tool_calls[run_id] = self._tool_calls[parent]
             return
         self._executions[run_id] = task
         task.tries += 1
+        task.inner_names = InnerNames(task.key_name, is_retry=task.tries > 1)
         if task.tries > 1 and self._numberings.get(task.address) == _FROM_ZERO:
             error = HandedOver(
                 f"the graph's node {task.name!r} has failed with {task.error!r}. Its retry_policy"
@@ -203,6 +218,19 @@ class TaskWatcher(BaseCallbackHandler):
         if task := self._executions.pop(run_id, None):
             task.error = error
 
+    def on_tool_start(
+        self, serialized: dict[str, Any], input_str: str, *, run_id: UUID, **details: Any
+    ) -> None:
+        """Name a tool call. A tool that is invoked without the id of a call is only a function of
+        its caller, whose arguments may differ in a retry.
+        """
+        task = self._tasks.get(self._namespace(details.get("metadata") or {}))
+        if task is not None and details.get("tool_call_id") is not None:
+            arguments = details.get("inputs") or input_str
+            self._tool_calls[run_id] = task.inner_names.of_tool(serialized["name"], arguments)
+        elif outer := self._tool_calls.get(details.get("parent_run_id")):
+            self._tool_calls[run_id] = outer
+
     def _new_task(self, metadata: dict[str, Any], parent_run: UUID | None) -> _Task:
         # When a task starts, its caller's config is still current.
         caller = self._tasks.get(self._namespace(ensure_config()["metadata"]))
@@ -210,7 +238,7 @@ class TaskWatcher(BaseCallbackHandler):
         if caller is None:
             return task
         caller.inner.append(task)
-        key = fa.step_info().idempotency_key if fa.in_step() else self._info.idempotency_key
+        key = call_key() if fa.in_step() else self._info.idempotency_key
         if key != self._info.idempotency_key:
             task.call = key.rpartition(":")[2]  # this part is the same in a fork
         if not task.has_own_thread:
@@ -223,6 +251,15 @@ class TaskWatcher(BaseCallbackHandler):
         """Empty outside this call's tasks. A nested ``invoke`` has a watcher of its own."""
         is_own = metadata.get(INVOKE_ID_KEY) == self._invoke_id
         return str(metadata.get("langgraph_checkpoint_ns", "")) if is_own else ""
+
+    # -- called by ``fa.step_info``
+
+    def flowactor_key_name(self, metadata: dict[str, Any], run_id: UUID | None) -> str:
+        """What the key of the task or tool call with this run of LangChain derives from."""
+        task = self._tasks.get(self._namespace(metadata))
+        if task is None or not self.has_task_keys:
+            return ""
+        return self._tool_calls.get(run_id, task.key_name)
 
     # -- called by ``fa.compute``
 

@@ -51,13 +51,20 @@ from flowactor.limits import (
     CHECKPOINT_OVERHEAD_BYTES,
     CHECKPOINTS_BYTES_MAX,
     LEVEL,
+    NAME_BYTES_MAX,
     PAYLOAD_BYTES_MAX,
 )
 from flowactor.workflow.engine.signatures import signature_of
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.steps import checkpoint_positions as positions
 from flowactor.workflow.steps.call_data import data_digest, has_no_data, has_old_digest, inputs_of
-from flowactor.workflow.steps.calls import StepInfo, current_step, described_by, outside_a_step
+from flowactor.workflow.steps.calls import (
+    StepInfo,
+    current_step,
+    derived_key,
+    described_by,
+    outside_a_step,
+)
 from flowactor.workflow.steps.graph_tasks import GraphTask, announce_task, graph_task
 from flowactor.workflow.steps.task_calls import COUNTS, TaskCalls
 
@@ -319,6 +326,12 @@ class Checkpoints:
         if self._shared is None:  # most steps never need it
             self._shared = _Attempt()
         return self._shared
+
+    @property
+    def is_innermost(self) -> bool:
+        """False if the caller is in a task of a graph that runs inside this scope."""
+        task = graph_task() if self.level >= CHECKPOINT_POSITIONS else None
+        return task is None or task.name == self._task
 
     def here(self) -> "Checkpoints":
         """The object that numbers the caller's calls: ``self``, or its graph task's object."""
@@ -589,10 +602,21 @@ def _skip(
             )
 
 
+def _fitting(name: object) -> object:
+    """Shorten a name that could not be stored, such as one with a long id of a tool call."""
+    if not isinstance(name, str):
+        return name
+    given = name.encode(errors="surrogatepass")
+    if len(given) <= NAME_BYTES_MAX and given == name.encode(errors="replace"):
+        return name
+    return f"{given[:64].decode(errors='ignore')}...{blake2b(given, digest_size=16).hexdigest()}"
+
+
 async def compute_in_step(name: str, function: object, args: tuple[Any, ...], retry: object) -> Any:
     """``fa.compute`` for a caller that is not workflow code."""
     info = current_step()
-    where = f"compute {checked_name(name, 'compute')}"
+    name = checked_name(_fitting(name), "compute")
+    where = f"compute {name}"
     if info is None:
         raise outside_a_step(f"{where} works only inside a workflow's run and handlers, or")
     if info.checkpoints is None:
@@ -633,19 +657,6 @@ def using_key(key: str) -> AbstractContextManager[None]:
         raise WorkflowMisuse("using_key works only in a function that a step passes to fa.compute")
     info.checkpoints.key_prefix = f"{key}/"
     return described_by(evolve(info, idempotency_key=key, original_run_id=""))
-
-
-def derived_key(outer: str, key: str) -> str:
-    """The idempotency key for a part of a step. ``outer`` is the idempotency key of the step or of
-    any call in it, and ``key`` must be unique within the step.
-
-    The result has a digest of ``key``, because APIs limit the length of idempotency keys. The key
-    of a step ends with ``#`` and a number, so the two kinds never collide.
-    """
-    step, _, rest = outer.rpartition("#")
-    digest = blake2b(key.encode(), digest_size=12).hexdigest()
-    number, _, _ = rest.partition(":")  # drop the digest of an enclosing call
-    return f"{step}#{number}:{digest}"
 
 
 def _inputs(function: object, args: tuple[Any, ...]) -> tuple[Any, ...]:

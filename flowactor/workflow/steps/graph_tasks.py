@@ -1,4 +1,5 @@
-"""Names the LangGraph task that is running, so that each task counts its own checkpoints.
+"""Names the LangGraph task that is running, so that each task counts its own checkpoints and has
+its own idempotency key.
 
 A resumed graph skips its finished tasks, and parallel tasks run in any order. This is not part of
 ``flowactor.ext.langgraph``, because a step may run a graph without that package.
@@ -9,10 +10,13 @@ import sys
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
+from flowactor.levels import GRAPH_TASK_KEYS
+
 _INVOKE_ID_KEY: Final = "flowactor_call"
 """The key in a graph's metadata that names the call of ``flowactor.ext.langgraph.invoke``."""
 
 _TASK_ID: Final = re.compile(r":[0-9a-f-]{36}")
+_TASK_NUMBER: Final = re.compile(r"\|\d+(?=\|)")
 
 
 class GraphTask(NamedTuple):
@@ -61,6 +65,31 @@ def graph_task() -> GraphTask | None:
     # A task that is resumed after an interrupt is at its first attempt again.
     began = getattr(execution, "node_first_attempt_time", None)
     return GraphTask(name(1), name(attempt), getattr(execution, "task_id", None), (attempt, began))
+
+
+def key_name(run_level: int) -> str:
+    """What tells the caller's idempotency key apart from the keys of other tasks and tool calls.
+    Empty outside a graph, and if its tasks share a key because older code has begun it.
+    """
+    config = _current_config()
+    metadata = config.get("metadata") or {}
+    if "langgraph_checkpoint_ns" not in metadata:
+        return ""
+    if _INVOKE_ID_KEY in metadata:
+        callbacks: Any = config.get("callbacks")
+        for handler in getattr(callbacks, "handlers", ()):
+            name_of = getattr(handler, "flowactor_key_name", None)
+            if name_of and (name := name_of(metadata, callbacks.parent_run_id)):
+                return str(name)
+        return ""
+    if run_level < GRAPH_TASK_KEYS:
+        return ""
+    # Without ``invoke``, only the parts count that no retry can change. A checkpointer continues to
+    # count the steps of its thread if a retry starts the graph again.
+    nodes = _TASK_NUMBER.sub("", _TASK_ID.sub("", metadata["langgraph_checkpoint_ns"]))
+    has_saver = (config.get("configurable") or {}).get("__pregel_checkpointer") is not None
+    step = None if has_saver else metadata.get("langgraph_step")
+    return ascii((nodes, metadata.get("langgraph_path"), step))
 
 
 def announce_task(calls: object) -> Any:
