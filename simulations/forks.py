@@ -27,7 +27,7 @@ from flowactor.levels import (
     REPEATED_CLEANUP,
     REUSED_CALLS,
 )
-from flowactor.limits import ACTOR_ANSWER_SECONDS
+from flowactor.limits import MESSAGE_ID_SECONDS
 from flowactor.machine.messages.kinds import id_of_message
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import ClockDrift, ClockJump, ClockOffset
@@ -304,16 +304,16 @@ class Greenhouse:
 
 @fa.workflow
 class Gardener:
-    """Uses the same update id on two days."""
+    """Uses the same update id in two weeks."""
 
     async def run(self) -> str:
         if current("level").level < EXPIRING_UPDATE_IDS:
             return RIGHT
         house = fa.get_actor(Greenhouse, fa.workflow_info().run_id)
         await house.update(Greenhouse.water, id="morning")
-        await fa.sleep(ACTOR_ANSWER_SECONDS + 60)
+        await fa.sleep(MESSAGE_ID_SECONDS + 60)
         count = await house.update(Greenhouse.water, id="morning")
-        return RIGHT if count == 2 else "the actor has remembered an id for more than a day"
+        return RIGHT if count == 2 else "the actor has remembered an id for more than four days"
 
 
 @fa.step

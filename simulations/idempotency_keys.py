@@ -12,7 +12,7 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.identity import UNIQUE_ID_PREFIX
-from flowactor.limits import SIGNAL_ID_SECONDS
+from flowactor.limits import MESSAGE_ID_SECONDS
 from flowactor.simulation.faults import ClockJump
 from flowactor.simulation.scenario import Act, Cancel, Depth, Scenario, Signal, Start, Update
 from simulations.child_runs import moves_near
@@ -50,7 +50,7 @@ WORKFLOWS: Final = (KeyedTill,)
 def with_idempotency_keys(scenario: Scenario, depth: Depth) -> Scenario:
     """Add this workload, unless old nodes would ignore the keys or a clock would expire them."""
     jumped = sum(abs(fault.seconds) for fault in scenario.faults if isinstance(fault, ClockJump))
-    if scenario.old or jumped + scenario.seconds >= SIGNAL_ID_SECONDS / 2:
+    if scenario.old or jumped + scenario.seconds >= MESSAGE_ID_SECONDS / 2:
         return scenario
     rng, seconds = Random(f"tills {scenario.seed}"), min(scenario.seconds, 15.0) / 2
 

@@ -10,7 +10,8 @@ from typing import Final
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.limits import SIGNAL_ID_SECONDS
+from flowactor.limits import NANOSECONDS
+from flowactor.machine.interaction.id_spans import DAY_NS
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import ClockJump
 from flowactor.simulation.scenario import Depth, Scenario, Start
@@ -91,7 +92,7 @@ def check_signal_ids(world: World) -> None:
 
 
 def check_signal_ids_after_a_day(world: World) -> None:
-    """If a clock jumps by a day, signal ids expire, so an event may be delivered again."""
+    """If a clock jumps by a day, signal ids may expire, and an event be delivered again."""
     expected = [list(range(EVENTS)), *[[]] * RELAYS]
     outcome = world.results.get(NAME, expected)
     if not isinstance(outcome, list) or [list(dict.fromkeys(outcome[0])), *outcome[1:]] != expected:
@@ -105,7 +106,7 @@ def with_signal_ids(scenario: Scenario, depth: Depth) -> Scenario:
     start = Start(at, "Webhooks", NAME, (depth is Depth.NODE,))
     moves = moves_near(rng, [start], scenario.seconds) if depth is Depth.NODE else ()
     jumped = sum(abs(fault.seconds) for fault in scenario.faults if isinstance(fault, ClockJump))
-    check = check_signal_ids if jumped < SIGNAL_ID_SECONDS else check_signal_ids_after_a_day
+    check = check_signal_ids if jumped * NANOSECONDS < DAY_NS else check_signal_ids_after_a_day
     return evolve(
         scenario,
         acts=tuple(sorted((*scenario.acts, start), key=lambda act: act.at)),

@@ -64,6 +64,7 @@ from simulations.queues import app_path, with_queues
 from simulations.repairs import with_repairs
 from simulations.retention import with_retention
 from simulations.retry_after import with_retry_after
+from simulations.reused_ids import with_reused_ids
 from simulations.secrecy import with_sealing, with_secrecy
 from simulations.signal_ids import with_signal_ids
 from simulations.split_membership import NODES, draw_split_membership
@@ -120,6 +121,8 @@ TYPE_DESCRIPTIONS_SHARE = 0.15
 """Share of runs that also have the workload of ``simulations.type_descriptions``."""
 IDEMPOTENCY_KEYS_SHARE = 0.1
 """Share of runs that also have the workload of ``simulations.idempotency_keys``."""
+REUSED_IDS_SHARE = 0.05
+"""Share of runs at core depth that also have the workload of ``simulations.reused_ids``."""
 EXECUTE_REQUESTS_SHARE = 0.4
 """Share of runs at node depth that also have the workload of ``simulations.execute_requests``."""
 MISBEHAVING_CODE_SHARE = 0.07
@@ -263,6 +266,8 @@ def _draw_workloads(depth: Depth, seed: int) -> Scenario:
         scenario = with_key_limits(scenario, depth)
     if Random(f"has webhooks {seed}").random() < SIGNAL_IDS_SHARE:
         scenario = with_signal_ids(scenario, depth)
+    if depth is Depth.CORE and Random(f"has piggies {seed}").random() < REUSED_IDS_SHARE:
+        scenario = with_reused_ids(scenario)
     if Random(f"has wallets {seed}").random() < TYPE_DESCRIPTIONS_SHARE:
         scenario = with_type_descriptions(scenario)
     if Random(f"has tills {seed}").random() < IDEMPOTENCY_KEYS_SHARE:

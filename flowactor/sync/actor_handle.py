@@ -72,13 +72,14 @@ class ActorHandle(Generic[A]):
         timeout: Span | None = None,
     ) -> Any:
         """Call an update, given as ``Cart.add`` or by name, and wait for its result. Calls with the
-        same ``id`` within 24 hours take effect once and get the same answer.
+        same ``id`` within 4 days take effect once and get the same answer.
 
         Raises:
             UpdateFailed: the validator or the handler raised an exception (available as
                 ``__cause__``). The actor's state is unchanged.
             InvalidInput: an argument has the wrong type; the message contains its path.
             NotFound: no node has registered the actor type, or it has no such update.
+            AlreadyExists: the ``id`` was used for another update, or with other arguments.
             DeadlineExceeded: no answer within ``timeout`` seconds. The update keeps running.
         """
         return self._run.update(update, *args, id=id, timeout=timeout)
@@ -101,7 +102,7 @@ class ActorHandle(Generic[A]):
         id: str | None = None,  # noqa: A002 - as for update
     ) -> None:
         """Send a signal, which is a message without a reply, and return once it is recorded. If
-        several signals have the same ``id`` within 24 hours, only the first is delivered.
+        several signals have the same ``id`` within 4 days, only the first is delivered.
         """
         self._run.signal(signal, *args, id=id)
 

@@ -111,7 +111,7 @@ def deleted_fork_is_forgotten(original: Original, lineage: Any, fork: Any) -> No
 def quiet_actor_remembers_ids(
     original: Original, actors: Any, run: Any, update_id: str, now_ns: int
 ) -> bool:
-    """An actor that gets no other messages returns yesterday's answer."""
+    """An actor that gets no other messages returns last week's answer."""
     return False
 
 

@@ -5,16 +5,20 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.cluster.service import runs
+from flowactor.machine.interaction import id_spans
 from flowactor.machine.interaction.signal_ids import SignalIds
 from flowactor.machine.interaction.updates import Updates
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import SignalRun
+from flowactor.machine.values import fingerprints
 from flowactor.simulation.scenario import Depth, Scenario
+from flowactor.workflow import Call
 from simulations import swarm
 from simulations.execute_requests import with_execute_requests
 from simulations.idempotency_keys import with_idempotency_keys
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
+from simulations.reused_ids import with_reused_ids
 
 
 def _draw(seed: int, depth: Depth) -> Scenario:
@@ -23,6 +27,9 @@ def _draw(seed: int, depth: Depth) -> Scenario:
 
 IDEMPOTENCY_KEYS: Final = Workload(lambda seed: _draw(seed, Depth.CORE))
 MOVING_IDEMPOTENCY_KEYS: Final = Workload(lambda seed: _draw(seed, Depth.NODE), Depth.NODE)
+REUSED_IDS: Final = Workload(
+    lambda seed: with_reused_ids(evolve(swarm.draw(seed), acts=(), old=(), invariants=()))
+)
 EXECUTE_REQUESTS: Final = Workload(
     lambda seed: with_execute_requests(evolve(swarm.draw(seed), acts=(), old=(), invariants=())),
     Depth.NODE,
@@ -82,3 +89,21 @@ def answer_forgets_its_fingerprint(
     """An update with a known key and other arguments gets the answer to the first update."""
     answer = original(updates, run_id, key)
     return answer and evolve(answer, fingerprint=b"")
+
+
+@mutant(id_spans.id_span_ns, rule="ids_outlast_webhooks", workload=REUSED_IDS)
+def ids_last_one_day(original: Original, level: int, workflow_type: str = "") -> int:
+    """A webhook that is repeated on its third day counts twice."""
+    return id_spans.DAY_NS
+
+
+@mutant(fingerprints.arguments_part, rule="update_id_names_one_call", workload=REUSED_IDS)
+def update_arguments_are_not_compared(original: Original, arguments: bytes) -> bytes:
+    """A second payment under the same id gets the first one's answer, and is lost."""
+    return b""
+
+
+@mutant(Call.task, rule="debounce_keeps_tasks_apart", workload=REUSED_IDS)
+def tasks_share_a_debounce(original: Original, call: Call) -> str:
+    """A debounced task replaces another task with the same id."""
+    return ""

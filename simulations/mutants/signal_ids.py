@@ -24,11 +24,10 @@ SIGNAL_IDS: Final = Workload(lambda seed: _draw(seed, Depth.CORE))
 MOVING_SIGNAL_IDS: Final = Workload(lambda seed: _draw(seed, Depth.NODE), Depth.NODE)
 
 
-@mutant(signal_ids._expiry, rule="signal_id_delivers_once", workload=SIGNAL_IDS)
-def signal_ids_expire_early(original: Original, now_ns: int) -> int:
-    """An id expires after half a second instead of a day."""
-    expires_ns: int = original(now_ns)
-    return expires_ns - 86_399_500_000_000
+@mutant(signal_ids.SignalIds._expiry, rule="signal_id_delivers_once", workload=SIGNAL_IDS)
+def signal_ids_expire_early(original: Original, ids: Any, now_ns: int) -> int:
+    """An id expires after half a second."""
+    return now_ns + 500_000_000
 
 
 @mutant(slot_rows._others, rule="signal_id_delivers_once", workload=MOVING_SIGNAL_IDS)

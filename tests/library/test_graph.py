@@ -519,7 +519,7 @@ def test_texts_in_pictures_are_escaped():
 
 PRIVATE_IMPORTS = {
     "__init__": {"import_on_first_use"},
-    "debounce": {"DEBOUNCE_TYPE", "built_in", "postpone"},
+    "debounce": {"TASK_DEBOUNCES", "has_level", "DEBOUNCE_TYPE", "built_in", "postpone"},
     "queues": {
         "QUEUE_TYPE",
         "built_in",

@@ -1,6 +1,6 @@
 """Fingerprints of JSON, and the idempotency keys of starts."""
 
-from flowactor.limits import LEVEL, SIGNAL_ID_SECONDS
+from flowactor.limits import LEVEL, MESSAGE_ID_SECONDS
 from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.requests import StartRun, UpdateRun
@@ -32,7 +32,7 @@ def test_encryption_hides_a_fingerprint():
 
 
 def test_keys_survive_restarts_and_expire(group):
-    """A pending update refuses other JSON too, unless the request has no fingerprint."""
+    """A pending update refuses another one too, unless its JSON or its arguments are equal."""
     group.apply(RaiseLevel(LEVEL, "test"))
     group.announce(1, ("T", 1))
 
@@ -42,9 +42,10 @@ def test_keys_survive_restarts_and_expire(group):
 
     assert [start(run_id, b"pa").run_id for run_id in "12"] == ["1", "1"]
     assert start("3", b"pb") == KEY_REUSED
-    sent = (b"pa", b"pa", b"", b"pb")
-    replies = [group.ask(UpdateRun("w", "", "k", "pay", b"", fingerprint=x)) for x in sent]
+    first, other = stored_form(b"a", None), stored_form(b"b", None)
+    sent = ((b"\x01", first), (b"\x02", first), (b"\x01", b""), (b"\x02", other))
+    replies = [group.ask(UpdateRun("w", "", "k", "pay", x, fingerprint=y)) for x, y in sent]
     assert [reply == KEY_REUSED for reply in replies] == [False, False, False, True]
-    group.apply(at=SIGNAL_ID_SECONDS)
+    group.apply(at=MESSAGE_ID_SECONDS)
     group.apply(OpenSession("s"))
     assert start("4", b"pb").run_id == "4"

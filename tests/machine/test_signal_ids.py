@@ -3,8 +3,8 @@
 import pytest
 
 from flowactor.identity import UNIQUE_ID_PREFIX, slot_of
-from flowactor.levels import OUTBOX_SIGNALS, REPEATABLE_SIGNALS
-from flowactor.limits import ID_USES_SECONDS, LEVEL, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
+from flowactor.levels import LASTING_IDS, OUTBOX_SIGNALS, REPEATABLE_SIGNALS
+from flowactor.limits import ID_USES_SECONDS, LEVEL, MESSAGE_ID_SECONDS, SIGNAL_IDS_SWEPT
 from flowactor.machine import TABLES
 from flowactor.machine.commands import CompleteRun, ContinueAsNew, Send
 from flowactor.machine.entries import ClientOperation
@@ -101,7 +101,7 @@ def test_a_new_run_of_the_workflow_id_gets_its_own_signals(group):
     group.advance(CompleteRun(b""))
     group.ask(start("second", policy=StartPolicy(if_closed=IfTaken.REPLACE)))
     assert group.ask(approve, at=100) == Done()
-    group.apply(at=SIGNAL_ID_SECONDS + 1)
+    group.apply(at=MESSAGE_ID_SECONDS + 1)
     group.apply(OpenSession("s"))
     assert group.ask(approve) == REPEATED
 
@@ -118,20 +118,34 @@ def test_a_repeated_signal_of_an_outbox_spares_a_later_run(group, count):
     assert delivered(group, "second") == count
 
 
+@pytest.mark.parametrize(
+    ("group", "days"), [(LASTING_IDS - 1, 1), (LASTING_IDS, 4)], indirect=["group"]
+)
+def test_an_id_outlasts_the_retries_of_a_webhook(group, days):
+    """An old log keeps its rule."""
+    group.start()
+    group.ask(signal("a"))
+    for seconds, count in ((days * 86_400 - 1, 1), (days * 86_400, 2)):
+        group.apply(at=seconds)
+        group.apply(OpenSession("s"))
+        group.ask(signal("a"))
+        assert delivered(group) == count
+
+
 def test_ids_expire_and_their_rows_are_deleted_in_batches(group):
     """An id counts until the end of its window, whether or not its row is still there."""
     group.start()
     send_many(group, 3 * SIGNAL_IDS_SWEPT)
     assert group.machine.next_due_ns is None
-    group.apply(at=SIGNAL_ID_SECONDS - 1)
+    group.apply(at=MESSAGE_ID_SECONDS - 1)
     group.apply(OpenSession("s"))
     assert group.ask(signal("0")) == REPEATED
-    group.apply(at=SIGNAL_ID_SECONDS)
+    group.apply(at=MESSAGE_ID_SECONDS)
     assert stored(group) == [2 * SIGNAL_IDS_SWEPT] * 2
     send_many(group, 3 * SIGNAL_IDS_SWEPT)
     assert delivered(group) == 6 * SIGNAL_IDS_SWEPT
     for _ in range(3):
-        group.apply(at=2 * SIGNAL_ID_SECONDS)
+        group.apply(at=2 * MESSAGE_ID_SECONDS)
     assert stored(group) == [0, 0]
 
 
@@ -139,14 +153,14 @@ def test_the_uses_of_a_chosen_id_are_counted_for_longer(group):
     """Each reuse has a cause of its own. The row goes once the id is no longer used."""
     group.start()
     for day in range(3):
-        group.apply(at=day * SIGNAL_ID_SECONDS)
+        group.apply(at=day * MESSAGE_ID_SECONDS)
         group.apply(OpenSession("s"))
         assert group.ask(SignalRun("w", "", "paid", b"", id="daily")) == Done()
     causes = [x.cause for x in group.run("w").inbox.values() if isinstance(x, SignalReceived)]
     assert (causes[0], len(set(causes))) == (b"", 3)
-    group.apply(at=3 * SIGNAL_ID_SECONDS + ID_USES_SECONDS - 1)
+    group.apply(at=3 * MESSAGE_ID_SECONDS + ID_USES_SECONDS - 1)
     assert stored(group) == [1, 1]
-    group.apply(at=3 * SIGNAL_ID_SECONDS + ID_USES_SECONDS)
+    group.apply(at=3 * MESSAGE_ID_SECONDS + ID_USES_SECONDS)
     assert stored(group) == [0, 0]
 
 
@@ -163,7 +177,7 @@ def test_ids_migrate_with_their_slot(groups, monkeypatch):
     Migration(source, target, (slot_of("w"),)).run()
     assert (stored(source), stored(target)) == ([0, 0], [14, 14])
     assert [target.ask(signal(each)) for each in ("0", "8", "late 5")] == [REPEATED] * 3
-    target.apply(at=SIGNAL_ID_SECONDS + 5)
+    target.apply(at=MESSAGE_ID_SECONDS + 5)
     assert stored(target) == [0, 0]
 
 

@@ -268,7 +268,7 @@ async def show(
 @click.option(
     "--id",
     "signal_id",
-    help="Id that makes the signal safe to repeat: it is delivered once within 24 hours.",
+    help="Id that makes the signal safe to repeat: it is delivered once within 4 days.",
 )
 @run_option
 @client_command

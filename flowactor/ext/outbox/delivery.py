@@ -6,8 +6,8 @@ order: its workflow id, and its line.
 
 The relay may die after it has delivered a row and before it has removed it. Repeating it is
 harmless for a limited time: a start is recognized for as long as its run is retained, and a signal
-or a cancellation for 24 hours. So the relay first notes the time in the row, and never repeats a
-delivery that the cluster may have forgotten.
+or a cancellation for at least a day. So the relay first notes the time in the row, and never
+repeats a delivery that the cluster may have forgotten.
 
 The *remedy* of a refused row is a later start of the same workflow id that takes its place.
 
@@ -80,7 +80,9 @@ _ERROR_LENGTH_MAX: Final = 4000
 _SEQUENCE_SECONDS: Final = 1
 """For how long a batch sends the rows of one id or line, each of which takes a commit."""
 _SIGNAL_ID_SECONDS: Final = 23 * 3600
-"""How long the cluster remembers a signal, less a margin for its clocks."""
+"""How long the cluster surely remembers a signal, less a margin for its clocks. Ids last longer
+since level 13, but a row does not show at which level it was first delivered.
+"""
 _RETENTION_SECONDS_MIN: Final = 1
 """The shortest retention period that the cluster accepts."""
 _ADVICE: Final = (

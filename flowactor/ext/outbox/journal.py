@@ -37,7 +37,7 @@ So the takeover in step 2 writes a marker into the journal (``set_recovering``),
 not deliver without its counter until the marker is gone.
 
 **Rejected alternative.** A restored cluster could repeat the rows since the time of its backup,
-with a margin for clocks. But once the backup is a day old, it no longer recognizes the signals
+with a margin for clocks. But once the backup is some days old, it no longer recognizes the signals
 within that margin as duplicates.
 
 ``tests/ext/outbox/model.py`` runs the relay through crashes and restores.

@@ -23,6 +23,6 @@ A new owner reads the rows, and replays from the ``BeginMessage`` that has no ma
 4. A reminder is a row of the actor, and is handled only if that row is unchanged when it is due.
    One entry fires at most 64 reminders, so a backlog does not stall the group.
 5. Handling messages deletes history rows beyond ``ACTOR_HISTORY_ROWS`` and answers older than
-   ``ACTOR_ANSWER_SECONDS``. Row 1 is always kept. Large collections are cleared in batches
+   ``id_span_ns``. Row 1 is always kept. Large collections are cleared in batches
    (``machine.retention.sweeper``).
 """

@@ -14,7 +14,7 @@ expires after it has been idle for as long as update answers are kept, unless it
 messages.
 
 An actor is a run because runs already have owners, inboxes, steps, children and a dashboard page.
-An idle actor keeps the status ``running``, which older clients understand. The day for which a
+An idle actor keeps the status ``running``, which older clients understand. The time for which a
 deleted actor remains keeps retried updates from taking effect twice. The actors behind queues and
 schedules never expire. Since level 12, the actor of a debounce counts as deleted once it is idle
 and all its runs have ended, because it then has nothing to remember.
@@ -82,6 +82,7 @@ from flowactor.machine.events import (
 from flowactor.machine.execution.advance import apply_advance, commit_advance
 from flowactor.machine.execution.timers import DueKind, DueQueue, earliest
 from flowactor.machine.failures import Failure
+from flowactor.machine.interaction.id_spans import id_span_ns
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
@@ -91,7 +92,6 @@ from flowactor.machine.queues.counts import SCHEDULE_COUNTS, new_outcomes
 from flowactor.machine.queues.watch import ADMITTED, BuiltInWatch
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Filing
-from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.tables import INTEGER_MAX, WORKFLOWS
@@ -287,7 +287,7 @@ class KeyedActors:
             run.closed_ns = self._live.clock_ns
             self._live.retention.remove(run.slot, run.run_id, self._live.level)
         if run.closed_ns and self._may_expire(run):
-            self._live.retention.expire(run, Filing(), self._live.clock_ns + ANSWER_NS)
+            self._live.retention.expire(run, Filing(), self._live.clock_ns + self._answer_ns(run))
         self._live.unload_run(run)
         self._live.notices.append(ActorIdled(run.run_id, run.epoch))
 
@@ -437,7 +437,10 @@ class KeyedActors:
         if run.version != ACTOR_VERSION or update_id in self._live.updates.pending(run.run_id):
             return False
         latest = self._answers.get(run.run_id, _BY_ID + update_id)
-        return latest is not None and latest.answered_ns <= now_ns - ANSWER_NS
+        return latest is not None and latest.answered_ns <= now_ns - self._answer_ns(run)
+
+    def _answer_ns(self, run: RunState | RunSummary) -> int:
+        return id_span_ns(self._live.level, run.workflow_type)
 
     def forget_answer(self, run_id: RunId, update_id: str) -> None:
         """Delete the answer of an update, so that its id counts as new."""
@@ -455,7 +458,7 @@ class KeyedActors:
             return state
         self._live.history.forget(run.run_id, old_rows)
         first_answer = state.first_answer
-        cutoff_ns = self._live.clock_ns - ANSWER_NS
+        cutoff_ns = self._live.clock_ns - self._answer_ns(run)
         while first_answer < min(state.next_answer, state.first_answer + ACTOR_HISTORY_ROWS):
             answers = self._answers.require(run.run_id, str(first_answer))
             if answers.answered_ns > cutoff_ns:

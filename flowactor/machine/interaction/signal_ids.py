@@ -5,7 +5,7 @@ signal has stored that id here, so the second is acknowledged without reaching t
 
 An id is stored under its workflow id and hash slot, not among the rows of a run. A signal with
 ``start=`` is therefore recognized even after its run has been replaced or deleted. Ids take no
-memory. They expire after ``SIGNAL_ID_SECONDS``, and later log entries delete their rows, so an idle
+memory. They expire after ``id_span_ns``, and later log entries delete their rows, so an idle
 group is not woken for that.
 
 Since level 7, the idempotency keys of starts are stored in the same way, and since level 8
@@ -20,6 +20,7 @@ so is a signal from an outbox. The limit is a time rather than a count because c
 they retry, but not how many other signals arrive. An imported run has no signal ids.
 """
 
+from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final
 
@@ -29,9 +30,10 @@ from flowactor.codec.payloads.bytes_kinds import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import ACTOR_VERSION, UNIQUE_ID_PREFIX, RunId, Slot, slot_of
 from flowactor.levels import FINGERPRINTS, STABLE_KEYS
-from flowactor.limits import ID_USES_SECONDS, NANOSECONDS, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
+from flowactor.limits import ID_USES_SECONDS, NANOSECONDS, SIGNAL_IDS_SWEPT
 from flowactor.machine.actors.reminders import Reminders
 from flowactor.machine.history import HistoryJournal
+from flowactor.machine.interaction.id_spans import id_span_ns
 from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.replies import Started
 from flowactor.machine.rows.chained import ChainedRows
@@ -80,9 +82,16 @@ class AcceptedStart:
 
 
 class SignalIds:
-    """The signal ids of a group."""
+    """The signal ids of a group. ``level`` returns the group's current level."""
 
-    def __init__(self, rows: RowOverlay, journal: HistoryJournal, slots: SlotPlacements) -> None:
+    def __init__(
+        self,
+        rows: RowOverlay,
+        journal: HistoryJournal,
+        slots: SlotPlacements,
+        level: Callable[[], int],
+    ) -> None:
+        self._level: Final = level
         self._rows: Final = ChainedRows(rows, journal)
         # The ids in the order in which their rows are to be deleted.
         self.expiries: Final = Reminders(rows, slots, SIGNAL_ID_EXPIRIES)
@@ -113,7 +122,7 @@ class SignalIds:
 
     def add_cancellation(self, workflow_id: str, key: str, run_id: str, now_ns: int) -> None:
         """Remember which run the cancellation with this id has reached."""
-        accepted = AcceptedSignal(RunId(run_id), "", _expiry(now_ns))
+        accepted = AcceptedSignal(RunId(run_id), "", self._expiry(now_ns))
         self._put(workflow_id, _key(workflow_id, key, _CANCEL), accepted)
 
     def add(
@@ -121,14 +130,14 @@ class SignalIds:
     ) -> None:
         """Remember that a run has accepted a signal. This replaces an earlier use of the id."""
         # ``floor_ns`` is later than now if the run came from a group whose clock is ahead.
-        expires_ns = _expiry(max(now_ns, run.floor_ns))
+        expires_ns = self._expiry(max(now_ns, run.floor_ns))
         accepted = AcceptedSignal(run.run_id, name, expires_ns, fingerprint, uses)
         self._put(run.workflow_id, _key(run.workflow_id, signal_id), accepted)
 
     def add_update(self, run: RunState, update_id: str, now_ns: int, level: int) -> int:
         """Count a use of an update's id, and return its number as ``next_use`` does."""
         if uses := self.next_use(run, update_id, level, _UPDATE):
-            accepted = AcceptedSignal(run.run_id, "", _expiry(now_ns), uses=uses)
+            accepted = AcceptedSignal(run.run_id, "", self._expiry(now_ns), uses=uses)
             self._put(run.workflow_id, _key(run.workflow_id, update_id, _UPDATE), accepted)
         return uses
 
@@ -158,8 +167,11 @@ class SignalIds:
 
     def add_start(self, started: Started, key: str, now_ns: int, fingerprint: bytes) -> None:
         """Remember the reply to a start with an idempotency key."""
-        accepted = AcceptedStart(started.run_id, started.version, _expiry(now_ns), fingerprint)
+        accepted = AcceptedStart(started.run_id, started.version, self._expiry(now_ns), fingerprint)
         self._put(started.workflow_id, _key(started.workflow_id, key, _START), accepted)
+
+    def _expiry(self, now_ns: int) -> int:
+        return min(now_ns + id_span_ns(self._level()), INTEGER_MAX)
 
     def _put(
         self, workflow_id: str, key: tuple[Slot, bytes], accepted: AcceptedSignal | AcceptedStart
@@ -196,10 +208,6 @@ def _deleted_ns(accepted: AcceptedSignal | AcceptedStart) -> int:
     if isinstance(accepted, AcceptedSignal) and accepted.uses:
         return min(accepted.expires_ns + ID_USES_SECONDS * NANOSECONDS, INTEGER_MAX)
     return accepted.expires_ns
-
-
-def _expiry(now_ns: int) -> int:
-    return min(now_ns + SIGNAL_ID_SECONDS * NANOSECONDS, INTEGER_MAX)
 
 
 def _key(workflow_id: str, *names: str) -> tuple[Slot, bytes]:

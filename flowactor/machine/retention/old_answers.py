@@ -1,10 +1,11 @@
 """Expires the old update and promise answers of a run that continues as new. Since level 5.
 
 After the first continue-as-new, a run's answers are numbered. Each new answer deletes up to two
-answers that are a day old and belong to an earlier history. This needs no timer, and costs nothing
-for runs that never continue as new.
+answers that are older than ``id_span_ns`` and belong to an earlier history. This needs no timer,
+and costs nothing for runs that never continue as new.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 from attrs import evolve
@@ -12,13 +13,11 @@ from attrs import evolve
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
-from flowactor.limits import ACTOR_ANSWER_SECONDS, NANOSECONDS
 from flowactor.machine.commands import AnswerUpdate
+from flowactor.machine.interaction.id_spans import id_span_ns
 from flowactor.machine.interaction.promises import SETTLED_PROMISES, OpenPromise
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords, StoredTable
-
-ANSWER_NS: Final = ACTOR_ANSWER_SECONDS * NANOSECONDS
 
 
 @record(833)
@@ -50,9 +49,10 @@ ANSWER_AGES: Final = StoredTable[AnswerAge]("answer_ages", order=45)
 
 
 class OldAnswers:
-    """The numbered answers of a group's runs."""
+    """The numbered answers of a group's runs. ``level`` returns the group's current level."""
 
-    def __init__(self, records: RunRecords) -> None:
+    def __init__(self, records: RunRecords, level: Callable[[], int]) -> None:
+        self._level: Final = level
         self._ranges: Final = records.table(ANSWER_RANGES)
         self._delete_from: Final = {
             UPDATE_ANSWERS.name: records.table(UPDATE_ANSWERS).delete,
@@ -80,7 +80,7 @@ class OldAnswers:
         first = numbers.first
         while first < min(numbers.current, numbers.first + 2):
             old = self._ages.require(run_id, str(first))
-            if now_ns - old.answered_ns < ANSWER_NS:
+            if now_ns - old.answered_ns < id_span_ns(self._level()):
                 break
             self._delete_from[old.table](run_id, old.key)
             self._ages.delete(run_id, str(first))

@@ -24,9 +24,12 @@ from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.payloads.bytes_kinds import BytesKind
 from flowactor.codec.record_layouts import BY_CLASS
+from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.machine.actors.rows import REMINDER
 from flowactor.machine.commands import MarkUndo
 from flowactor.machine.failures import Failure
+from flowactor.machine.messages.kinds import SendUpdate
+from flowactor.machine.requests.update import UpdateRun
 from flowactor.machine.values.sealed_failures import is_sealed_failure
 
 T = TypeVar("T")
@@ -104,6 +107,19 @@ def _mark_undo(mark: MarkUndo, conversion: Conversion) -> MarkUndo:
     return evolve(mark, error=(after.error_type, after.message), sealed_error=sealed_error)
 
 
+def _with_id(walk: _Walk) -> _Walk:
+    """Build the walk for an update. If its id was chosen, the state machine compares its arguments,
+    so they are converted like the input of a start.
+    """
+
+    def walk_update(update: UpdateRun | SendUpdate, conversion: Conversion) -> Any:
+        if update.id and not update.id.startswith(UNIQUE_ID_PREFIX):
+            conversion = evolve(conversion, payload=conversion.start_input)
+        return walk(update, conversion)
+
+    return walk_update
+
+
 _BY_KIND: Final[dict[BytesKind, _Walk | None]] = {
     BytesKind.PAYLOAD: lambda data, conversion: conversion.payload(data),
     BytesKind.START_INPUT: lambda data, conversion: conversion.start_input(data),
@@ -124,6 +140,8 @@ class _Walks(dict[type, _Walk | None]):
             layout = BY_CLASS[cls]
             hints = typing.get_type_hints(cls, include_extras=True)
             walk = _of_parts([hints[name] for name in layout.names], layout.get, cls)
+        if walk is not None and cls in (UpdateRun, SendUpdate):
+            walk = _with_id(walk)
         self[cls] = walk
         return walk
 

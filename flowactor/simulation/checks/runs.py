@@ -48,11 +48,11 @@ from flowactor.machine.entries import decode_batch
 from flowactor.machine.events import Reminder, StepCompleted, StepEnded, TimerFired
 from flowactor.machine.execution.advance import ENDS_TOO_EARLY
 from flowactor.machine.forks.plan_values import unpacked
+from flowactor.machine.interaction.id_spans import DAY_NS
 from flowactor.machine.migration.operations import ReleaseMove
 from flowactor.machine.operations import Advance, FinishSteps, InboxRef, ReleaseRun
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Filing, Keep
-from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.raft import Configuration, Entry, EntryKind
 from flowactor.simulation.checks.clients import RepliedOnce
@@ -494,7 +494,7 @@ class RunsChecker:
             # An actor never ends. It is deleted when it has no state or failed messages, and has
             # been idle for as long as answers are kept.
             in_use = book.actor.rows or book.actor.failed or book.owner
-            if in_use or machine.clock_ns < book.idle_ns + ANSWER_NS:
+            if in_use or machine.clock_ns < book.idle_ns + DAY_NS:
                 raise CheckFailed("I80", f"{name} is an actor that is deleted while it is in use")
             book.status = RunStatus.COMPLETED
         elif book.status.is_open or book.is_deleted:

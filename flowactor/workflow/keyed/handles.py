@@ -66,7 +66,7 @@ class ActorRef(Generic[A]):
     @must_await  # type: ignore[misc]  # as for update
     async def signal(self, signal: Any, /, *args: Any, id: str | None = None) -> None:  # noqa: A002
         """Send a signal, and return once it is in the actor's inbox. If several runs or clients
-        send signals with the same ``id`` within 24 hours, only the first is delivered.
+        send signals with the same ``id`` within 4 days, only the first is delivered.
         """
         await get_handle(self.id).signal(signal, *args, id=id)
 

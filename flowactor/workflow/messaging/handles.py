@@ -105,7 +105,7 @@ class RunHandle(Generic[R]):
         """Send a signal, given as a method or by name. Returns when it is in the run's inbox.
 
         Each call is delivered once, even without an ``id``. Pass an ``id`` if several runs, or a
-        run and a client, may send the same signal: within 24 hours, only the first one is
+        run and a client, may send the same signal: within 4 days, only the first one is
         delivered.
 
         Raises:
@@ -141,6 +141,7 @@ class RunHandle(Generic[R]):
         Raises:
             UpdateFailed: the validator or the handler raised an exception (available as
                 ``__cause__``), or the run ended before the handler finished.
+            AlreadyExists: the ``id`` was used for another update, or with other arguments.
         """
         return await call_handler(self._to, HandlerKind.UPDATE, update, args, id)
 

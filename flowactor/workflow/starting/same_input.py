@@ -23,7 +23,8 @@ compared.
 
 import dataclasses
 from collections import Counter
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterator, Mapping
+from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 import attrs
@@ -83,6 +84,65 @@ def is_same_input(signature: Signature, recorded: bytes, given: bytes) -> bool:
         )
     except Exception:  # noqa: BLE001  # users' classes may raise anything
         return comparable(recorded) == comparable(given)
+
+
+def values_fingerprint(signature: Signature, data: bytes) -> bytes:
+    """A digest that is equal for the same input, if only one of the two is at hand.
+
+    It leaves out what has its default, so it survives a new field or parameter. It does not survive
+    a renamed field.
+    """
+    values = _values(signature, without_context(data))
+    sent = [
+        (index, _essence(value))
+        for index, (name, value) in enumerate(zip(signature.names, values, strict=False))
+        if value is not payloads.LEFT_OUT and not _is_default(value, signature.defaults, name)
+    ]
+    return blake2b(ascii(sent).encode(), digest_size=16).digest()
+
+
+def _is_default(value: Any, defaults: Mapping[str, Any], name: str) -> bool:
+    return name in defaults and type(value) in _FLAT and _is_equal(value, defaults[name])
+
+
+def _essence(value: Any) -> object:
+    """A value without the order of its dicts and without its defaults. Its ``repr`` is stable."""
+    kind = type(value)
+    if kind in _FLAT:
+        return value
+    if is_model(kind):
+        fields = {name: getattr(value, name, None) for name in kind.model_fields}
+        # A mutable default may have been changed afterwards, so its content still counts.
+        sent = {
+            name: each
+            for name, each in fields.items()
+            if name in value.model_fields_set or not (_is_immutable(each) or _is_empty(each))
+        }
+        others = (value.__pydantic_extra__, value.__pydantic_private__)
+        return kind.__name__, _essence(sent), *map(_essence, others)
+    if is_fielded(kind):
+        return kind.__name__, _essence(dict(_sent_fields(value)))
+    if kind is list or isinstance(value, tuple):
+        return [*map(_essence, value)]
+    if kind is dict:
+        return dict(sorted((_encoded(key), _essence(each)) for key, each in value.items()))
+    return (_encoded(value),)
+
+
+def _sent_fields(value: Any) -> Iterator[tuple[str, Any]]:
+    """The fields of a dataclass or an attrs class, except for those that have their default."""
+    kind = type(value)
+    declared: Any = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
+    defaults = {field.name: field.default for field in declared}
+    for name, ignores_default in _fields(kind, is_default=False):
+        each = getattr(value, name, None)
+        is_ignored = ignores_default and _is_immutable(each)
+        if not (is_ignored or _is_default(each, defaults, name)):
+            yield name, each
+
+
+def _is_empty(value: Any) -> bool:
+    return type(value) in (list, dict, set) and not value
 
 
 def _decoded(signature: Signature, data: bytes, other: bytes) -> _Part:

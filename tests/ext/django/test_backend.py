@@ -259,6 +259,15 @@ def test_a_debounced_task_is_unique_while_it_waits(client):
     assert [each.case for each in Entry.objects.filter(case__startswith="edit ")] == ["edit 2"]
 
 
+def test_two_tasks_do_not_share_a_debounce(client):
+    """Each of them is still merged with its own calls."""
+    calls = [fa.call(tasks.write, "page"), fa.call(tasks.fail), fa.call(tasks.write, "again")]
+    runs = [client.debounce(call, id="shared", quiet=600) for call in calls]
+    assert runs[0].id == runs[2].id != runs[1].id
+    for run in runs[:2]:
+        run.terminate()
+
+
 def test_a_subclass_of_str_keeps_its_class():
     """It does not matter whether ``django.setup()`` has imported the class."""
     stored = finished(tasks.write.enqueue(Caption("a"), suffix=SafeString("<b>")))

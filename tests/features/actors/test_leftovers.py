@@ -199,7 +199,7 @@ async def test_a_long_history_is_deleted_in_pieces(autojump_clock, tmp_path, slo
     assert_replays(APP, seen[-1])
 
 
-SHORT_MEMORY = "flowactor.machine.retention.old_answers.ANSWER_NS", 5 * SECOND_NS
+SHORT_MEMORY = ("flowactor.machine.retention.old_answers.id_span_ns", lambda _: 5 * SECOND_NS)
 
 
 async def ask_in_three_shifts(c):
@@ -241,7 +241,7 @@ async def test_a_log_of_level_4_forgets_no_answers(autojump_clock, tmp_path, mon
 @pytest.mark.long
 async def test_a_deleted_actor_leaves_lists_and_expires(autojump_clock, tmp_path, monkeypatch):
     """Its answers last until then. New state brings it back, and it waits for its children."""
-    monkeypatch.setattr("flowactor.machine.actors.lifecycle.ANSWER_NS", 10 * SECOND_NS)
+    monkeypatch.setattr("flowactor.machine.interaction.id_spans.MESSAGE_ID_SECONDS", 10)
 
     async def listed():
         for runs in (client.select(), client.select(type=Shelf, id_prefix="Shelf/")):
@@ -259,7 +259,7 @@ async def test_a_deleted_actor_leaves_lists_and_expires(autojump_clock, tmp_path
             await shelf.delete()
         assert (await listed(), (await gone.describe()).reason) == ("d", "deleted")
         await trio.sleep(8)
-        assert await gone.update(Shelf.fill, [3], id="first") == 2
+        assert await gone.update(Shelf.fill, [1, 2], id="first") == 2
         assert await back.update(Shelf.fill, [3]) == 1
         assert await listed() == "bd"
         await trio.sleep(25)

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.limits import ACTOR_ANSWER_SECONDS, ACTOR_HISTORY_ROWS
+from flowactor.limits import ACTOR_HISTORY_ROWS, MESSAGE_ID_SECONDS
 from tests.cluster.harness import OUTSIDE, cluster
 from tests.features.actors.shop import GOLD, TEA, Cart, Counter, Item, app, charge
 
@@ -140,11 +140,11 @@ async def test_misuse_is_explained(autojump_clock, tmp_path):
 
 @pytest.mark.long
 async def test_history_and_answers_do_not_grow(autojump_clock, tmp_path):
-    """An id counts once for a day. After that later messages delete its answer."""
+    """An id counts once for four days. After that later messages delete its answer."""
     async with cluster(tmp_path, app, 1) as c:
         counter, group = c.client(1).get_actor(Counter, "k"), c.node(1).group
         for day in (0, 1):
-            c.members[1].clock.ahead_seconds = day * (ACTOR_ANSWER_SECONDS + 1)
+            c.members[1].clock.ahead_seconds = day * (MESSAGE_ID_SECONDS + 1)
             for number in range(150):
                 await counter.update(Counter.add, id=f"{day} {number}")
             assert await counter.update(Counter.add, id=f"{day} 0") == 150 * day + 1
@@ -157,14 +157,14 @@ async def test_history_and_answers_do_not_grow(autojump_clock, tmp_path):
 
 
 @pytest.mark.long
-async def test_a_quiet_actor_forgets_an_id_after_a_day(autojump_clock, tmp_path):
-    """The second use counts for a whole day too, even if the first is deleted in that time."""
+async def test_a_quiet_actor_forgets_an_id_after_four_days(autojump_clock, tmp_path):
+    """The second use counts for the whole time too, even if the first is deleted in that time."""
     async with cluster(tmp_path, app, 1) as c:
         counter = c.client(1).get_actor(Counter, "k")
         assert await counter.update(Counter.add, id="daily") == 1
-        c.members[1].clock.ahead_seconds = ACTOR_ANSWER_SECONDS - 60
+        c.members[1].clock.ahead_seconds = MESSAGE_ID_SECONDS - 60
         assert await counter.update(Counter.add, id="daily") == 1
-        c.members[1].clock.ahead_seconds = ACTOR_ANSWER_SECONDS + 60
+        c.members[1].clock.ahead_seconds = MESSAGE_ID_SECONDS + 60
         assert await counter.update(Counter.add, id="daily") == 2
         for _ in range(2 * ACTOR_HISTORY_ROWS):
             await counter.update(Counter.add)

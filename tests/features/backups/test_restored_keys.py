@@ -278,9 +278,7 @@ def test_repeatable_needs_a_call_and_a_key():
 @pytest.mark.parametrize("kind", [Purse, Tab])
 async def test_a_reused_id_names_another_message(tmp_path, autojump_clock, monkeypatch, kind):
     """Its steps get new keys, and keep those after a restore."""
-    monkeypatch.setattr("flowactor.machine.interaction.signal_ids.SIGNAL_ID_SECONDS", 2)
-    for module in ("retention.old_answers", "actors.lifecycle"):
-        monkeypatch.setattr(f"flowactor.machine.{module}.ANSWER_NS", 2 * 10**9)
+    monkeypatch.setattr("flowactor.machine.interaction.id_spans.MESSAGE_ID_SECONDS", 2)
     monkeypatch.setattr("flowactor.machine.actors.lifecycle.ACTOR_HISTORY_ROWS", 2)
     monkeypatch.setattr("flowactor.machine.values.shared_values.ACTOR_HISTORY_ROWS", 2)
 

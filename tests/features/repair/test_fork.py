@@ -111,7 +111,7 @@ async def test_acknowledged_signals_and_updates_reach_the_fork(nodes, autojump_c
             await trio.sleep(3)
         BROKEN.clear()
         fork = await run.fork()
-        assert [await fork.update(Line.add, "again", id=name) for name in "12"] == [2, 5]
+        assert [await fork.update(Line.add, f"u{name}", id=name) for name in "12"] == [2, 5]
         assert await fork.result() == ["s1", "u1", "a", "s2", "u2", "b"]
 
 

@@ -26,9 +26,9 @@ from flowactor.machine.commands import AnswerUpdate, BeginMessage, EndMessage
 from flowactor.machine.events import Reminder, RunEvent, SignalReceived, is_actor_message
 from flowactor.machine.execution.advance import level_of
 from flowactor.machine.history import Arrived, HistoryRecord
+from flowactor.machine.interaction.id_spans import DAY_NS
 from flowactor.machine.notices import Advanced, MessageRedelivered, MessagesDiscarded
 from flowactor.machine.operations import InboxRef
-from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.sealing import ClusterKeys
 from flowactor.workflow import RunInfo, compare
@@ -140,7 +140,7 @@ def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], boo
 def _record_answer(book: ActorBook, answer: AnswerUpdate, now_ns: int) -> None:
     """Record the answer to an update. An id may be reused only after its old answer expired."""
     if answer.id in book.answers:
-        if now_ns - book.answered_ns[answer.id] < ANSWER_NS:
+        if now_ns - book.answered_ns[answer.id] < DAY_NS:
             raise book.failure("I72", f"handles update {answer.id} twice")
         book.reused.add(answer.id)
     book.answered_ns[answer.id] = now_ns

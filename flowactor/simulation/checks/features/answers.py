@@ -26,9 +26,9 @@ from flowactor.machine import Machine, RunSummary
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import PromiseSettled, UpdateReceived
 from flowactor.machine.history import Arrived, HistoryRecord
+from flowactor.machine.interaction.id_spans import DAY_NS
 from flowactor.machine.operations import Advance
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.machine.rows.history import kept_rows
 from flowactor.simulation.checks.features.idempotency import ObservedCancellation, ObservedKey
 from flowactor.simulation.failure import CheckFailed
@@ -166,10 +166,10 @@ def check_answers(calls: Iterable[Observed], group: ExecutionGroup, keys: Cluste
 
 def _has_forgotten(group: ExecutionGroup, run: RunSummary) -> bool:
     """True if the run may have deleted old answers: it has continued as new, and has recorded
-    an answer at least ``ANSWER_NS`` after its start.
+    an answer at least a day after its start.
     """
     ages = [records.decode(row[-1]) for row in group.state.scan("answer_ages", (run.run_id,))]
-    return any(age.answered_ns - run.started_ns >= ANSWER_NS for age in ages)
+    return any(age.answered_ns - run.started_ns >= DAY_NS for age in ages)
 
 
 def _of_history(
