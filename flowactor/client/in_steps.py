@@ -13,7 +13,6 @@ from flowactor.ports import Entropy
 from flowactor.protocol.requests import Answer, Request
 from flowactor.protocol.validation import Serve
 from flowactor.steps.inline_calls import InlinePortal
-from flowactor.workflow import App
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.steps.calls import current_step, outside_a_step
 
@@ -85,11 +84,3 @@ class _ServedChannel:
 
     async def request(self, request: Request) -> Answer:
         return await self.serve(request)
-
-
-def with_app(client: Client, app: App) -> Client:
-    """Tell a client which app its node runs, so that it refuses to start another function with the
-    name of a listed one. Returns the client.
-    """
-    client._sender.app = app  # noqa: SLF001  # not an option of ``Client``
-    return client

@@ -9,7 +9,6 @@ from typing import Any, cast
 
 from flowactor.client.calls.built_in_actors import BuiltInActors
 from flowactor.client.calls.checked import check_call
-from flowactor.client.calls.typed import check_function
 from flowactor.client.cluster import Cluster
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.handle import WorkflowHandle
@@ -47,7 +46,6 @@ class Schedules:
             raise InvalidInput(f"put takes a fa.Schedule, not {given!r:.80}")
         check_new_schedule(schedule)
         call = schedule.call
-        check_function(self._sender.app, call)
         # This search returns no runs, only the known versions of these types. Version 0 in the
         # answer belongs to an actor, whereas a call with version 0 accepts any version.
         body = SelectRuns(Criteria((call.name, SCHEDULE_TYPE)), 0, 0, versions=True)

@@ -46,7 +46,6 @@ from flowactor._support.private_files import make_private_directory
 from flowactor.client import Client
 from flowactor.client.connection.connect import dial_one_cluster
 from flowactor.client.connection.remote import RemoteChannel
-from flowactor.client.in_steps import with_app
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import LoopPortal
 from flowactor.errors import (
@@ -159,7 +158,7 @@ class SharedNode:
         async with trio.open_nursery() as nursery:
             self.portal = LoopPortal(nursery)
             client = Client(channel, entropy=self._entropy, home=self.portal)
-            self.client = with_app(client, self._app)
+            self.client = client
             nursery.start_soon(self._compete, name="holder of the shared node")
             nursery.start_soon(channel.run_lazily, name="client of the shared node")
             await self._wait_for_node(channel.has_connected)

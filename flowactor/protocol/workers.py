@@ -25,6 +25,7 @@ from flowactor.levels import (
     ATTEMPT_REASONS,
     AWAITED_CLEANUP,
     AWAITED_TASKS,
+    DECLARED_FUNCTIONS,
     FAIR_PROCESSES,
     KEPT_BODIES,
     SAGAS_AWAIT_STEPS,
@@ -275,6 +276,7 @@ class Begin:
         is_last_attempt, task: for Python workers; see ``StepInfo``.
         reports_end: for Python workers. Send ``BodyEnded`` once the function has really ended.
         module: for Python workers, the module of the step that the workflow has called.
+        identity: for Python workers; see ``workflow.namesakes``.
         queue, priority: for Python workers, from ``StepInfo.place``.
         is_repeatable: for Python workers; see ``RetryRule``. Below level 13, a node says so only
             for a step with ``in_process``.
@@ -318,6 +320,7 @@ class Begin:
     row_keys: RowKeys | None = since(SEALED_ROWS, default=None)
     lost_commits: int = since(ATTEMPT_REASONS, default=0)
     asks_at_gate: bool = since(ATTEMPT_REASONS, default=False)
+    identity: str = since(DECLARED_FUNCTIONS, default="")
 
 
 @record(1302)

@@ -20,7 +20,10 @@ from flowactor.workflow import Call, attach_context_to_json
 def check_call(sender: BlockingSender, call: Call) -> None:
     """Raise as a start would, if no node has the workflow or its arguments do not fit."""
     with suppress(Refused):  # during an upgrade, only the run checks them
-        expect(sender.read(CheckCall(call.name, call.version, call.arguments)), PayloadAnswer)
+        expect(
+            sender.read(CheckCall(call.name, call.version, call.arguments, declared=call.declared)),
+            PayloadAnswer,
+        )
 
 
 def with_json(sender: BlockingSender, call: Call, arguments_json: str) -> Call:

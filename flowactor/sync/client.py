@@ -186,8 +186,6 @@ class Client:
         return WorkflowHandle(self._sender, started.workflow_id, started.run_id, call.result_type)
 
     def _start_request(self, call: Call, workflow_id: str | None, fields: Any) -> StartRun:
-        if fields["version"] == call.version:  # otherwise the caller has chosen other code
-            typed_calls.check_function(self._sender.app, call)
         entropy = self._sender.entropy
         workflow_id = entropy.token_hex(16) if workflow_id is None else workflow_id
         policy = fields["policy"]
@@ -200,6 +198,8 @@ class Client:
             arguments=call.arguments,
             origin=NodeId(0),  # the node that receives the request fills this in
             key=UNIQUE_ID_PREFIX + call.start_key if call.start_key and has_choice else "",
+            # With another version, the caller has chosen other code.
+            declared=call.declared if fields["version"] == call.version else "",
             **fields,
         )
 
@@ -323,7 +323,6 @@ class Client:
         at_latest = value_of(at_latest)
         is_whole = isinstance(workflow, Call) and not (args or options)
         call: Call = workflow if is_whole else typed_calls.call(workflow, *args, **options)
-        typed_calls.check_function(self._sender.app, call)
         if isinstance(workflow, str | Call):  # bad arguments would overwrite earlier valid ones
             check_call(self._sender, call)
         # A built-in actor for each workflow type and id collects the calls, and answers with the
@@ -331,7 +330,7 @@ class Client:
         workflow_id, run_id = BuiltInActors(self._sender, DEBOUNCE_TYPE).update(
             f"{quote(call.name, safe='')}/{checked_name(id, 'debounce (its id)')}",
             "call",
-            call.to_bytes(described=True),
+            call.to_bytes(described=True, declared=True),
             checked_seconds("quiet", quiet),
             None if at_latest is None else checked_seconds("at_latest", at_latest),
         )

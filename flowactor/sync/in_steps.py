@@ -27,5 +27,4 @@ def step_client() -> Client:
         )
     sender = client._sender  # noqa: SLF001  # both clients share one session
     blocking = BlockingSender(lambda: sender, sender.entropy)
-    blocking.app = sender.app
     return Client(blocking)

@@ -24,7 +24,6 @@ from flowactor.errors import FlowactorError
 from flowactor.ports import Entropy
 from flowactor.protocol.calls import CheckCall
 from flowactor.protocol.requests import Answer, Mutation, Read
-from flowactor.workflow import App
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -49,7 +48,6 @@ class BlockingSender:
     def __init__(self, sender: Callable[[], RequestSender], entropy: Entropy | None = None) -> None:
         self.entropy: Final[Entropy] = entropy or SystemEntropy()
         self._sender: Final = sender
-        self.app: App | None = None
         self.on_change: Callable[[], None] | None = None
 
     @property

@@ -19,6 +19,7 @@ from flowactor._support.lazy_annotations import read_annotations, read_signature
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.old_wording import worded
 from flowactor.errors import ConfigurationError, InvalidInput, NotFound
+from flowactor.workflow.declarations import note_declared
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.signatures import Signature, looks_async
 from flowactor.workflow.functions import WorkflowFunction
@@ -115,6 +116,7 @@ class WorkflowDefinition:
     def __attrs_post_init__(self) -> None:
         identity = (self.version, self.cls.__module__, self.cls.__qualname__)
         _IMPORTED.setdefault(self.name, {})[identity] = self
+        note_declared(self.name, self.version, self.run.function, self.cls.__module__)
 
     def in_app(self, around: tuple[Hook, ...], listed: "ListedDefinitions") -> Self:
         """Return the definition for an app with these hooks and definitions."""

@@ -4,9 +4,17 @@ Starts, schedules, children and the steps of workers keep only a function's name
 is listed and ``sms.send`` is started, a mail would be sent. So a call also notes the module of its
 function, which is compared wherever the app is at hand.
 
+**Across processes.** A client tells the node the module and the *identity* of the called function,
+and a node tells them to a worker. The identity is a digest of the module, the qualified name and
+the captured values, so it also tells the functions of one factory apart. Another identity alone
+proves nothing, because the function may have been moved since one side was deployed. So a call is
+refused only if one side has both functions: it has imported them, or its source files declare them.
+
 Two declarations are meant to be the same function if:
 
-- They are in one module or file. A script can be imported twice, and a test can redefine them.
+- They are in one file, with the same qualified name and the same captured values. A script can be
+  imported twice, and a notebook can redefine them. For children and the app's schedules, one file
+  is enough.
 - The called one is a stub, whose body always raises an error or does nothing.
 - The listed one is a fake. It has taken the called function's own name with ``name=``, or it is
   declared in a test file.
@@ -22,13 +30,19 @@ import sys
 import textwrap
 from collections.abc import Callable
 from functools import lru_cache
+from hashlib import blake2b
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from flowactor.workflow.declarations import declared_as, source_file, written_in
 from flowactor.workflow.definition import WorkflowDefinition, imported_definitions
+from flowactor.workflow.steps.call_data import data_digest, inputs_of
 
 _TEST_FILE: Final = re.compile(r"test_.*|.*_test|tests|conftest|fakes|mocks")
 _EMPTY_RESULTS: Final = ("None", "...", "NotImplemented", "''", "b''", "0", "0.0", "[]", "{}", "()")
+_OTHERS_MAX: Final = 20
+_NAMES_MAX: Final = 160
+"""The identities and the characters in the description of a start, which must fit into a name."""
 
 
 class Declared(NamedTuple):
@@ -46,14 +60,22 @@ class Declared(NamedTuple):
 
 def wrong_function(name: str, called: Declared, listed: Declared) -> str:
     """Explain that ``listed`` would run in place of ``called``. Empty if that is intended."""
-    has_taken_name = called.python_name == name != listed.python_name
-    is_fake = has_taken_name or _TEST_FILE.fullmatch(_file_of(listed).stem)
-    if is_fake or _is_one_file(called, listed) or _is_stub(called.function):
+    if _is_one_file(called, listed) or _is_stub(called.function):
         return ""
+    return _refusal(name, called.module, called.python_name, listed)
+
+
+def _refusal(name: str, module: str, python_name: str, listed: Declared) -> str:
+    """The message for two different functions. Empty if the listed one is a fake."""
+    has_taken_name = python_name == name != listed.python_name
+    if has_taken_name or _TEST_FILE.fullmatch(_file_of(listed).stem):
+        return ""
+    is_twin = (module, python_name) == (listed.module, listed.python_name)
     return (
-        f"{called.module}.{called.python_name} has the same name {name!r} as"
-        f" {listed.module}.{listed.python_name}, which the app lists and would run in its place."
-        " Give one of them another name with name=, and list both in the app"
+        f"{module}.{python_name} has the same name {name!r} as"
+        f" {'another ' * is_twin}{listed.module}.{listed.python_name}, which the app lists and"
+        " would run in its place. Give one of them another name with name=, and list both in the"
+        " app"
     )
 
 
@@ -67,6 +89,104 @@ def wrong_workflow(listed: WorkflowDefinition | None, module: str) -> str:
         if (called.cls.__module__, called.version) == (module, listed.version):
             return wrong_function(listed.name, _declared(called), _declared(listed))
     return ""
+
+
+def description_of_start(definition: WorkflowDefinition) -> str:
+    """Tell a node which function a start means: ``IDENTITY,OTHER,... module:python_name``, with the
+    identities of the other functions that have its name. Empty if any function will do.
+    """
+    called = _declared(definition)
+    known = declared_as(definition.name, definition.version)
+    return _description(called, tuple(known.items()))
+
+
+@lru_cache(maxsize=1024)
+def _description(called: Declared, known: tuple[tuple[Callable[..., Any], str], ...]) -> str:
+    if _is_stub(called.function) or str(called.module).startswith("flowactor."):
+        return ""
+    others = (Declared(module, "", function) for function, module in known)
+    identities = sorted({identity_of(each) for each in others if not _is_same(each, called)})
+    names = f"{_importable_name(called.module)}:{called.python_name}"
+    return f"{','.join((identity_of(called), *identities[:_OTHERS_MAX]))} {names:.{_NAMES_MAX}}"
+
+
+def wrong_description(listed: WorkflowDefinition, description: str) -> str:
+    """Like ``wrong_function``, for a start with this ``description_of_start``."""
+    return description and _wrong_start(listed.name, listed.version, _declared(listed), description)
+
+
+@lru_cache(maxsize=1024)
+def _wrong_start(name: str, version: int, listed: Declared, description: str) -> str:
+    identities, _, names = description.partition(" ")
+    identity, *others = identities.split(",")
+    module, _, python_name = names.partition(":")
+    if identity == identity_of(listed):
+        return ""
+    if identity_of(listed) in others or _has_other(name, version, listed, module, identity):
+        return _refusal(name, module, python_name, listed)
+    return ""
+
+
+@lru_cache(maxsize=1024)
+def wrong_step(name: str, listed: Declared, module: str, identity: str) -> str:
+    """Like ``wrong_function``, on a worker that is told the module and the identity of the called
+    step. Nodes of version 0.9.0 send no identity.
+    """
+    if identity == identity_of(listed):
+        return ""
+    python_name = _has_other(name, 1, listed, module, identity)
+    return python_name and _refusal(name, module, python_name, listed)
+
+
+def is_stub(definition: WorkflowDefinition) -> bool:
+    """True if the workflow, or its single step, always raises an error or does nothing."""
+    return _is_stub(definition.run.function)
+
+
+def _has_other(name: str, version: int, listed: Declared, module: str, identity: str) -> str:
+    """The Python name of the called function, if this side has it in addition to ``listed``, and it
+    is not a stub.
+    """
+    for function, its_module in declared_as(name, version).items():
+        other = Declared(its_module, function.__name__, function)
+        is_elsewhere = its_module == module and not _is_one_file(other, listed)
+        if (is_elsewhere or identity_of(other) == identity) and not _is_same(other, listed):
+            return "" if _is_stub(function) else other.python_name
+    file = None if module == "__main__" else source_file(module)
+    # After a checkout, the files may already show a move that this process does not have yet.
+    if file is None or file == _file_of(listed) or not written_in(_file_of(listed), name, version):
+        return ""
+    return next((each.name for each in written_in(file, name, version) if not _is_empty(each)), "")
+
+
+@lru_cache(maxsize=1024)
+def identity_of(declared: Declared) -> str:
+    """A digest that is equal for the same declaration in every process."""
+    parts = (_importable_name(declared.module), *_within_file(declared.function))
+    return blake2b(ascii(parts).encode(), digest_size=8).hexdigest()
+
+
+@lru_cache(maxsize=1024)
+def _within_file(function: Callable[..., Any]) -> tuple[str, bytes]:
+    """The qualified name, and a digest of the values that the function has captured."""
+    _, captured = inputs_of(inspect.unwrap(function), ())
+    return function.__qualname__, data_digest(lambda: captured, ())  # large values count in part
+
+
+def _is_same(first: Declared, second: Declared) -> bool:
+    if first.module == second.module:
+        return _within_file(first.function) == _within_file(second.function)
+    # If a script is imported twice, even the classes of its captured values differ.
+    is_alike = first.function.__qualname__ == second.function.__qualname__
+    return is_alike and _is_one_file(first, second)
+
+
+def _importable_name(module: str) -> str:
+    """The name under which another process would import this module, even if it is a script."""
+    if module not in ("__main__", "__mp_main__"):
+        return module
+    spec, file = getattr(sys.modules.get(module), "__spec__", None), source_file(module)
+    return str(spec.name) if spec else file.stem if file else module
 
 
 def _declared(definition: WorkflowDefinition) -> Declared:
@@ -94,6 +214,10 @@ def _is_stub(function: Callable[..., Any]) -> bool:
         (declaration,) = ast.parse(textwrap.dedent(inspect.getsource(function))).body
     except (OSError, TypeError, SyntaxError, ValueError):
         return True
+    return _is_empty(declaration)
+
+
+def _is_empty(declaration: ast.stmt) -> bool:
     body: list[ast.stmt] = getattr(declaration, "body", [])
     if all(map(_does_nothing, body)):
         return True

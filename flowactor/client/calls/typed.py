@@ -28,8 +28,9 @@ from flowactor.workflow import (
     encode_failure,
     handler_of,
 )
-from flowactor.workflow.app import App, wrong_start
+from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.functions import InlineCall, Startable
+from flowactor.workflow.namesakes import description_of_start
 from flowactor.workflow.starting.calls import (
     Call,
     Enqueueable,
@@ -119,13 +120,7 @@ def new_run_id(given: Call, workflow_id: str, entropy: Entropy) -> RunId:
     return RunId(entropy.token_hex(16))
 
 
-def check_function(app: App | None, given: Call) -> None:
-    """Raise ``InvalidInput`` if the app would run another function than the call means."""
-    if app is not None and (problem := wrong_start(app, given)):
-        raise InvalidInput(problem)
-
-
-def start_of(given: object, workflow_id: str, entropy: Entropy, app: App | None) -> StartRun | None:
+def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | None:
     """The request for the option ``start``.
 
     Raises:
@@ -135,7 +130,6 @@ def start_of(given: object, workflow_id: str, entropy: Entropy, app: App | None)
         return None
     if not isinstance(given, Call):
         raise InvalidInput(f"start is {given!r:.80}: write start=fa.call(Workflow.run, arguments)")
-    check_function(app, given)
     return StartRun(
         workflow_id,
         new_run_id(given, workflow_id, entropy),
@@ -147,6 +141,7 @@ def start_of(given: object, workflow_id: str, entropy: Entropy, app: App | None)
         given.timeout_ns,
         filing=given.filing,
         policy=StartPolicy(place=given.place) if given.place else None,
+        declared=given.declared,
     )
 
 
@@ -184,8 +179,15 @@ def workflow_call(
     definition = definition_of(workflow)
     signature = definition.run
     arguments = attach_context(payloads.for_request(signature.encode, args, kwargs))
-    module = definition.cls.__module__
-    return Call(definition.name, arguments, signature.returns, definition.version, module=module)
+    return Call(
+        definition.name,
+        arguments,
+        signature.returns,
+        definition.version,
+        module=definition.cls.__module__,
+        # Workflow code must not read source files, and its children are checked by ``module``.
+        declared=description_of_start(definition) if ACTIVE.scheduler is None else "",
+    )
 
 
 def handler_call(

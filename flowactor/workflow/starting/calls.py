@@ -89,6 +89,8 @@ class Call:
     """See ``extending.repeatable``."""
     # Where the workflow is declared, unless it was given by name. It is not stored (``namesakes``).
     module: str = field(default="", repr=False, eq=False, kw_only=True)
+    # Tells the node which function is meant (``namesakes.description_of_start``).
+    declared: str = field(default="", repr=False, eq=False, kw_only=True)
 
     @property
     def task(self) -> str:
@@ -114,6 +116,7 @@ class Call:
             place_of(get("queue"), get("key"), get("priority")) or self.place,
             self.start_key,
             module=self.module,
+            declared=self.declared if get("version") in (None, 0, self.version) else "",
         )
 
     def in_current_context(self) -> "Call":
@@ -131,13 +134,14 @@ class Call:
         start = StartChild(self.name, self.version, arguments, self.timeout_ns)
         return evolve(start, filing=self.filing, place=self.place)
 
-    def to_bytes(self, *, described: bool = False) -> bytes:
+    def to_bytes(self, *, described: bool = False, declared: bool = False) -> bytes:
         """Serialize the call so that it can be sent and stored. The result type is not included.
 
         With ``described``, the arguments keep their meaning if their classes change while the call
-        is stored. Version 0.3.0 cannot start such a call.
+        is stored. Version 0.3.0 cannot start such a call. With ``declared``, a node can check that
+        it has the function that is meant.
         """
-        start = self.as_child()
+        start = evolve(self.as_child(), trace=self.declared) if declared else self.as_child()
         if not described:
             start = evolve(start, arguments=without_descriptions(start.arguments))
         return records.encode(start)
@@ -151,7 +155,9 @@ class Call:
         check_collections(start.arguments, f"arguments of {self.name}")
         _, description = split_description(without_context(start.arguments))
         arguments = without_descriptions(start.arguments)
-        return records.encode(evolve(start, arguments=arguments, digest=description))
+        return records.encode(
+            evolve(start, arguments=arguments, digest=description, trace=self.declared)
+        )
 
     @staticmethod
     def from_bytes(data: bytes) -> "Call":
@@ -175,6 +181,7 @@ class Call:
             start.filing,
             checked_count("timeout", start.timeout_ns, 0, REQUEST_NUMBER_MAX),
             None if place is None else place_of(place.queue, place.key, place.priority),
+            declared=start.trace,  # older code ignores this field, and would refuse a new one
         )
 
 

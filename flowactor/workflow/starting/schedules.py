@@ -31,9 +31,11 @@ YEARS: Final = range(1900, 9999)
 
 
 class _EncodedStart(bytes):
-    """Carries ``Call.module`` from the converter of a schedule's field to the schedule."""
+    """Carries the parts of a ``Call`` that are not stored from the converter of a schedule's field
+    to the schedule.
+    """
 
-    module: str
+    origin: dict[str, str]
 
 
 def _start(start: Call | bytes | Enqueueable) -> bytes:
@@ -43,7 +45,7 @@ def _start(start: Call | bytes | Enqueueable) -> bytes:
     if isinstance(given, bytes):
         return given
     encoded = _EncodedStart(given.to_bytes(described=True))
-    encoded.module = given.module
+    encoded.origin = {"module": given.module, "declared": given.declared}
     return encoded
 
 
@@ -116,7 +118,7 @@ DEFAULT_ZONE: Final[str] = _DefaultZone("UTC")
 class _Unstored:
     """The attributes of a schedule that, unlike its fields, are neither stored nor compared."""
 
-    __slots__ = ("_is_zone_omitted", "_module")
+    __slots__ = ("_is_zone_omitted", "_origin")
 
 
 @frozen
@@ -183,7 +185,7 @@ class Schedule(_Unstored):
     def __attrs_post_init__(self) -> None:
         where = f"schedule {checked_label('schedule', self.name)}"
         if isinstance(self.start, _EncodedStart):
-            object.__setattr__(self, "_module", self.start.module)
+            object.__setattr__(self, "_origin", self.start.origin)
             object.__setattr__(self, "start", bytes(self.start))
         Call.from_bytes(self.start)  # raises if the call is invalid
         if isinstance(self.timezone, _DefaultZone):
@@ -212,7 +214,7 @@ class Schedule(_Unstored):
     @property
     def call(self) -> Call:
         """The workflow call that the schedule starts."""
-        return evolve(Call.from_bytes(self.start), module=getattr(self, "_module", ""))
+        return evolve(Call.from_bytes(self.start), **getattr(self, "_origin", {}))
 
     @property
     def is_polling(self) -> bool:

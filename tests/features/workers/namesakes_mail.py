@@ -16,3 +16,14 @@ async def send() -> str:
 @fa.workflow
 async def notify() -> str:
     return "mail"
+
+
+def resizer(width):
+    @fa.step(on="post")
+    async def resize() -> int:
+        return width
+
+    return resize
+
+
+thumbnail, poster = resizer(100), resizer(4000)

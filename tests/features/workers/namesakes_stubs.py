@@ -25,3 +25,8 @@ async def with_late_error() -> str:
     if __name__:
         return "this is real work"
     raise RuntimeError
+
+
+@fa.step(on="post")
+async def deliver() -> str:
+    raise NotImplementedError

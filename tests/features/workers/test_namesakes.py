@@ -1,16 +1,34 @@
 """A function never runs in place of another one with the same name."""
 
+import secrets
+import sys
+from importlib import import_module
+
 import pytest
 import trio
 
 import flowactor as fa
-from flowactor.workflow.namesakes import Declared, wrong_function
+from flowactor.codec import records
+from flowactor.levels import DECLARED_FUNCTIONS
+from flowactor.machine.requests import SignalRun, StartRun, UpdateRun
+from flowactor.protocol.calls import CheckCall
+from flowactor.protocol.requests import Request
+from flowactor.workflow import definition_of
+from flowactor.workflow.namesakes import (
+    Declared,
+    description_of_start,
+    wrong_description,
+    wrong_function,
+    wrong_step,
+)
 from tests.cluster.harness import cluster
 from tests.features.workers import namesakes_mail as mail
 from tests.features.workers import namesakes_sms as sms
 from tests.features.workers import namesakes_stubs as stubs
 
 REFUSAL = r"namesakes_sms\.\w+ has the same name '\w+' as .*namesakes_mail"
+TWIN = r"resize has the same name 'resize' as another .*namesakes_mail"
+REAL = "import flowactor as fa\n\n@fa.step\ndef post() -> str:\n    return __name__\n"
 
 
 @fa.step(on="post")
@@ -36,11 +54,12 @@ async def both_steps() -> list[str]:
 
 @fa.workflow
 async def on_worker(which: str) -> str:
-    step = {"mail": mail.deliver, "sms": sms.deliver, "stub": deliver}[which]
-    return await step.options(retry=fa.FAIL_ON_ERROR)()
+    steps = {"mail": mail.deliver, "sms": sms.deliver, "stub": deliver}
+    step = steps.get(which) or getattr(mail, which)
+    return str(await step.options(retry=fa.FAIL_ON_ERROR)())
 
 
-APP = fa.App([mail.send, mail.notify, parent, both_steps, on_worker])
+APP = fa.App([mail.thumbnail, mail.send, mail.notify, parent, both_steps, on_worker])
 
 
 def test_an_app_refuses_a_schedule_for_the_other_function():
@@ -68,6 +87,10 @@ async def test_a_client_refuses_to_start_the_other_function(autojump_clock, tmp_
         ):
             with pytest.raises(fa.InvalidInput, match=REFUSAL):
                 await start()
+        with pytest.raises(fa.InvalidInput, match=TWIN):
+            await client.start(mail.poster.run)
+        with pytest.raises(fa.InvalidInput, match=REFUSAL):  # as the relay of an outbox does
+            await client.start(fa.Call.from_bytes(fa.call(sms.notify).to_shared_bytes()))
         assert await client.execute(mail.send.run) == await client.execute("send") == "mail"
         assert await client.execute(both_steps) == ["mail", "sms"]
 
@@ -89,7 +112,10 @@ async def test_a_parent_is_parked_before_it_starts_the_other_function(autojump_c
 async def test_a_worker_refuses_to_run_its_step_for_the_other(autojump_clock, sites):
     """It still runs it for a stub."""
     async with sites(app=APP) as site:
-        await site.start("w", fa.App([mail.deliver]))
+        await site.start("w", fa.App([mail.deliver, mail.thumbnail]))
+        assert await site.client.execute(on_worker, "thumbnail") == "100"
+        with pytest.raises(fa.WorkflowFailed, match=TWIN):
+            await site.client.execute(on_worker, "poster")
         for which in ("mail", "stub"):
             assert await site.client.execute(on_worker, which) == "mail"
         with pytest.raises(fa.WorkflowFailed, match=REFUSAL):
@@ -117,3 +143,66 @@ async def test_a_test_file_may_declare_a_fake_under_any_name(autojump_clock, tmp
     async with cluster(tmp_path, fa.App([parent, notify]), 1) as c:
         run = await c.client(1).start(parent, True)
         assert await run.result(timeout=60) == "fake"
+
+
+@pytest.mark.long
+def test_a_remote_client_is_refused_too(tmp_path):
+    """It may start a worker's declaration of a step for which the node has a stub."""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    app = fa.App([mail.send, stubs.deliver])
+    with fa.sync.Node(app, config) as node, fa.sync.connect(node.address) as client:
+        with pytest.raises(fa.InvalidInput, match=REFUSAL):
+            client.start(sms.send.run)
+        assert client.execute(mail.send.run) == client.execute("send") == "mail"
+        client.start(mail.deliver.run).terminate()
+
+
+@pytest.mark.parametrize(
+    ("called", "listed", "is_refused"),
+    [
+        (REAL, REAL, True),
+        (None, REAL, False),
+        ("from .listed import post\n", REAL, False),
+        (REAL.replace("step", "step(name='post_sms')"), REAL, False),
+        (REAL.replace("return __name__", "raise NotImplementedError"), REAL, False),
+        (REAL, "from .called import post\n", False),
+    ],
+    ids=["both", "moved", "imported again", "renamed", "stub", "moved by a checkout"],
+)
+def test_source_files_tell_a_namesake_from_a_moved_function(
+    called, listed, is_refused, tmp_path, monkeypatch
+):
+    """The caller's module is not imported here, and must not be."""
+    package = tmp_path / f"shop_{secrets.token_hex(4)}"
+    package.mkdir()
+    monkeypatch.syspath_prepend(tmp_path)
+    (package / "listed.py").write_text(REAL)
+    step = import_module(f"{package.name}.listed").post
+    (package / "listed.py").write_text(listed)
+    if called is not None:
+        (package / "called.py").write_text(called)
+    module = f"{package.name}.called"
+    on_node = wrong_description(definition_of(step.run), f"0000 {module}:post")
+    on_worker = wrong_step("post", Declared.of(step.function), module, "0000")
+    assert (bool(on_node), bool(on_worker), module in sys.modules) == (
+        is_refused,
+        is_refused,
+        False,
+    )
+
+
+def test_a_client_that_has_both_functions_says_so():
+    """The node may lack the called module altogether."""
+    identities, _ = description_of_start(definition_of(sms.send.run)).split()
+    assert wrong_description(definition_of(mail.send.run), f"{identities} only_on_the_client:send")
+
+
+def test_an_older_node_is_not_told_the_function():
+    """It could not decode the request."""
+    start = StartRun("w", "r", "send", 1, b"", 1, declared="0000 sms:send")
+    check = CheckCall("send", 1, declared=start.declared)
+    messages = (SignalRun("w", "", "go", b"", start), UpdateRun("w", "", "1", "go", b"", start))
+    for body in (start, check, *messages):
+        request = Request.without_session(body, timeout_ms=1)
+        assert b"sms:send" in records.encode(request.for_level(DECLARED_FUNCTIONS))
+        assert b"sms:send" not in records.encode(request.for_level(DECLARED_FUNCTIONS - 1))
