@@ -1,6 +1,7 @@
 """Applies the log in a node's directory to a state, entry by entry, without running a node."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 from flowactor.cluster.group.replicas import machine_factory
@@ -35,7 +36,8 @@ def applied(disk: DirectoryDisk, group: int, state: StateStore, last: int) -> It
 
     The log on ``disk`` must be whole. It may continue after ``last``.
     """
-    restored = LogStore.open(disk).recover(GroupId(group), 0, 0)
+    with closing(LogStore.open(disk)) as log:
+        restored = log.recover(GroupId(group), 0, 0)
     assert len(restored.entries) >= last
     make = ManagementMachine if group == MANAGEMENT_GROUP else machine_factory(restored, LEVEL)
     machine = make(state)
@@ -49,10 +51,14 @@ def applied(disk: DirectoryDisk, group: int, state: StateStore, last: int) -> It
         yield entry.index
 
 
-def check_rows(directory: Path, group: int, earlier: Path) -> None:
+def check_rows(directory: Path, group: int, earlier: Path, entries_min: int = 11) -> None:
     """Continue the state in the folder ``earlier``, and compare it with that of ``directory``."""
-    disk = DirectoryDisk(directory)
-    then, now = state_of(disk, group), state_of(DirectoryDisk(earlier), group)
-    assert max(applied(disk, group, now, then.applied_index)) > 10
-    for table in tables_of(group):
-        assert now.scan(table) == then.scan(table), table
+    with (
+        closing(DirectoryDisk(directory)) as disk,
+        closing(DirectoryDisk(earlier)) as earlier_disk,
+        closing(state_of(disk, group)) as then,
+        closing(state_of(earlier_disk, group)) as now,
+    ):
+        assert max(applied(disk, group, now, then.applied_index)) >= entries_min
+        for table in tables_of(group):
+            assert now.scan(table) == then.scan(table), table
