@@ -103,6 +103,7 @@ def main() -> None:
     archive_of(version).write_bytes(lzma.compress(package, preset=9 | lzma.PRESET_EXTREME))
     releases[version] = {"level": LEVEL, "commit": commit}
     TABLE.write_text(json.dumps(releases, indent=2) + "\n")
+    run_module("tests.released.make_killed")
 
     run_module("pytest", "-m", "", HERE, *sorted(ROOT.glob("tests/processes/test_upgrade*.py")))
     run_module("pytest", "-m", "", *sorted(ROOT.glob("tests/ext/**/test_released.py")))

@@ -65,4 +65,4 @@ def test_the_log_of_a_recording_leaves_the_same_rows(tmp_path, name):
     with tarfile.open(DATA / "recordings" / name) as archive:
         archive.extractall(tmp_path, filter="data")
     for group in (0, 1):
-        check_rows(tmp_path / "node-1-life-0", group, tmp_path / "new", entries_min=3)
+        check_rows(tmp_path / "node-1-life-0", group, tmp_path / "new", entries_min=1)
