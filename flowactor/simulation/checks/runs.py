@@ -407,7 +407,8 @@ class RunsChecker:
     def _steps_due(self, run_id: RunId, steps: Iterable[StepKey], machine: Machine) -> None:
         pending = machine.runs[run_id].steps if run_id in machine.runs else {}
         for key in steps:
-            self.books.steps.due(run_id, key, pending.get(key))
+            failure = pending[key].last_failure if key in pending else None
+            self.books.steps.due(run_id, key, failure)
 
     def _opened(self, node: int, index: int, run_id: RunId, machine: Machine) -> None:
         """Begin the book of a new run, and check that its run id and workflow id were free."""

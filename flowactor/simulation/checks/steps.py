@@ -17,11 +17,12 @@ from flowactor.machine.failures import CLEANED_UP, Failure
 from flowactor.machine.history import Checkpoint
 from flowactor.machine.interaction.checkpoints import digest_of_arguments
 from flowactor.machine.notices import ProgressRecorded
-from flowactor.machine.state import PendingStep, RunState, StepState
+from flowactor.machine.state import RunState, StepState
 from flowactor.simulation.checks.features.workers import WorkersChecker
 from flowactor.simulation.failure import CheckFailed
 
-FAILED: Final = ("failed", "timed out")
+DEFERRED: Final = "deferred"
+FAILED: Final = ("failed", "timed out", DEFERRED)
 NOT_BEGUN: Final = "not begun"
 UNKNOWN: Final = "flowactor.errors.StepOutcomeUnknown"
 OUT_OF_TIME: Final = "flowactor.errors.StepTimedOut"
@@ -83,12 +84,12 @@ class StepsChecker:
         book = self._book(run_id, step)
         if book.rule is None or book.call is None:
             raise CheckFailed("I23", f"the body of step {step} began before it was requested")
-        may_follow = {NOT_BEGUN, "failed"} if book.rule.retries_errors else {NOT_BEGUN}
+        may_follow = {NOT_BEGUN, DEFERRED, "failed"} if book.rule.retries_errors else {NOT_BEGUN}
         if book.rule.at_most_once and not may_follow.issuperset(book.attempts.values()):
             raise CheckFailed("I22", f"at-most-once step {step} of run {run_id} began twice")
         # A later attempt on a worker may adopt the body, and a body may ask for another attempt.
-        was_interrupted = not {NOT_BEGUN, "failed"}.issuperset(book.attempts.values())
-        if book.rule.is_single and was_interrupted and not book.is_remote:
+        has_begun = not {NOT_BEGUN, DEFERRED}.issuperset(book.attempts.values())
+        if book.rule.is_single and has_begun and not book.is_remote:
             raise CheckFailed("I22", f"the single attempt of step {step} of {run_id} began twice")
         if book.last_attempt is not None and attempt > book.last_attempt:
             raise CheckFailed("I22", f"step {step} of run {run_id} began again after its cancel")
@@ -175,7 +176,7 @@ class StepsChecker:
                 f" {checkpoint.key} again, although {source} had recorded its result",
             )
 
-    def due(self, run_id: RunId, key: StepKey, step: PendingStep | None) -> None:
+    def due(self, run_id: RunId, key: StepKey, last_failure: Failure | None) -> None:
         """A backoff has ended. Each retry must follow a failed attempt and respect the retry
         policy.
         """
@@ -187,12 +188,9 @@ class StepsChecker:
             book.retries += 1
         if book.retries > book.failures:
             raise CheckFailed("I22", f"step {name} of run {run_id} is retried without a failure")
-        # The step's own limit has risen by one for each attempt that did not count.
         attempts_max = book.rule.attempts_max if book.rule is not None else 0  # 0 means no limit
-        if attempts_max and step is not None:
-            attempts_max = step.rule.attempts_max
-        last_failure = None if step is None else step.last_failure
-        if attempts_max and book.retries >= attempts_max:
+        uncounted = sum(outcome in (NOT_BEGUN, DEFERRED) for outcome in book.attempts.values())
+        if attempts_max and book.retries >= attempts_max + uncounted:
             raise CheckFailed(
                 "I22", f"step {name} of run {run_id} is retried more than {attempts_max - 1}x"
             )

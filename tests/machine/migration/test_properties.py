@@ -28,6 +28,7 @@ from flowactor.machine import (
     RunArrived,
     SlotState,
 )
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.commands import (
     RetryRule,
     ScheduleStep,
@@ -462,6 +463,8 @@ def plain_history(facts):
     for fact in facts:
         match fact:
             case OwnerAssigned() | AttemptStarted():
+                pass
+            case AttemptFailed(reason=Reason.OWNER_LOST | Reason.NOT_BEGUN):
                 pass
             case Opened():
                 yield attrs.evolve(fact, owner=0)
