@@ -304,7 +304,9 @@ class StepStarted:
 
 @frozen
 class StepFinished:
-    """``outcome`` is ``completed``, ``failed``, ``timed out`` or ``cancelled``."""
+    """``outcome`` is ``completed``, ``failed``, ``timed out``, ``cancelled``, ``not begun`` or
+    ``deferred``.
+    """
 
     run_id: RunId
     step: str
