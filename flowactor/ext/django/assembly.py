@@ -49,7 +49,15 @@ def make_app(
         name, route = destination.relay_name(alias), functools.partial(destination.route_to, alias)
         tables = Tables(alias)
         relay, schedule = outbox.relay_of(
-            name, tables.use, config.keep, "asyncio", tables.listen, route=route
+            name,
+            tables.use,
+            config.keep,
+            "asyncio",
+            tables.listen,
+            route=route,
+            is_at_most_once=functools.partial(_is_at_most_once_task, config)
+            if config.has_tasks
+            else None,
         )
         # An async task that blocks the shared event loop must not stop the relay.
         vars(relay.function)["__flowactor_side_loop__"] = hooks_of_relay
@@ -115,6 +123,12 @@ def _is_utc(name: str) -> bool:
     """True if the zone agrees with UTC in winter and in summer."""
     zone = ZoneInfo(name)
     return not any(datetime(2025, month, 1, tzinfo=zone).utcoffset() for month in (1, 7))
+
+
+def _is_at_most_once_task(config: conf.Config, call: fa.Call | None) -> bool:
+    from flowactor.ext.django.task_workflow import is_at_most_once  # needs ``django.tasks``
+
+    return is_at_most_once(call, config)
 
 
 def _listed(name: str, given: object) -> list[Any]:

@@ -98,6 +98,22 @@ def task_workflow(config: conf.Config) -> object:
     return as_job(django_task, is_task=True, steps=for_workers)
 
 
+def is_at_most_once(call: fa.Call | None, config: conf.Config) -> bool:
+    """True for the call of a task with the option ``at_most_once``. If the call is unknown, or this
+    node cannot read it, any task with that option counts.
+    """
+    if not any(config.tasks.values_of("at_most_once")) or (call and call.name != run_task.name):
+        return False
+    if call is None:
+        return True
+    try:
+        (job,) = fa.decode_value(call.arguments, Annotated[tuple[Job], JSON_LIKE])
+        task = callable_task(job, checks_arguments=False)
+    except Exception:  # noqa: BLE001  # importing a task runs the project's code
+        return True
+    return bool(options_of(job, task, config).at_most_once)
+
+
 def _with_times(job: Job) -> Job:
     """Fill in the times of a job that was prepared in advance, by a schedule or by ``fa.call``.
 

@@ -14,6 +14,8 @@ whole cluster, so its counter tells where each row stands, without any clock. Fo
 - 7: the backup was taken during the batch. The row goes back marked as ``attempted``, as if its
   relay had crashed, so ``delivery`` checks whether it is safe to repeat.
 
+In both of the last two cases, at-most-once work waits for an operator instead (``repeats``).
+
 A ``first`` that is too low is therefore safe: it only turns the second case into the third. A batch
 of starts that are safe to repeat uses that to save a commit, and takes the previous counter as its
 ``first``. A row that is delivered again after a restore keeps its original ``first``, because a
@@ -44,10 +46,11 @@ within that margin as duplicates.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from attrs import asdict, evolve, field, frozen
 
+from flowactor.ext.outbox.repeats import DELIVERED_BEFORE
 from flowactor.ext.outbox.rows import Message, Row, Start
 from flowactor.ext.outbox.tables import (
     BATCH_BYTES,
@@ -241,11 +244,19 @@ def counter_at(tables: Tables, origin: str, time: float, counter: int) -> int:
     return min([counter, *(last - 1 for (last,) in found)])
 
 
-def requeue(tables: Tables, origin: str, missing: range, counter: int, now: float) -> int:
+def requeue(
+    tables: Tables,
+    origin: str,
+    missing: range,
+    counter: int,
+    now: float,
+    needs_decision: Callable[[Row], bool],
+) -> int:
     """Copy one page of the entries whose ``last`` is in ``missing`` back to the outbox.
 
     ``counter`` is the restored cluster's counter. Returns the start of the range that remains. Rows
-    that are already in the outbox are skipped, so the call can be repeated after a crash.
+    that are already in the outbox are skipped, so the call can be repeated after a crash. A row
+    that ``needs_decision`` is given up at once, with an error that says how to release it.
     """
     has_origin: Condition = ("origin", "exact", origin)
     where: list[Condition] = [
@@ -269,8 +280,10 @@ def requeue(tables: Tables, origin: str, missing: range, counter: int, now: floa
     for table in sorted({row.table for row in rows}):
         keys = [row.key for row in rows if row.table == table]
         in_outbox = {key for (key,) in tables.select(table, ["key"], ("key", "in", keys))}
-        absent: list[Any] = [asdict(x) for x in rows if x.table == table and x.key not in in_outbox]
-        insert_all(tables, table, absent)
+        absent = [row for row in rows if row.table == table and row.key not in in_outbox]
+        insert_all(tables, table, [asdict(row) for row in absent])
+        if held := [row.key for row in absent if needs_decision(row)]:
+            tables.update(table, ("key", "in", held), error=DELIVERED_BEFORE, due=NEVER)
     return until + 1
 
 

@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from flowactor.ext import system
-from flowactor.ext.outbox import delivery, journal, relay
+from flowactor.ext.outbox import delivery, journal, relay, repeats
 from tests.ext.outbox import model
 
 
@@ -33,6 +33,9 @@ def play(seed, *mutations):
         patch.setattr(delivery, "start_all", model.Cluster.start_all)
         patch.setattr(journal, "PAGE_ROWS", 2)
         patch.setattr(relay, "_HOLDERS", {})
+        patch.setattr(
+            repeats, "at_most_once_test", lambda _: lambda _: False
+        )  # the model has no app
         for mutation in mutations:
             patch.setattr(*mutation)
         try:

@@ -320,3 +320,48 @@ def test_version_0_3_0_runs_side_by_side(tmp_path):
         run(new, "b")
         run(old, "c", "b", "c")
         assert shop.column(shop.db.starts.c.id) == []
+
+
+def test_at_most_once_work_waits_for_a_decision_after_a_restore(small_shop):
+    """Other rows are delivered again as usual, and so is a row that the operator releases."""
+    shop, paid = small_shop, []
+
+    @fa.step(at_most_once=True)
+    def pay(name: str) -> None:
+        paid.append(name)
+
+    @fa.workflow
+    async def payout(name: str) -> None:
+        await pay(name)
+
+    @fa.actor
+    class Wallet:
+        @fa.signal
+        async def withdraw(self) -> None:
+            await pay("cid")
+
+    with node_of(shop, "old", ship, pay, payout, Wallet) as old:
+        assert relayed(old, shop, "a") == "a"
+        old.client.backup(str(shop.folder / "backups"))
+        with shop.engine.begin() as connection:
+            shop.db.start(connection, fa.call(pay.run, "ann"), id="ann")
+            shop.db.start(connection, fa.call(payout, "bob"), id="bob")
+            shop.db.send(connection, fa.Message.to_actor(Wallet, "cid", Wallet.withdraw))
+            shop.db.start(connection, fa.call(payout, "dan"), id="dan", delay=3600)
+        assert relayed(old, shop, "b") == "ab"
+        wait_until(lambda: len(paid) == 3)
+    restore(shop, "new")
+    starts = shop.db.starts
+    with node_of(shop, "new", ship, pay, payout, Wallet) as new:
+        assert relayed(new, shop, "c") == "abc"
+        assert [run.workflow_id for run in new.client.select(type=[payout, "pay"])] == ["dan"]
+        (problem,) = new.client.status().problems
+        assert (problem.kind, problem.count) == ("outbox_refused", 3)
+        assert all("may have run already" in error for error in shop.column(starts.c.error))
+        with shop.engine.begin() as connection:
+            connection.execute(
+                starts.update().where(starts.c.id == "bob").values(attempted=0, due=0)
+            )
+        relayed(new, shop, "d")
+        new.client.get_handle("bob").result(30)
+    assert sorted(paid) == ["ann", "bob", "bob", "cid"]

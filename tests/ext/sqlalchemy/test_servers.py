@@ -70,7 +70,8 @@ def test_mysql_takes_a_backlog_beyond_its_packet_size(shop):
     (origin,), missing = set(shop.column(db._tables["journal"].c.origin)), range(1, 2**62)
     while missing:
         with shop.engine.begin() as connection:
-            start = journal.requeue(Tables(connection, db._tables), origin, missing, 0, 0)
+            tables = Tables(connection, db._tables)
+            start = journal.requeue(tables, origin, missing, 0, 0, lambda _: False)
         missing = range(start, missing.stop)
     assert len(shop.column(db.starts.c.id)) == 12
 
