@@ -344,7 +344,7 @@ class _ScriptCall:
     def _choice(self) -> str:
         """The user's choice in the environment, unless it answers a question in the journal."""
         is_taken = self.journal is not None and self.journal.is_answered
-        return "" if is_taken else parse_variable(os.environ.get(VARIABLE, ""))[0]
+        return "" if is_taken else parse_variable(os.environ.get(VARIABLE, ""))
 
     def _awaited(self, client: sync.Client, start: Start) -> AwaitedRuns:
         replaces = self.if_running == "replace"

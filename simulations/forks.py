@@ -276,6 +276,12 @@ def decisions(name: str, at: float) -> Iterator[Act]:
         )
 
 
+@fa.step(after_repair="rerun")
+async def sweep() -> str:
+    await trio.sleep(0.05)
+    return fa.step_info().run_id
+
+
 @fa.workflow
 class Usher:
     """Fails and cleans up at first. A retry must clean up again."""
@@ -288,7 +294,7 @@ class Usher:
         try:
             seated_in = await take_seat(first)
         finally:
-            swept_in = await take_deposit()
+            swept_in = await sweep()
         return RIGHT if swept_in == seated_in else "it has not cleaned up after its own work"
 
 
@@ -413,7 +419,9 @@ def _acts(rng: Random, *, has_right_clocks: bool) -> Iterator[Act]:
     yield Start(0, "Encore", f"{PREFIX}encore", client=2)
     yield Fork(rng.uniform(1, 2), f"{PREFIX}encore", client=3)
     yield Start(0, "Payday", f"{PREFIX}payday", client=2)
-    yield Fork(rng.uniform(1, 2), f"{PREFIX}payday", client=3)
+    yield Fork(at := rng.uniform(1, 2), f"{PREFIX}payday", client=3)
+    for later in (0.4, 0.8, 1.2, 1.6):  # both calls after the failure are closing calls
+        yield Resume(at + later, f"{PREFIX}payday", 3, "reuse")
     if rng.random() < GARDENER_SHARE and has_right_clocks:
         yield Start(0, "Gardener", f"{PREFIX}gardener", client=2)
     yield Start(0.2, "Rewriter", f"{PREFIX}rewriter", client=2)

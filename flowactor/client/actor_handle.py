@@ -10,6 +10,7 @@ from flowactor.errors import InvalidInput
 from flowactor.identity import actor_of
 from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.machine.requests import DiscardMessages, RedeliverMessages, SkipMessage
+from flowactor.machine.requests.control import Choice
 from flowactor.protocol.calls import FailedMessage, FailedMessagePage, ReadFailedMessages
 from flowactor.protocol.run_views import RunView
 from flowactor.workflow import Span, Stream
@@ -177,13 +178,21 @@ class ActorHandle(Generic[A]):
         return found
 
     async def redeliver(self, message: FailedMessage | int | None = None) -> bool:
-        """Put a failed message, or by default all of them, at the end of the actor's inbox. The
-        handler starts again from the beginning. Returns False if there is no such failed message.
+        """Put a failed message, or by default all of them, at the end of the actor's inbox. Returns
+        False if there is no such failed message.
+
+        The handler starts again from the beginning, as a retry: finished calls get their results,
+        and unfinished steps keep their idempotency keys. If a call may repeat an effect, the actor
+        is parked until you call ``decide``.
 
         When you redeliver all messages, the first 1,000 messages or 4 MiB are processed immediately
         and the rest in the background. A message that fails again is kept under a new number.
         """
         return await self._run.control(RedeliverMessages, number=_number_of(message))
+
+    async def decide(self, choice: Choice, *, call: str = "", remaining: bool = False) -> bool:
+        """Answer the question of a redelivered message, as ``WorkflowHandle.decide`` does."""
+        return await self._run.decide(choice, call=call, remaining=remaining)
 
     async def discard(self, message: FailedMessage | int | None = None) -> bool:
         """Delete a failed message, or by default all of them, without handling it. Returns False if

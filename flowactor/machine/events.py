@@ -20,10 +20,12 @@ from flowactor.levels import (
     FAILED_MESSAGES,
     FAILING_STEPS,
     FAILURE_HANDLERS,
+    GUARDED_RETRIES,
     KEPT_KEYS,
     REPAIR,
     REPLACED_STEPS,
     RESUMED_STEPS,
+    RETRIED_MESSAGES,
     REUSED_CALLS,
     RUN_CONTEXTS,
     RUN_LEVELS,
@@ -81,7 +83,7 @@ class EarlierCall:
         is_kept: it was made before the fork point, and the fork executes it again.
         role: whether it was another item's work or a closing call, if it followed an error.
         has_checkpoints: it is an unfinished step that has recorded results.
-        needs_decision: a strict retry asks before it reuses this closing call, or puts the items
+        needs_decision: the retry asks before it reuses this closing call, or puts the items
             of this cleanup into another batch.
     """
 
@@ -205,11 +207,35 @@ class CheckpointedCalls:
     Attributes:
         calls: the calls that the fork compares with its own calls in the same places. They have
             no keys, and only calls that have run an agent have their arguments.
-        may_start_over: the caller has chosen the fork's ``keys``.
+        may_start_over: False only if a client before level 13 has not chosen the fork's ``keys``.
     """
 
     calls: tuple[KeptKey, ...]
     may_start_over: bool
+
+
+@record(2850)
+@frozen
+class Caution:
+    """A reason why a retry must not begin unasked. Since level 13.
+
+    Attributes:
+        text: a sentence for the question. It contains none of the user's values.
+        step: the step whose option ``after_repair`` settles it, if any.
+        workflow_type: the type that has called that step, if it was an ancestor of the run.
+    """
+
+    text: str
+    step: str = ""
+    workflow_type: str = ""
+
+
+@record(2851)
+@frozen
+class Guards:
+    """Marks a fork that lets no call run on a guess, and has its cautions. Since level 13."""
+
+    cautions: tuple[Caution, ...] = ()
 
 
 @record(736)
@@ -235,6 +261,26 @@ class Forked:
     kept_keys: tuple[KeptKey, ...] = since(KEPT_KEYS, default=())
     unknown: UnknownCalls | None = since(UNKNOWN_OUTCOMES, default=None)
     checkpointed: CheckpointedCalls | None = since(REPLACED_STEPS, default=None)
+    guards: Guards | None = since(GUARDED_RETRIES, default=None)
+
+    @property
+    def is_redelivery(self) -> bool:
+        """True for the plan of a ``FailedDelivery``."""
+        return self.run_id == self.origin_run_id
+
+
+@record(2852)
+@frozen
+class FailedDelivery:
+    """What an actor's failed message has done, for its redelivery. Since level 13.
+
+    Attributes:
+        plan: as for a retry. Both its run ids are the actor's.
+        seed: the identity of the message's first delivery, from which its random values derive.
+    """
+
+    plan: Forked
+    seed: NotPayload = b""
 
 
 class Subject(enum.Enum):
@@ -352,6 +398,7 @@ class SignalReceived:
     trace: str = since(TRACES, default="")
     cause: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
     id: str = since(STABLE_KEYS, default="", eq=False)
+    delivery: FailedDelivery | None = since(RETRIED_MESSAGES, default=None, eq=False)
 
 
 @record(550)
@@ -406,6 +453,7 @@ class ReplyReceived:
     # The keyed actor's handler that gets the reply. Empty if code is waiting for the reply.
     on_end: str = ""
     cause: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
+    delivery: FailedDelivery | None = since(RETRIED_MESSAGES, default=None, eq=False)
 
 
 @record(600)
@@ -422,6 +470,7 @@ class Reminder:
     set_by: int
     redelivered: bool = since(FAILED_MESSAGES, default=False)
     cause: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
+    delivery: FailedDelivery | None = since(RETRIED_MESSAGES, default=None, eq=False)
 
 
 RunEvent = (

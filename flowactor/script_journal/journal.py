@@ -88,10 +88,6 @@ _DONE_ELSEWHERE: Final = (
     " because the command line differs. Pass id= to run it only once. If you will not"
     " resume that execution, delete {path}"
 )
-_OUTDATED: Final = (
-    "fa.run returns the stored outcome of {name}, which ran without the work that this execution"
-    " has repaired. To be asked whether such a call must run again, set FLOWACTOR_RETRY=strict"
-)
 _END: Final = 0
 """Takes the place of a call's number in a question about the end of the script."""
 _BUSY: Final = (
@@ -147,7 +143,7 @@ class ScriptJournal:
         self._file: JournalFile | None = None
         # True if another execution has locked the file.
         self._is_foreign = False
-        self._choice, self._is_strict = parse_variable(os.environ.get(VARIABLE, ""))
+        self._choice = parse_variable(os.environ.get(VARIABLE, ""))
         self._question = ""  # empty until this execution asks a question, and never cleared
         # ``command`` in the encoded form that the journal's entries have.
         self._command: Final = records.encode_plain(self.command)
@@ -408,8 +404,6 @@ class ScriptJournal:
         name = begun.call.name
         if match.finished:
             self._warn(_RESUMED)
-        if match.is_outdated:
-            self._warn(_OUTDATED, name=name)
         if match.is_done_elsewhere:
             self._warn(_DONE_ELSEWHERE, name=name)
 
@@ -435,7 +429,6 @@ class ScriptJournal:
                 self._command,
                 self._choice,
                 self._clock.now_ns(),
-                is_strict=self._is_strict,
             )
         except KeyMissing:
             file.close()

@@ -39,7 +39,7 @@ from flowactor.codec.payloads.context_envelope import (
 from flowactor.identity import RunId, StepKey
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.commands import Likeness
-from flowactor.machine.events import CallRole, EarlierCall, Outcome
+from flowactor.machine.events import EarlierCall, Outcome
 from flowactor.machine.replies import RunStatus
 from flowactor.script_journal.entries import (
     CallBegun,
@@ -206,8 +206,6 @@ class CallMatch:
         is_chosen: the user has decided to reuse that call.
         question: set if the call must not run without a decision. ``earlier`` is then offered.
         is_rerun: it runs because of a decision or a declaration, perhaps for a finished call.
-        is_outdated: ``finished`` belongs to a closing call, such as a final report, that ran
-            without the repaired work. Nobody has decided whether it must run again.
     """
 
     finished: FinishedCall | None = None
@@ -219,7 +217,6 @@ class CallMatch:
     is_chosen: bool = False
     question: str = ""
     is_rerun: bool = False
-    is_outdated: bool = False
 
 
 def differing_names(one: Mapping[str, str], other: Mapping[str, str]) -> tuple[str, ...]:
@@ -243,10 +240,7 @@ class JournaledCalls:
         command: bytes,
         choice: str = "",
         now_ns: int = 0,
-        *,
-        is_strict: bool = False,
     ) -> None:
-        self._is_strict: Final = is_strict
         self.execution = 1
         self.doubted: CallDoubted | None = None
         self._retried: Final[set[int]] = set()  # the executions of a retry that made progress
@@ -325,7 +319,7 @@ class JournaledCalls:
                     is_rerun=call.is_rerun,
                 )
             )
-        return ScriptRetry(calls, progress, is_strict=self._is_strict)
+        return ScriptRetry(calls, progress)
 
     def take_in_retry(
         self,
@@ -378,7 +372,7 @@ class JournaledCalls:
         earlier, likeness = verdict
         if earlier is None:
             return CallMatch(is_rerun=retry.was_rerun)
-        return self._take_matched(retry, earlier, likeness, context, declared)
+        return self._take_matched(retry, earlier, likeness, context)
 
     def _note_stable_names(self, context: Mapping[str, str]) -> None:
         """Remember the names whose values an earlier execution had too: they are not fresh ids."""
@@ -425,7 +419,6 @@ class JournaledCalls:
         earlier: EarlierCall,
         likeness: Likeness,
         context: Mapping[str, str],
-        declared: AfterRepair | None,
     ) -> CallMatch:
         """Mark the call that ``retry`` has just matched, and return what the new call gets."""
         journaled = self._order[earlier.number]
@@ -435,16 +428,11 @@ class JournaledCalls:
         if likeness is Likeness.CHANGED:
             # The new call runs in place of the earlier call, without its outcome or its run.
             match = evolve(match, finished=None, workflow_id="", concern=None)
-        is_undecided = likeness is Likeness.EQUAL and not declared
-        # An execution that is still in step, with the same calls and outcomes so far, has
-        # completed no work that a closing call could lack.
-        may_lack_work = earlier.role is CallRole.CLOSING and not retry.is_in_step
         return evolve(
             match,
             earlier=journaled.begun,
             is_chosen=likeness is Likeness.CHOSEN,
             is_rerun=retry.was_rerun,
-            is_outdated=is_undecided and may_lack_work,
         )
 
     def question_about_end(self) -> str:

@@ -18,8 +18,6 @@ another path, and ``Matching`` judges each call.
 - ``_cursor.failed`` is the call with which the current repair began, or None. In a script,
   ``_cursor.is_repairing`` is true exactly when it is set, so change both together. During a repair,
   a call that names the failed call's item may run as new work.
-- ``_cursor.made`` counts the calls since that call. ``Matching`` uses it to find the corresponding
-  call in another turn of a loop.
 - ``_matching.repeated`` lists the failed calls that were tried again. Their workflows count as used
   when ``left_out`` looks for finished work that is missing.
 
@@ -57,7 +55,7 @@ VARIABLE: Final = "FLOWACTOR_RETRY"
 BY_ARGUMENTS: Final = "arguments"
 """The choice that bypasses this module: equal calls are matched in order, without questions."""
 STRICT: Final = "strict"
-"""Also ask before reusing a closing call, such as a report that lacks the repaired work."""
+"""May be given beside a choice. It has no effect, because every retry is strict."""
 _CHOICES: Final = ("reuse", "rerun", "reuse-remaining", "rerun-remaining", BY_ARGUMENTS)
 _LOOPS: Final = (
     ast.For,
@@ -128,8 +126,8 @@ class RetryAnswer:
         return CallDecided(call="", reuses=reuses, is_for_remaining=is_for_remaining, run_id="")
 
 
-def parse_variable(value: str) -> tuple[str, bool]:
-    """The choice in a value such as ``strict,rerun``, and whether to ask about closing calls.
+def parse_variable(value: str) -> str:
+    """The choice in a value such as ``strict,rerun``.
 
     Raises:
         InvalidInput: the environment variable cannot have this value.
@@ -140,7 +138,7 @@ def parse_variable(value: str) -> tuple[str, bool]:
         raise InvalidInput(
             f"{VARIABLE} is {value!r:.80}, but it must be one of: {', '.join(_CHOICES)}, {STRICT}"
         )
-    return choice, STRICT in words
+    return choice
 
 
 class ScriptRetry:
@@ -154,12 +152,8 @@ class ScriptRetry:
             chose ``rerun`` or its step declares ``after_repair="rerun"``.
     """
 
-    def __init__(
-        self, calls: Sequence[EarlierCall], progress: Sequence[CallProgress], *, is_strict: bool
-    ) -> None:
-        calls = _with_roles(calls, progress, is_strict=is_strict)
-        # The text that precedes a choice in the advice of a question.
-        self._setting: Final = f"{VARIABLE}={STRICT}," if is_strict else f"{VARIABLE}="
+    def __init__(self, calls: Sequence[EarlierCall], progress: Sequence[CallProgress]) -> None:
+        calls = _with_roles(calls, progress)
         # Both sequences are indexed by the number of a call.
         self._calls: Final = calls
         self._progress: Final = progress
@@ -270,11 +264,11 @@ class ScriptRetry:
         """What to tell the person who has executed the script."""
         text = (
             f"fa.run needs a decision about {shown_call(new)}. It has not run, because"
-            f" {doubt.why}. Execute the script again with {self._setting}rerun to run it"
+            f" {doubt.why}. Execute the script again with {VARIABLE}=rerun to run it"
         )
         if doubt.rival is not None:
             text += (
-                f", or with {self._setting}reuse to give it the outcome of the earlier call"
+                f", or with {VARIABLE}=reuse to give it the outcome of the earlier call"
                 f" {shown_call(doubt.rival)}"
             )
         lines = explanation(new, doubt, self._matching, self._cursor, parameters)
@@ -293,7 +287,7 @@ class ScriptRetry:
         return (
             "fa.run needs a decision about the end of the script. An earlier execution had finished"
             f" {shown_calls(left_out)}, which this one has left out. If that work should not have"
-            f" happened, undo it. Then execute the script again with {self._setting}reuse."
+            f" happened, undo it. Then execute the script again with {VARIABLE}=reuse."
         )
 
     def _next_in_step(self, new: EarlierCall, known: Evidence) -> _Verdict | None:
@@ -330,8 +324,6 @@ class ScriptRetry:
         progress = self._progress[call.number]
         if call.outcome:
             self._restore_earlier_repair(call, progress, failed_before)
-        if cursor.failed is call:
-            cursor.made = 0  # a repair begins here, and counts its calls from zero
         if cursor.failed is call or progress.is_repeated:
             self._failed_at.add(stack)
 
@@ -355,7 +347,7 @@ class ScriptRetry:
 
 
 def _with_roles(
-    calls: Sequence[EarlierCall], progress: Sequence[CallProgress], *, is_strict: bool
+    calls: Sequence[EarlierCall], progress: Sequence[CallProgress]
 ) -> list[EarlierCall]:
     """Return the calls with their roles (see ``call_roles``). A role says whether a call after an
     error was another item's work, or a closing call.
@@ -371,7 +363,7 @@ def _with_roles(
         failed_at = call.number + 1 if has_failed else None
         history.append(MadeCall(call, line="", made_at=call.number, failed_at=failed_at))
     return [
-        evolve(call, role=role, needs_decision=is_strict and role is CallRole.CLOSING)
+        evolve(call, role=role, needs_decision=role is CallRole.CLOSING)
         for call, role in zip(calls, roles_of(history), strict=True)
     ]
 

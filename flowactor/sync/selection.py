@@ -11,7 +11,6 @@ from typing import Any, Final, TypeVarTuple, overload
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.calls import typed as typed_calls
 from flowactor.client.connection.request_sender import expect
-from flowactor.client.forks.keys import Keys
 from flowactor.client.forks.planning import Before, Matching, check_options, step_name
 from flowactor.identity import RunId
 from flowactor.levels import CONFIRMED_BULKS
@@ -25,6 +24,7 @@ from flowactor.sync.cluster import Cluster
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.request_sender import BlockingSender
 from flowactor.workflow import HandlerKind, attach_context_to_json
+from flowactor.workflow.forks.keys import Keys
 from flowactor.workflow.starting.checks import checked_count
 
 Ts = TypeVarTuple("Ts")
@@ -94,6 +94,7 @@ class Selection:
         option: str = "",
         repair: str = "",
         keys: Keys | None = None,
+        despite_parent: bool = False,
         at_most: int | None = None,
     ) -> BulkOperation:
         """Start an action and return without waiting for it to finish.
@@ -106,10 +107,13 @@ class Selection:
             version: the workflow version that the forks use.
             option: the ``matching`` of forks, or ``"remaining"`` for a decision.
             repair: the step whose failed calls the forks repeat.
-            keys: the idempotency keys of the steps that the forks resume.
+            keys: the idempotency keys of the steps that the forks resume. They are kept by default.
+            despite_parent: also retry the children whose parents have continued without them.
             at_most: the number of runs that a user has confirmed. If more runs match, none is
                 changed, and either this call raises ``InvalidInput`` or the operation fails.
         """
+        if action == "fork":
+            option, keys = option or "strict", keys or "keep"
         runs_max = None if at_most is None else self._limit(action, at_most)
         run_id = RunId(self._sender.entropy.token_hex(16))
         ids = (f"bulk-{run_id}", run_id)
@@ -132,6 +136,7 @@ class Selection:
                 repair,
                 keys or "",
                 runs_max,
+                despite_parent,
             )
         )
         return BulkOperation(WorkflowHandle(self._sender, *ids, BulkReport))
@@ -182,9 +187,10 @@ class Selection:
         before: Before = None,
         *,
         version: int = 0,
-        matching: Matching = "checked",
+        matching: Matching = "strict",
         repair: Before = None,
-        keys: Keys | None = None,
+        keys: Keys = "keep",
+        despite_parent: bool = False,
         progress: Progress | None = None,
     ) -> int:
         """Fork each run under its own workflow id. A run whose id now belongs to another run is
@@ -193,15 +199,15 @@ class Selection:
         step = step_name(before)
         failed_step = step_name(repair, "repair")
         check_options(matching, step, failed_step, keys)
-        option = "" if matching == "checked" else matching
         return self._act(
             "fork",
             progress,
             name=step,
             version=version,
-            option=option,
+            option=matching,
             repair=failed_step,
             keys=keys,
+            despite_parent=despite_parent,
         )
 
     def decide(

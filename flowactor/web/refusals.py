@@ -8,7 +8,9 @@ from typing import Final
 
 _QUOTED: Final = "'[^']*'|\"[^\"]*\""
 _PHRASES: Final = {
-    'with matching="checked"': "with “Retry even if the parent has continued without this work”",
+    "with despite_parent=True (--despite-parent)": (
+        "with “Retry even if the parent has continued without this work”"
+    ),
     'matching="arguments"': "“Match finished calls by arguments alone”",
     'keys="keep"': "“Keep the keys”",
     'keys="new"': "“Use new keys”",

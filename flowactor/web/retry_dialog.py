@@ -14,7 +14,7 @@ import anyio
 from attrs import frozen
 
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks.attended import preview
+from flowactor.client.forks.previews import preview
 from flowactor.errors import FlowactorError
 from flowactor.web.panels import RunPageData
 from flowactor.web.visit import Visit
@@ -76,7 +76,11 @@ def _planned(origin: ExportedHistory, repair: str) -> RetryDialog:
     groups = (
         ("repeated", "Runs again", plan.repeated),
         ("doubtful", "May have been undone, so it asks you before it keeps the key", plan.doubtful),
-        ("cleanup", "Cleanup that runs again if it is reached", plan.cleanup),
+        (
+            "cleanup",
+            "Handled the error, so it asks you first, unless the step declares after_repair",
+            plan.cleanup,
+        ),
         ("closing", "Asks you first, unless the step declares after_repair", plan.closing),
         ("reused", "Reuses from after the failure", plan.reused),
         ("kept", "Keeps from before the failure", plan.kept),

@@ -6,8 +6,8 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.client.forks import planning
-from flowactor.client.forks.compensations import Compensations
 from flowactor.levels import LASTING_VERSIONS
+from flowactor.machine.actors.failed_messages import FailedMessages
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.clients.cluster_variables import Variables
 from flowactor.machine.forks import reuse
@@ -19,13 +19,17 @@ from flowactor.machine.rows.history import HistoryRows
 from flowactor.machine.start_policy import IfTaken
 from flowactor.simulation.scenario import Scenario
 from flowactor.workflow.engine.retries.call_matching import Matching
+from flowactor.workflow.engine.retries.cautions import Cautions
 from flowactor.workflow.engine.scheduler import Scheduler
+from flowactor.workflow.forks.compensations import Compensations
 from flowactor.workflow.steps.calls import SagaMarks
 from simulations import forks, swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
 from simulations.scenarios import (
+    a_message_is_redelivered,
     a_retry_accounts_for_its_work,
+    a_retry_asks_about_a_refund,
     a_retry_asks_for_its_key,
     a_retry_keeps_its_keys,
     a_retry_starts_a_step_over,
@@ -91,6 +95,28 @@ def cause_is_found_by_its_text(original: Original, history: Any, end: Any) -> An
 @mutant(Scheduler.note_call, rule="retry_repeats_cleanup", workload=FORKS)
 def retry_skips_the_cleanup(original: Original, scheduler: Any, key: Any) -> None:
     """A retry reuses the step of a ``finally`` block, so what it has created stays."""
+
+
+@mutant(
+    Cautions.question,
+    rule="retry_asks_about_cleanup",
+    workload=scripted(a_retry_asks_about_a_refund.STORY),
+)
+def retry_ignores_a_refund(original: Original, cautions: Any, other: Any, *, proceeds: bool) -> Any:
+    """A retry takes a seat, although the failed run has returned the deposit."""
+    return other
+
+
+@mutant(
+    FailedMessages.keep,
+    rule="redelivery_is_a_retry",
+    workload=scripted(a_message_is_redelivered.STORY),
+)
+def failed_message_forgets_its_calls(
+    original: Original, failed: Any, run: Any, event: Any, end: Any
+) -> None:
+    """A redelivered message pays again."""
+    original(failed, run, event, evolve(end, delivery=None))
 
 
 @mutant(Lineage.claim, rule="one_retry_per_run", workload=scripted(two_retries_at_once.STORY))

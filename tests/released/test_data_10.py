@@ -114,7 +114,10 @@ async def answer_waiting_runs(client: fa.Client) -> None:
     await run("tab").signal(v10.Tab.add)
     assert await run("closing-retry").decide("rerun")
     assert await run("short-retry").decide("reuse")
-    await run("failed").fork(id="failed-retry")
+    retry = await run("failed").fork(id="failed-retry")
+    with pytest.raises(fa.DeterminismViolation, match="needs a decision"):
+        await retry.result()
+    assert await retry.decide("reuse")
 
 
 @pytest.mark.parametrize(

@@ -124,7 +124,7 @@ async def let_all_go_on(client: fa.Client, bulk: str) -> None:
     assert await run("updating").update(Listener.add, "again", id="first") == 1
     assert await run("paused").resume()
     assert await run(bulk).resume()
-    await run("broken").fork()
+    await run("broken").fork(keys="new")
     await trio.sleep(5)
     for name in LISTENING:
         await run(name).signal(Listener.say, "end")

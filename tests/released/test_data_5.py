@@ -30,7 +30,8 @@ async def test_all_is_as_it_was_and_goes_on(cluster, lost, tmp_path, autojump_cl
         assert await c.client.search("tenant=acme").count() == 2
         assert await run("stopped").update_result("first", int) == 1
         assert await run("moved").variable("today", int) == 1
-        assert await (await run("broken").fork()).result(60) == ["booked van", "shipped"]
+        retry = await run("broken").fork(keys="new")
+        assert await retry.result(60) == ["booked van", "shipped"]
         await run("fork").signal(Listener.say, "end")
         assert await run("fork").result(60) == ["one", "end"]
         assert await c.client.get_actor(Shelf, "refilled-new").query(Shelf.content) == [500]

@@ -47,6 +47,10 @@ DRAIN_BY_DEFAULT = re.compile(
 """An intended difference. Repeating jobs at every orderly stop was a wrong result."""
 BLOB_ENCODING = "breaks programs: flowactor.Blobs.open_sync has another default for 'encoding'"
 """An intended difference. A byte-order mark became part of the first value of an uploaded file."""
+ONE_RETRY = re.compile(
+    r"\.fork has another default for '(matching|keys)'|flowactor (fork|retry) --(matching|keys)`"
+)
+"""An intended difference. A retry with the old defaults could repeat a payment."""
 PROBLEM_KINDS = "breaks programs: flowactor.Problem.kind "
 """It gains a value for each new kind of problem."""
 
@@ -90,6 +94,7 @@ def test_python_names_and_signatures(release, plugin_surface):
     intended = (BLOB_ENCODING,)
     found = [each for each in compare.breaks(old, new) if not each.startswith(intended)]
     found = [each for each in found if not DRAIN_BY_DEFAULT.search(each)]
+    found = [each for each in found if not ONE_RETRY.search(each)]
     for each in [each for each in found if each.startswith(PROBLEM_KINDS)]:
         before, after = (set(re.findall(r"'\w+'", part)) for part in each.split(" and gives "))
         if before <= after:
@@ -102,6 +107,7 @@ def test_command_lines(release):
     """Each command takes the arguments, options and variables that it took, with their defaults."""
     old = released(release, "command_line")
     found = command_line.breaks(old, command_line.describe(main))
+    found = (each for each in found if not ONE_RETRY.search(each))
     assert_works(each for each in found if not DRAIN_BY_DEFAULT.search(each))
 
 

@@ -18,8 +18,6 @@ REQUEST_PATH = ("cli", "client", "cluster", "node", "protocol", "transport", "we
 READS_STORED_DATA = {
     # These read the level at which a run started.
     "client/forks/checkpoints.py": {"RESUMED_STEPS"},
-    "client/forks/finished_work.py": {"CHECKED_RETRIES", "REUSED_CALLS"},
-    "client/forks/keys.py": {"STABLE_KEYS"},
     "client/forks/planning.py": {"FAITHFUL_FORKS"},
     "cluster/attempts/step_reports.py": {"FAILING_STEPS"},
     "cluster/user_code/hosted_run.py": {"RECORDED_READINGS"},

@@ -3,8 +3,8 @@
 If the wait times out, the error explains what the run is waiting for and why its steps have failed.
 """
 
-from collections.abc import Iterator
-from contextlib import nullcontext
+from collections.abc import Iterator, Sequence
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from itertools import islice
 from math import inf
@@ -17,7 +17,9 @@ from flowactor.client.streams import POLL_SECONDS
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import (
     DeadlineExceeded,
+    DeterminismViolation,
     FlowactorError,
+    NotFound,
     WorkflowCancelled,
     WorkflowFailed,
     WorkflowTerminated,
@@ -25,6 +27,7 @@ from flowactor.errors import (
     by_code,
 )
 from flowactor.limits import NANOSECONDS
+from flowactor.machine.forks.decisions import needs_a_person
 from flowactor.machine.replies import RunStatus, Started
 from flowactor.machine.requests import StartRun
 from flowactor.protocol.requests import DescribeRun, Ended, GetResult
@@ -33,6 +36,8 @@ from flowactor.workflow import decode_failure, summary
 from flowactor.workflow.engine.errors.tracebacks import file_with_line
 
 _NAMED_MAX: Final = 3
+_LOOK_SECONDS_MIN: Final = 0.2
+"""How soon the handle of a retry notices a question. The interval grows with the wait."""
 ANSWER_SECONDS: Final = 1.0
 """The node waits until the caller's deadline. This is the extra time for its answer to arrive."""
 
@@ -48,10 +53,18 @@ async def start_and_wait(sender: RequestSender, start: StartRun) -> Ended:
 
 
 async def wait_for_end(
-    sender: RequestSender, workflow_id: str, run_id: str, seconds: float
+    sender: RequestSender,
+    workflow_id: str,
+    run_id: str,
+    seconds: float,
+    retries: Sequence[tuple[str, str]] = (),
 ) -> Ended:
-    """Implement ``WorkflowHandle.wait`` in the channel's event loop."""
-    deadline = trio.current_time() + seconds
+    """Implement ``WorkflowHandle.wait`` in the channel's event loop.
+
+    ``retries`` are the workflow ids and run ids of the forks whose questions end the wait.
+    """
+    began = trio.current_time()
+    deadline = began + seconds
     with nullcontext() if seconds == inf else trio.move_on_at(deadline + ANSWER_SECONDS):
         # ``state`` is set before the first await, because the timeout may end this block at any
         # await.
@@ -60,12 +73,16 @@ async def wait_for_end(
         state = "it is still running"
         while not is_last:
             left = max(0.0, deadline - trio.current_time())
-            is_last = left < POLL_SECONDS
-            wait = min(left, POLL_SECONDS)
+            interval = POLL_SECONDS
+            if retries:
+                interval = min(interval, _LOOK_SECONDS_MIN + (trio.current_time() - began) / 10)
+            is_last = left < interval
+            wait = min(left, interval)
             body = GetResult(workflow_id, run_id, int(wait * 1000))
             ended = expect(await sender.send_read(body, wait), Ended)
             if not ended.status.is_open:
                 return ended
+            await _raise_questions(sender, retries)
             is_parked = ended.status is RunStatus.PARKED
             state = f"it is parked: {ended.reason}" if is_parked else "it is still running"
         if not is_parked:
@@ -73,6 +90,15 @@ async def wait_for_end(
     error = DeadlineExceeded(f"run {workflow_id!r} has not ended within {seconds} s; {state}")
     error.outcome_unknown = False
     raise error
+
+
+async def _raise_questions(sender: RequestSender, retries: Sequence[tuple[str, str]]) -> None:
+    """Raise ``DeterminismViolation`` if one of these runs is parked until a person decides."""
+    for workflow_id, run_id in retries:
+        with suppress(NotFound):  # a child may have ended, and been deleted
+            run = expect(await sender.send_read(GetResult(workflow_id, run_id, 0), 0), Ended)
+            if run.status is RunStatus.PARKED and needs_a_person(run.reason):
+                raise DeterminismViolation(f"{workflow_id!r} is parked: {run.reason}")
 
 
 def check_readable(ended: Ended) -> None:

@@ -18,9 +18,11 @@ import trio
 from attrs import evolve
 
 from flowactor.client.connection.request_sender import RequestSender, expect
-from flowactor.client.forks.keys import Keys
+from flowactor.client.forks.old_bulks import has_old_defaults, with_old_defaults
 from flowactor.client.forks.parents import Parents
 from flowactor.client.forks.planning import (
+    Matching,
+    check_explained,
     check_forkable,
     children_after,
     fork_request,
@@ -47,6 +49,7 @@ from flowactor.protocol.bulk import BULK_SESSION, StartBulk
 from flowactor.protocol.requests import Request
 from flowactor.protocol.run_views import RunView, SelectedRuns
 from flowactor.protocol.selection import SelectRuns
+from flowactor.workflow.forks.keys import Keys
 
 
 class BulkForks:
@@ -56,7 +59,7 @@ class BulkForks:
     twice starts only one fork. ``now_ns`` is the log time at which the operation's step was called.
 
     The fields of ``bulk`` are shared by all bulk actions. For forks, ``name`` is the option
-    ``before`` (empty for a retry), and ``option`` is ``matching`` (empty for the default).
+    ``before`` (empty for a retry), and ``option`` is ``matching``.
     """
 
     def __init__(self, bulk: StartBulk, sender: RequestSender, now_ns: int) -> None:
@@ -64,7 +67,8 @@ class BulkForks:
         self._sender: Final = sender
         self._now_ns: Final = now_ns
         self._restarts: Final[dict[RunId, set[str]]] = {}  # the cache of ``_restarted_by``
-        self._keys: Final = cast("Keys | None", bulk.keys or None)
+        self._keys: Final = cast("Keys", bulk.keys or "new")  # see ``old_bulks``
+        self._matching: Final = cast("Matching", bulk.option or "strict")
         self._relatives: Final = Relatives(sender, self._keys)
         self._parents: Final = Parents(sender, bulk.repair)
         self._reading: Final = trio.Lock()  # held while that cache is being filled
@@ -81,6 +85,21 @@ class BulkForks:
         Raises:
             FlowactorError: the run cannot be forked, or such a child would begin again.
         """
+        try:
+            fork = await self._prepare(workflow_id, run_id, above)
+        except InvalidInput:
+            # This operation may have forked the run meanwhile, together with its parent.
+            view = await WorkflowHandle[Any](self._sender, workflow_id, run_id, Any).describe()
+            if view.repair.replaced_by != self._id_of_fork(run_id):
+                raise
+            fork = await self._prepare(workflow_id, run_id, above)
+        if fork and has_old_defaults(self._bulk):
+            return with_old_defaults(fork, self._bulk)
+        return fork
+
+    async def _prepare(
+        self, workflow_id: str, run_id: str, above: tuple[str, ...]
+    ) -> ForkRun | None:
         run: WorkflowHandle[Any] = WorkflowHandle(self._sender, workflow_id, run_id, Any)
         view = await run.describe()
         new_id = self._id_of_fork(run_id)
@@ -96,7 +115,7 @@ class BulkForks:
         bulk = self._bulk
         origin, answers = await read_origin(self._sender, workflow_id, run_id)
         origin = with_cause_if_failed(origin, bulk.repair)
-        undone_above = await self._relatives.undone_above(view, origin)
+        ancestors = await self._relatives.ancestors(view)
         plan = partial(
             fork_request,
             origin,
@@ -106,9 +125,9 @@ class BulkForks:
             bulk.version,
             view.filing,
             answers,
-            matching=bulk.option or "checked",
+            matching=self._matching,
             keys=self._keys,
-            undone_above=undone_above,
+            above=ancestors,
         )
         if is_forked or origin.status == "open":
             return plan()  # an earlier attempt has sent it, or it is refused
@@ -117,17 +136,20 @@ class BulkForks:
             await self._fork_children(_awaited_children(fork), (*above, workflow_id))
             await self._relatives.check_restarts(origin, bulk.name)
             return fork
-        if not above:  # otherwise the run that needs this child has been checked
-            await self._parents.check(view, bulk.option)
+        if bulk.option == "strict" or not has_old_defaults(bulk):
+            check_explained(origin)
+            # With ``above``, the run that needs this child has been checked.
+            if not (above or bulk.despite_parent):
+                await self._parents.check(view)
         newest = await self._relatives.check_forks(view)
-        starts = restarted_children(origin, self._keys, undone_above)
+        starts = restarted_children(origin, self._keys, ancestors)
         children = {send.target: None for send in starts}
         # These children must not run before the fork has reached them, so they are not forked here.
         later = children_after(origin, "")
         await self._fork_children([x for x in children if x not in later], (*above, workflow_id))
         # ``joins`` has the runs that now continue the children's work, so it is read after their
         # forks. The retry claims ``newest``, the latest run of its family, against other retries.
-        joins, keeping_keys = await self._relatives.children(origin, undone_above)
+        joins, keeping_keys = await self._relatives.children(origin, ancestors)
         # These children are not selected, but the fork would start them again with new keys.
         for child in keeping_keys:
             if not await self._start_fork(child, (*above, workflow_id)):

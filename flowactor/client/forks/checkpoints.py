@@ -18,9 +18,6 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.client.forks.compensations import Compensations
-from flowactor.client.forks.effects import ForkPoint
-from flowactor.client.forks.keys import kept_key
 from flowactor.identity import RunId, StepKey
 from flowactor.levels import RESUMED_STEPS
 from flowactor.machine.commands import CancelStep, ScheduleStep
@@ -37,6 +34,9 @@ from flowactor.machine.forks.plan import ForkPlan
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
 from flowactor.machine.interaction.checkpoints import digest_of_arguments
 from flowactor.workflow import Activated
+from flowactor.workflow.forks.compensations import Compensations
+from flowactor.workflow.forks.effects import ForkPoint
+from flowactor.workflow.forks.keys import kept_key
 
 _MODEL_REQUEST: Final = "__model.request"
 """pydantic-ai has this in the name of each checkpoint that holds an answer of the model."""
@@ -111,11 +111,7 @@ def with_resumed_steps(
 
 
 def with_checkpointed_calls(
-    origin: Sequence[HistoryRecord],
-    history: Sequence[Activated],
-    plan: ForkPlan,
-    *,
-    may_start_over: bool,
+    origin: Sequence[HistoryRecord], history: Sequence[Activated], plan: ForkPlan
 ) -> ForkPlan:
     """Fill in ``Forked.checkpointed``, by which the fork notices other work in their places.
 
@@ -141,7 +137,7 @@ def with_checkpointed_calls(
     listed = tuple(x for x in calls.values() if x.step in resumed and (x.digest or x.context))
     if not listed:
         return plan
-    checkpointed = CheckpointedCalls(listed, may_start_over)
+    checkpointed = CheckpointedCalls(listed, may_start_over=True)
     return plan.with_forked(evolve(plan.forked, checkpointed=checkpointed))
 
 

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
-from flowactor.client.forks.effects import ForkPoint, RecordedEffect, effects_in, issued_in
 from flowactor.errors import InvalidInput
 from flowactor.identity import StepKey, describe_key
 from flowactor.machine.commands import (
@@ -21,6 +20,7 @@ from flowactor.machine.commands import (
 from flowactor.machine.events import ReplyReceived, RunEvent, StepCompleted, StepEnded
 from flowactor.machine.messages.kinds import Wanted
 from flowactor.workflow import Activated
+from flowactor.workflow.forks.effects import ForkPoint, RecordedEffect, effects_in, issued_in
 
 _NAMES_MAX: Final = 5
 

@@ -9,12 +9,12 @@ There are two cases without doubt. A parent that has ended because of the child'
 needs that work. And a parent that has abandoned the child, and ended before it, never saw the
 failure. Any other parent may have reacted to it.
 
-A strict retry is therefore refused until its caller chooses another matching, which the terminal
-and the dashboard offer as a confirmation. Any other retry logs a warning. Asking before the fork
-exists needs no replicated rule, and leaves nothing to clean up if the answer is no.
+The retry is therefore refused until its caller confirms it with ``despite_parent``. That answers
+only this question. Asking before the fork exists needs no replicated rule, and leaves nothing to
+clean up if the answer is no.
 
-An actor or an open parent that has abandoned the child usually just hands out work. Programs retry
-such children unattended, so even a strict retry only warns.
+An actor or an open parent that has abandoned the child has declared that it only hands out work.
+Programs retry such children unattended, so their retry only logs a warning.
 """
 
 import logging
@@ -25,8 +25,7 @@ import trio
 
 from flowactor.client.calls.histories import read_history
 from flowactor.client.connection.request_sender import RequestSender
-from flowactor.client.forks.finished_work import RunWork
-from flowactor.client.forks.planning import restarted_children, with_cause_if_failed
+from flowactor.client.forks.planning import NO_ANCESTORS, restarted_children, with_cause_if_failed
 from flowactor.client.forks.relatives import Relatives
 from flowactor.errors import Forbidden, InvalidInput, NotFound
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, RunId, actor_of
@@ -34,10 +33,11 @@ from flowactor.machine.commands import Send
 from flowactor.machine.messages.kinds import ParentClose, StartChild
 from flowactor.machine.replies import RunStatus
 from flowactor.protocol.run_views import RunView
+from flowactor.workflow.forks.finished_work import RunWork
 
 _ADVICE: Final = (
-    '. If the work is still needed, retry with matching="checked". Otherwise delete the failed run'
-    " to dismiss it"
+    ". If the work is still needed, retry with despite_parent=True (--despite-parent). Otherwise"
+    " delete the failed run to dismiss it"
 )
 
 
@@ -61,7 +61,7 @@ class _Children(NamedTuple):
 
 
 class _Doubt(NamedTuple):
-    """Why a retry may repeat work, and whether a strict retry asks because of that."""
+    """Why a retry may repeat work, and whether it asks because of that."""
 
     reason: str
     asks: bool = True
@@ -80,11 +80,11 @@ class Parents:
         self._children: Final[dict[RunId, _Children]] = {}
         self._reading: Final = trio.Lock()
 
-    async def check(self, run: RunView, matching: str) -> None:
+    async def check(self, run: RunView) -> None:
         """Refuse or warn if an ancestor has continued without this run, which is to be retried.
 
         Raises:
-            InvalidInput: an ancestor has, and the matching is strict.
+            InvalidInput: an ancestor may have.
         """
         if not (doubt := await self._continued_without(run)):
             return
@@ -92,7 +92,7 @@ class Parents:
             f"{run.workflow_id!r} worked for a parent, and {doubt.reason}. If that run has done the"
             " work in another way, a retry does it a second time"
         )
-        if matching == "strict" and doubt.asks:
+        if doubt.asks:
             raise InvalidInput(problem + _ADVICE)
         logging.getLogger("flowactor").warning("%s", problem)
 
@@ -154,11 +154,13 @@ class Parents:
         if parent.status.is_open:
             return children
         with suppress(InvalidInput):  # the parent cannot be retried, so it needs no child
-            starts = restarted_children(with_cause_if_failed(history, self._repair), None, "")
+            starts = restarted_children(
+                with_cause_if_failed(history, self._repair), "new", NO_ANCESTORS
+            )
             children.needed.update(start.target for start in starts)
         return children
 
 
-async def check_parents(sender: RequestSender, run: RunView, matching: str) -> None:
+async def check_parents(sender: RequestSender, run: RunView) -> None:
     """``Parents.check`` for a single run."""
-    await Parents(sender).check(run, matching)
+    await Parents(sender).check(run)

@@ -52,7 +52,6 @@ code awaits either gets an outcome in the inbox, or is started again.
 import logging
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, Literal, NamedTuple, get_args
 
@@ -64,17 +63,7 @@ from flowactor.client.forks.checkpoints import (
     with_checkpointed_calls,
     with_resumed_steps,
 )
-from flowactor.client.forks.compensations import Compensations
-from flowactor.client.forks.effects import ForkPoint, check_repeats
-from flowactor.client.forks.finished_work import RunWork, names_of
-from flowactor.client.forks.keys import (
-    Keys,
-    warn_of_new_keys,
-    with_kept_keys,
-    without_kept_arguments,
-)
 from flowactor.client.forks.old_compensations import OldCompensations
-from flowactor.client.forks.unknown_outcomes import UnknownOutcomes
 from flowactor.codec.records import encode
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import AlreadyExists, InvalidInput, NotFound
@@ -115,13 +104,23 @@ from flowactor.workflow import Activated, Step, members_of
 from flowactor.workflow.engine.replay import unread_events
 from flowactor.workflow.engine.retries.kept_keys import NEVER_ASKS
 from flowactor.workflow.engine.run_updates import refusals_in
+from flowactor.workflow.forks.cautions import cautions_at
+from flowactor.workflow.forks.compensations import Compensations
+from flowactor.workflow.forks.effects import ForkPoint, check_repeats
+from flowactor.workflow.forks.finished_work import RunWork, names_of
+from flowactor.workflow.forks.keys import (
+    Keys,
+    with_kept_keys,
+    without_kept_arguments,
+)
+from flowactor.workflow.forks.unknown_outcomes import UnknownOutcomes
 
 _FAILURE: Final = "@failure"
 """A value of ``before``: fork at the error or cancellation, even if steps were compensated."""
 Before = Step[..., Any] | StepKey | str | None
 """A step, its name, or the key of one call."""
 
-Matching = Literal["strict", "checked", "arguments"]
+Matching = Literal["strict", "arguments"]
 """How a retry recognizes the calls that had finished."""
 
 _HAS_REPLY: Final = (StartChild, SendUpdate, AwaitEnd)
@@ -130,6 +129,21 @@ _RESULT_NOT_KEPT: Final = Failure(
     "the update was applied before the run was forked, but its result was too large to keep",
     retryable=False,
 )
+
+
+class Ancestors(NamedTuple):
+    """What the ancestors of a run mean for its retry.
+
+    Attributes:
+        undone: names a call by which one of them may have undone the run's unknown calls, if any.
+        cautions: they may have undone work that the run relies on, or done its work.
+    """
+
+    undone: str = ""
+    cautions: tuple[events.Caution, ...] = ()
+
+
+NO_ANCESTORS: Final = Ancestors()
 
 
 class _Ending(NamedTuple):
@@ -171,9 +185,10 @@ def check_options(matching: object, before: str, repair: str, keys: object) -> N
     """Raise ``InvalidInput`` unless a fork can have these options."""
     if matching not in get_args(Matching):
         raise InvalidInput(
-            f"matching is {matching!r:.80}, but it must be 'strict', 'checked' or 'arguments'"
+            f"matching is {matching!r:.80}, but it must be 'strict', which is the default, or"
+            " 'arguments'"
         )
-    if keys not in (None, *get_args(Keys)):
+    if keys not in get_args(Keys):
         raise InvalidInput(f"keys is {keys!r:.80}, but it must be 'keep' or 'new'")
     if before and repair:
         raise InvalidInput(
@@ -237,13 +252,13 @@ def fork_request(
     answers: Sequence[commands.AnswerUpdate] = (),
     joins: Mapping[str, RunId] = MappingProxyType({}),
     *,
-    matching: str = "checked",
-    keys: Keys | None = None,
-    undone_above: str = "",
+    matching: Matching = "strict",
+    keys: Keys = "keep",
+    above: Ancestors = NO_ANCESTORS,
 ) -> ForkRun:
     """The request for a fork with these ids. ``version`` 0 is the origin's version. ``answers``
     are the stored answers of the origin's updates. ``joins`` has the run that continues each
-    unfinished child, by workflow id. ``undone_above`` is for ``UnknownOutcomes``.
+    unfinished child, by workflow id.
 
     Raises:
         InvalidInput, NotFound: the run cannot be forked, or not at that point.
@@ -251,7 +266,7 @@ def fork_request(
     """
     info = origin.info
     forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
-    plan = _plan(origin, before, forked, joins, matching, keys, undone_above)
+    plan = _plan(origin, before, forked, joins, matching, keys, above)
     plan = _with_answers(plan, origin, answers)
     # Refuse to repeat an at-most-once call, unless ``before`` asks for that.
     check_repeats(origin.rows, plan, before)
@@ -343,7 +358,7 @@ def _children_in(history: Sequence[Activated]) -> list[Send]:
     return [send for send in sends if isinstance(send.message, StartChild)]
 
 
-def restarted_children(origin: ExportedHistory, keys: Keys | None, undone_above: str) -> list[Send]:
+def restarted_children(origin: ExportedHistory, keys: Keys, above: Ancestors) -> list[Send]:
     """The starts that a retry may send again, although their child has neither completed nor been
     compensated. Raises like ``fork_request``.
     """
@@ -351,10 +366,22 @@ def restarted_children(origin: ExportedHistory, keys: Keys | None, undone_above:
     if not (children := work.unfinished_children()):
         return []
     point = fork_point(work.history, origin.status, "")
-    if keys == "keep":
-        point = UnknownOutcomes(origin, work, undone_above).point_before(point)
+    unknown = UnknownOutcomes(origin, work, above.undone)
+    point, _ = guarded_point(work, unknown, point, keys, above)
     later, pending = starts_around(origin, work.history, point)
     return [send for send in children if send.key in later or send.key in pending]
+
+
+def guarded_point(
+    work: RunWork, unknown: UnknownOutcomes, point: ForkPoint, keys: Keys, above: Ancestors
+) -> tuple[ForkPoint, tuple[events.Caution, ...]]:
+    """Move the point of a retry back until it can ask its questions. Also return its cautions."""
+    while True:
+        cautions = (*cautions_at(work, unknown, point), *above.cautions)
+        moved = unknown.point_before(point, keeps_keys=keys == "keep", asks_first=bool(cautions))
+        if moved == point:
+            return point, tuple(dict.fromkeys(cautions))
+        point = moved
 
 
 def starts_around(
@@ -429,8 +456,10 @@ def kept_but_compensated(
 
 
 def _records_compensations(history: Sequence[Activated]) -> bool:
-    """True if the run records when its sagas compensate."""
-    first = history[0].events[0] if history else None
+    """True if the run records when its sagas compensate, or if its code has not run at all."""
+    if not history:  # a retry that has asked at once still passes on the work of its origin
+        return True
+    first = history[0].events[0]
     return isinstance(first, events.RunStarted) and first.level >= FAITHFUL_FORKS
 
 
@@ -598,19 +627,25 @@ def _plan(
     before: str,
     forked: events.Forked,
     joins: Mapping[str, RunId],
-    matching: str,
-    keys: Keys | None,
-    undone_above: str,
+    matching: Matching,
+    keys: Keys,
+    above: Ancestors,
 ) -> ForkPlan:
     """Split the history into the activations that the fork keeps and the events in its inbox."""
     work = RunWork(origin)
     history = work.history
-    unknown = UnknownOutcomes(origin, work, undone_above)
+    unknown = UnknownOutcomes(origin, work, above.undone)
     if before:
         chosen = fork_point(history, origin.status, before)
     else:
         chosen = retry_point(history, origin.status, work)
-    point = unknown.point_before(chosen) if keys == "keep" else chosen
+    cautions: tuple[events.Caution, ...] = ()
+    if before or matching == "arguments":
+        point = unknown.point_before(chosen, keeps_keys=keys == "keep")
+    else:
+        point, cautions = guarded_point(work, unknown, chosen, keys, above)
+    if matching == "strict":
+        forked = evolve(forked, guards=events.Guards(cautions))
     if before:
         earlier = _calls_kept_by(work, chosen, point)
         if undone := kept_but_compensated(history, origin.status, point):
@@ -621,7 +656,6 @@ def _plan(
             )
     else:
         earlier = later_calls(history, work, point, joins, matching)
-        _check_unexplained(forked.origin_id, history, chosen, matching)
         _report(forked.origin_id, work, point, earlier)
     waits = _Waits(origin.run_id)
     # This also fills the attributes of ``waits``, which ``copied`` and the plan read below.
@@ -652,8 +686,9 @@ def _plan(
         until_ns=_delayed_until_ns(origin),
     )
     plan = with_resumed_steps(origin.rows, history, point, plan)
-    plan = with_checkpointed_calls(origin.rows, history, plan, may_start_over=keys is not None)
-    plan = _with_keys(plan, unknown, point, keys, may_ask=matching != "arguments")
+    plan = with_checkpointed_calls(origin.rows, history, plan)
+    if keys == "keep":
+        plan = _with_keys(plan, unknown, point, may_ask=matching == "strict")
     return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
 
 
@@ -670,41 +705,30 @@ def _calls_kept_by(
         evolve(call, outcome=None, first_key="")
         if call.outcome and call.key in chosen.redo
         else call
-        for call in later_calls(work.history, work, point, {}, "checked")
+        for call in later_calls(work.history, work, point, {}, "strict")
         if call.key in between
     )
     return tuple(evolve(call, number=at) for at, call in enumerate(calls))
 
 
 def _with_keys(
-    plan: ForkPlan, unknown: UnknownOutcomes, point: ForkPoint, keys: Keys | None, *, may_ask: bool
+    plan: ForkPlan, unknown: UnknownOutcomes, point: ForkPoint, *, may_ask: bool
 ) -> ForkPlan:
-    """Apply the option ``keys``, and warn about new keys that the caller has not asked for.
+    """Let the fork keep its idempotency keys.
 
     Raises:
         InvalidInput: the fork would have to ask about a key, but may not.
     """
-    origin_id = plan.origin.workflow_id
-    if keys is None:
-        at_risk = [each.key for each in unknown.repeated_at(point)]
-        if at_risk := at_risk + [each.kept.step for each in unknown.inherited]:
-            warn_of_new_keys(origin_id, names_of(at_risk))
-    if keys != "keep":
-        return plan
     plan = with_kept_keys(plan, unknown.steps)
     checkpointed = plan.forked.checkpointed.calls if plan.forked.checkpointed else ()
     agents = {call.step for call in checkpointed if call.digest}
     forked = evolve(plan.forked, unknown=unknown.for_fork(point, may_ask=may_ask, agents=agents))
-    if undecided := calls_to_decide(forked):
+    if not may_ask and (undecided := calls_to_decide(forked)):
         names = names_of([call.kept.step for call in undecided])
         why = undecided[0].doubt or "the fork does not resume it"
-        problem = f"{names} may have had an effect, but {why}"
-        if not may_ask:
-            raise InvalidInput(f"{origin_id!r} cannot keep its keys: {problem}. {NEVER_ASKS}")
-        _warn(
-            "the retry of %r is parked before it repeats a call, until you choose reuse to keep the"
-            " idempotency key or rerun for a new one: %s",
-            *(origin_id, problem),
+        raise InvalidInput(
+            f"{plan.origin.workflow_id!r} cannot keep its keys: {names} may have had an effect, but"
+            f" {why}. {NEVER_ASKS}"
         )
     return plan.with_forked(forked)
 
@@ -731,7 +755,6 @@ def later_calls(
     """
     if not _records_compensations(history):
         matching = ""  # a saga may have undone any call, so none is reused
-    checked_calls = partial(work.checked_calls, is_strict=matching == "strict")
     # The unfinished steps that were called in the activation which the fork repeats.
     resumed = [
         each
@@ -742,10 +765,10 @@ def later_calls(
     keys = {each.key for each in resumed}
     # If the origin is itself a retry, it may have numbered these steps out of sequence.
     if work.has_moved(keys):  # their checkpoints and idempotency keys belong to these keys
-        needed = (x for x in checked_calls(point, (), joins) if matching or x.key in keys)
+        needed = (x for x in work.checked_calls(point, (), joins) if matching or x.key in keys)
         return tuple(evolve(call, number=at) for at, call in enumerate(needed))
     if matching:
-        checked = checked_calls(point, keys, joins) if matching != "arguments" else ()
+        checked = work.checked_calls(point, keys, joins) if matching != "arguments" else ()
         return checked or work.earlier_calls(point.position, keys, joins)
     calls = (work.as_earlier(each, {}) for each in resumed if each.key in work.checkpointed)
     return tuple(evolve(call, number=at, first_key="") for at, call in enumerate(calls))
@@ -762,61 +785,30 @@ def unexplained_failures(history: Sequence[Activated], point: ForkPoint) -> list
     return [key for key, position in failed_calls(history).items() if point.reaches(position)]
 
 
-def _check_unexplained(
-    workflow_id: str, history: Sequence[Activated], point: ForkPoint, matching: str
-) -> None:
+def check_explained(origin: ExportedHistory) -> None:
     """Refuse a retry that would repeat only the last of several items that failed alike.
 
     A newsletter that fails for its last three readers and then raises its own error would be
     retried for the very last one. A node cannot notice that, because the retry does make a call.
     """
+    history = origin.activations()
+    point = fork_point(history, origin.status, "")
     failures = unexplained_failures(history, point)
     if not failures:
         return
     repeated = {name for _, name, _ in failed_calls(history[point.received :])}
-    if not any(name in repeated for _, name, _ in failures):
-        return
-    problem = (
-        f"the retry of {workflow_id!r} repeats only the last failure. {repair_advice(failures)}"
-    )
-    if matching == "strict":
-        raise InvalidInput(f"{problem}. If the last one is enough, pass before={_FAILURE!r}")
-    _warn("%s", problem)  # it is right for a loop that tries one thing several times
+    if any(name in repeated for _, name, _ in failures):
+        raise InvalidInput(
+            f"the retry of {origin.info.workflow_id!r} repeats only the last failure."
+            f" {repair_advice(failures)}. If the last one is enough, pass before={_FAILURE!r}"
+        )
 
 
 def _report(
     workflow_id: str, work: RunWork, point: ForkPoint, earlier: Sequence[events.EarlierCall]
 ) -> None:
-    """Tell the caller of a retry what becomes of the calls that finished after its fork point."""
-    if reused := [call.key for call in earlier if call.outcome is not None]:
-        _warn(
-            "the retry of %r reuses the results of %s, which finished after its fork point. %s."
-            " If a reused call must run again, use before=",
-            workflow_id,
-            names_of(reused),
-            "If it cannot tell whether a call repeats one of them, it is parked until you decide"
-            if earlier[0].is_checked
-            else "A call with other arguments, such as a new timestamp, runs again, and the run"
-            " logs a warning",
-        )
-    if closing := [call.key for call in earlier if call.role is events.CallRole.CLOSING]:
-        _warn(
-            "%s ran without the work that the retry of %r repairs. Unless a step declares"
-            " after_repair=, the retry %s",
-            names_of(closing),
-            workflow_id,
-            "is parked at each of these calls until you choose reuse or rerun"
-            if any(call.needs_decision for call in earlier)
-            else 'does not run an equal call again. Pass matching="strict" to be asked',
-        )
-    if again := [x.key for x in work.effects if x.key in work.cleanup and not point.keeps(x)]:
-        _warn(
-            "the retry of %r may repeat %s, which the run called to clean up after its error."
-            " If that has undone a completed step, terminate the retry, and fork the failed run"
-            " with before= that step",
-            *(workflow_id, names_of(again)),
-        )
-    known = {*reused, *again}
+    """Tell the caller of a retry which finished calls it repeats without their own ``undo=``."""
+    known = work.cleanup | {call.key for call in earlier if call.outcome is not None}
     others = [each for each in work.effects if each.key in work.outcomes and each.key not in known]
     if repeated := [each.key for each in (*work.doubtful, *others) if not point.keeps(each)]:
         _warn(

@@ -12,7 +12,7 @@ A child that the origin left unfinished has one of four outcomes. The retry join
 completed the child's work or is still doing it. Or the child is retried first, or starts from the
 beginning if it had finished nothing. In any other case the retry is refused.
 
-A child that starts from the beginning gets new idempotency keys. So a retry with ``keys="keep"``
+A child that starts from the beginning gets new idempotency keys. So a retry that keeps its keys
 also retries a child that has only attempted a step. If it cannot, and the outcome of one of the
 child's calls is unknown, the fork is refused. The retry of a child also reads its ancestors,
 because their cleanup may have undone its work.
@@ -26,9 +26,9 @@ import trio
 from flowactor.client.calls.histories import read_history
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks.finished_work import RunWork, names_of
-from flowactor.client.forks.keys import Keys, UnfinishedSteps, warn_of_new_keys
 from flowactor.client.forks.planning import (
+    NO_ANCESTORS,
+    Ancestors,
     era_of,
     fork_point,
     kept_starts,
@@ -36,15 +36,19 @@ from flowactor.client.forks.planning import (
     resumable_children,
     starts_around,
 )
-from flowactor.client.forks.unknown_outcomes import UnknownOutcomes
 from flowactor.errors import Forbidden, InvalidInput, NotFound
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey
 from flowactor.machine.commands import Send
+from flowactor.machine.events import Caution
 from flowactor.machine.forks.plan import ForkedFrom
 from flowactor.machine.messages.kinds import ParentClose, StartChild
 from flowactor.machine.replies import RunStatus
 from flowactor.protocol.requests import DescribeRun
 from flowactor.protocol.run_views import RunView
+from flowactor.workflow.forks.cautions import cautions_for_child
+from flowactor.workflow.forks.finished_work import RunWork, names_of
+from flowactor.workflow.forks.keys import Keys, UnfinishedSteps
+from flowactor.workflow.forks.unknown_outcomes import UnknownOutcomes
 
 _OVERRIDE: Final = "To repeat that work, choose the fork point with before="
 
@@ -61,14 +65,43 @@ class _Attempted(NamedTuple):
     unknown: list[StepKey]
 
 
+class _Parent:
+    """What a run has done after it started each of its unfinished children."""
+
+    def __init__(self, run: RunView, history: ExportedHistory) -> None:
+        self._run: Final = run
+        self._work: Final = RunWork(history)
+        self._unknown: Final = UnknownOutcomes(history, self._work)
+        self._undone: Final = self._unknown.undone_children()
+        self._starts: Final = {
+            each.command.target: each
+            for each in self._work.every
+            if isinstance(each.command, Send) and isinstance(each.command.message, StartChild)
+        }
+
+    def effect_on(self, child_id: str) -> Ancestors | None:
+        """None if the run has no such unfinished child."""
+        run = self._run
+        if child_id not in self._undone:
+            return None
+        cleanup = self._undone[child_id]
+        undone = cleanup and f"{cleanup} in {run.workflow_id!r}"
+        if run.status.is_open or run.status is RunStatus.COMPLETED:
+            return Ancestors(undone)  # ``parents`` asks whether it has done the child's work
+        start = self._starts[child_id]
+        cautions = cautions_for_child(
+            self._work, self._unknown, start, run.workflow_id, run.workflow_type
+        )
+        return Ancestors(undone, tuple(cautions))
+
+
 class Relatives:
     """Reads the relatives of runs. Use it in the event loop of the sender's channel."""
 
-    def __init__(self, sender: RequestSender, keys: Keys | None) -> None:
+    def __init__(self, sender: RequestSender, keys: Keys) -> None:
         self._keys: Final = keys
         self._sender: Final = sender
-        # ``UnknownOutcomes.undone_children`` of the parents that have been read, by run id.
-        self._undone_children: Final[dict[str, dict[str, str]]] = {}
+        self._parents: Final[dict[str, _Parent]] = {}  # those that have been read, by run id
         self._reading: Final = trio.Lock()
 
     async def find(self, workflow_id: str, run_id: str = "") -> RunView | None:
@@ -157,29 +190,24 @@ class Relatives:
             found = await self.find(origin.workflow_id, origin.run_id) if origin else None
         return None
 
-    async def undone_above(self, run: RunView, history: ExportedHistory) -> str:
-        """Name a call by which an ancestor may have undone the work of a run.
-
-        The result is empty if that does not matter, because the run has no key to keep.
-        """
-        is_related = run.family.parent or run.repair.forked_from
-        if self._keys != "keep" or not is_related:
-            return ""
-        if not UnknownOutcomes(history, RunWork(history)).names():
-            return ""
+    async def ancestors(self, run: RunView) -> Ancestors:
+        """Find the calls by which the ancestors of a run may have undone or replaced some work."""
+        undone = ""
+        cautions = list[Caution]()
         seen = set[str]()
         ancestor: RunView | None = run
         while ancestor and (child := await self.original_child(ancestor, seen)):
             try:
-                ancestor, cleanup = await self._parent_of(child)
+                ancestor, found = await self._parent_of(child)
             except (NotFound, Forbidden):
-                return f"{child.family.parent!r}, whose history cannot be read,"
-            if cleanup:
-                return f"{cleanup} in {child.family.parent!r}"
-        return ""
+                undone = undone or f"{child.family.parent!r}, whose history cannot be read,"
+                break
+            undone = undone or found.undone
+            cautions += found.cautions
+        return Ancestors(undone, tuple(cautions))
 
-    async def _parent_of(self, child: RunView) -> tuple[RunView | None, str]:
-        """The newest run of the parent that has started a child, and its cleanup after that.
+    async def _parent_of(self, child: RunView) -> tuple[RunView | None, Ancestors]:
+        """The newest run of the parent that has started a child, and what it did after that.
 
         Raises:
             NotFound, Forbidden: the parent cannot be read.
@@ -190,14 +218,16 @@ class Relatives:
         while parent and parent.version != ACTOR_VERSION and parent.run_id not in seen:
             seen.add(parent.run_id)
             async with self._reading:
-                if (undone := self._undone_children.get(parent.run_id)) is None:
-                    undone = (await self._unknown_in(parent)).undone_children()
-                    self._undone_children[parent.run_id] = undone
+                if parent.run_id not in self._parents:
+                    ids = parent.workflow_id, parent.run_id
+                    history = await read_history(self._sender, *ids, opened=True)
+                    self._parents[parent.run_id] = _Parent(parent, history)
+            found = self._parents[parent.run_id].effect_on(child.workflow_id)
             origin = parent.repair.forked_from
-            if child.workflow_id in undone or origin is None:
-                return parent, undone.get(child.workflow_id, "")
+            if found or origin is None:
+                return parent, found or NO_ANCESTORS
             parent = await self.find(origin.workflow_id, origin.run_id)
-        return None, ""
+        return None, NO_ANCESTORS
 
     async def _unknown_in(self, run: RunView) -> UnknownOutcomes:
         history = await read_history(self._sender, run.workflow_id, run.run_id, opened=True)
@@ -206,7 +236,7 @@ class Relatives:
     # -- children ---------------------------------------------------------------------------------
 
     async def children(
-        self, origin: ExportedHistory, undone_above: str, resumable: Collection[StepKey] = ()
+        self, origin: ExportedHistory, above: Ancestors, resumable: Collection[StepKey] = ()
     ) -> tuple[dict[str, RunId], list[RunView]]:
         """Decide what becomes of the unfinished children of a retry.
 
@@ -221,7 +251,7 @@ class Relatives:
         joins: dict[str, RunId] = {}
         failed: dict[str, RunView] = {}
         work = RunWork(origin)
-        starts = restarted_children(origin, self._keys, undone_above)
+        starts = restarted_children(origin, self._keys, above)
         # These children would start again at once, so retrying them first changes no order.
         keeping_keys = kept_starts(origin) if starts and self._keys == "keep" else set()
         for send in starts:
@@ -247,11 +277,11 @@ class Relatives:
                     f"the retry would start the child {send.target!r} from the beginning, and so"
                     f" repeat {finished}. Retry the child first, once it has ended. {_OVERRIDE}"
                 )
-            if self._keys != "new" and (attempted := await self._attempted(send, {origin.run_id})):
+            if self._keys == "keep" and (attempted := await self._attempted(send, {origin.run_id})):
                 if child and may_retry and send.key in keeping_keys:
                     failed[send.target] = child
                 else:
-                    self._check_new_keys(origin.info.workflow_id, send.target, attempted)
+                    _check_new_keys(send.target, attempted)
         await self.check_restarts(origin, "")
         return joins, list(failed.values())
 
@@ -280,9 +310,7 @@ class Relatives:
             attempted = await self._attempted(send, {origin.run_id})
             if child and is_continued and (child.repair.forked_from or not child.status.is_open):
                 attempted.append(_Attempted(child.workflow_id, [start.key]))
-            self._check_new_keys(
-                origin.info.workflow_id, send.target, attempted, may_retry=start.key in pending
-            )
+            _check_new_keys(send.target, attempted, may_retry=start.key in pending)
 
     async def _attempted(self, start: Send, seen: set[RunId]) -> list[_Attempted]:
         """List the child and its descendants, as far as they have unfinished steps."""
@@ -299,29 +327,6 @@ class Relatives:
             assert isinstance(each.command, Send), "only a message starts a child"
             found += await self._attempted(each.command, seen)
         return found
-
-    def _check_new_keys(
-        self, parent_id: str, child_id: str, attempted: list[_Attempted], *, may_retry: bool = True
-    ) -> None:
-        """Refuse or warn if a child that starts from the beginning may repeat an effect.
-
-        ``may_retry`` means that the parent's fork would wait for a retry of the child instead.
-        """
-        run = next((each for each in attempted if each.unknown), None)
-        if run is None:
-            return
-        calls = f"{names_of(run.unknown)} in {run.workflow_id!r}"
-        if self._keys == "keep":
-            advice = 'Check for that effect and undo it. Then retry with keys="new"'
-            if may_retry:
-                advice = (
-                    'Retry the child first, once it has ended, or choose new keys with keys="new"'
-                )
-            raise InvalidInput(
-                f"the retry would start the child {child_id!r} from the beginning, and so use new"
-                f" idempotency keys for {calls}, which may already have had an effect. {advice}"
-            )
-        warn_of_new_keys(parent_id, calls)
 
     async def _finished_in(self, start: Send, parent: RunWork, seen: set[RunId]) -> str:
         """Describe the work that a child or its forks have finished. Empty if there is none.
@@ -368,19 +373,37 @@ class Relatives:
         return ""
 
 
+def _check_new_keys(child_id: str, attempted: list[_Attempted], *, may_retry: bool = True) -> None:
+    """Refuse to start a child from the beginning if that may repeat an effect.
+
+    ``may_retry`` means that the parent's fork would wait for a retry of the child instead.
+    """
+    run = next((each for each in attempted if each.unknown), None)
+    if run is None:
+        return
+    advice = 'Check for that effect and undo it. Then retry with keys="new"'
+    if may_retry:
+        advice = 'Retry the child first, once it has ended, or choose new keys with keys="new"'
+    raise InvalidInput(
+        f"the retry would start the child {child_id!r} from the beginning, and so use new"
+        f" idempotency keys for {names_of(run.unknown)} in {run.workflow_id!r}, which may already"
+        f" have had an effect. {advice}"
+    )
+
+
 class Checked(NamedTuple):
     """What the relatives of a run mean for its fork.
 
     Attributes:
         newest: the result of ``Relatives.check_forks``.
         joins, failed: the results of ``Relatives.children``.
-        undone_above: the result of ``Relatives.undone_above``.
+        above: the result of ``Relatives.ancestors``.
     """
 
     newest: ForkedFrom | None
     joins: dict[str, RunId]
     failed: list[RunView]
-    undone_above: str
+    above: Ancestors
 
 
 async def check_relatives(
@@ -389,7 +412,7 @@ async def check_relatives(
     origin: ExportedHistory,
     before: str,
     fork_id: str,
-    keys: Keys | None,
+    keys: Keys,
 ) -> Checked:
     """Check the relatives of a run before it is forked.
 
@@ -397,8 +420,8 @@ async def check_relatives(
         InvalidInput: the fork would repeat their work.
     """
     relatives = Relatives(sender, keys)
-    undone_above = await relatives.undone_above(run, origin)
-    unrelated = Checked(None, {}, [], undone_above)
+    above = await relatives.ancestors(run)
+    unrelated = Checked(None, {}, [], above)
     if before:
         await relatives.check_restarts(origin, before)
     if before or origin.status in ("open", RunStatus.COMPLETED.value):  # this fork is not a retry
@@ -406,8 +429,8 @@ async def check_relatives(
     if fork_id == run.workflow_id and run.repair.replaced_by and await relatives.find(fork_id):
         return unrelated  # the cluster refuses an id that belongs to another run
     newest = await relatives.check_forks(run)
-    joins, failed = await relatives.children(origin, undone_above, resumable_children(origin))
-    return Checked(newest, joins, failed, undone_above)
+    joins, failed = await relatives.children(origin, above, resumable_children(origin))
+    return Checked(newest, joins, failed, above)
 
 
 def _fork_of(run: RunView) -> _ForkIds | None:

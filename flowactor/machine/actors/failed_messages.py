@@ -7,15 +7,16 @@ the work per log entry is limited: a request for all messages of an actor handle
 immediately, and the ``Sweeper`` handles the rest.
 
 A redelivered message gets a new number, so that its steps and children do not collide with the
-first delivery. Redelivery fills at most half of the inbox.
+first delivery. Redelivery fills at most half of the inbox. Since level 13, a failed message carries
+the calls that its handler has made, and its redelivery follows the rules of a retry
+(``workflow.forks.redeliveries``). If those calls are unknown, it asks before its first call.
 
 **Why.** These messages have no caller to receive the error. Retrying or parking would let one bad
 message block all later ones. A limit would either stop the actor or drop messages during the very
 incident that they are kept for.
 
 **Costs.** Ignored failures fill the disk, and keep a deleted actor from expiring. To erase all of
-an actor's data, discard its failed messages too. A redelivery repeats the steps that completed
-before the error.
+an actor's data, discard its failed messages too.
 """
 
 from collections import Counter
@@ -27,11 +28,21 @@ from attrs import evolve
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
-from flowactor.codec.record_layouts import record
-from flowactor.identity import RunId
-from flowactor.levels import STABLE_KEYS
+from flowactor.codec.record_layouts import record, since
+from flowactor.identity import BUILT_IN_TYPES, RunId
+from flowactor.levels import RETRIED_MESSAGES, STABLE_KEYS
 from flowactor.limits import INBOX_ITEMS_MAX, PAGE_BYTES_MAX
-from flowactor.machine.events import Reminder, ReplyReceived, RunEvent, SignalReceived
+from flowactor.machine.commands import EndMessage
+from flowactor.machine.events import (
+    Caution,
+    FailedDelivery,
+    Forked,
+    Guards,
+    Reminder,
+    ReplyReceived,
+    RunEvent,
+    SignalReceived,
+)
 from flowactor.machine.execution.call_identities import new_cause
 from flowactor.machine.failures import Failure
 from flowactor.machine.live_state import LiveState
@@ -51,6 +62,10 @@ _FIRST_BATCHES: Final = 4
 """A request handles this many batches immediately, which is about 1,000 messages."""
 _INBOX_SHARE: Final = INBOX_ITEMS_MAX // 2
 """Redelivering all messages fills only this much of the inbox, to leave room for new messages."""
+_UNRECORDED: Final = Caution(
+    "The message has failed under an earlier version, which did not record its calls. Those that it"
+    " has finished would run again, with new idempotency keys."
+)
 
 KEPT_MESSAGES: Final = declare_table(
     "failed_messages", (RUN_ID, ("number", "INTEGER")), (("record", "BLOB"),), order=58
@@ -63,12 +78,16 @@ FAILED_TOTALS: Final = declare_table(
 @record(910)
 @frozen
 class KeptMessage:
-    """A failed message. ``number`` is the number that it had in the inbox."""
+    """A failed message. ``number`` is the number that it had in the inbox.
+
+    ``is_recorded`` means that the event's ``delivery`` describes all calls of its failed delivery.
+    """
 
     number: int
     event: RunEvent
     failure: Failure
     failed_ns: int
+    is_recorded: bool = since(RETRIED_MESSAGES, default=False)
 
 
 @record(911)
@@ -163,9 +182,14 @@ class FailedMessages:
 
     # -- changing ---------------------------------------------------------------------------------
 
-    def keep(self, run: RunState, number: int, event: RunEvent, failure: Failure) -> None:
+    def keep(self, run: RunState, event: RunEvent, end: EndMessage) -> None:
         """Add a message that has just failed."""
-        kept = KeptMessage(number, event, failure, self._live.clock_ns)
+        assert end.failure is not None, "it has failed"
+        number = end.number
+        is_recorded = end.level >= RETRIED_MESSAGES
+        if is_recorded and isinstance(event, SignalReceived | Reminder | ReplyReceived):
+            event = evolve(event, delivery=end.delivery)
+        kept = KeptMessage(number, event, end.failure, self._live.clock_ns, is_recorded)
         self._rows.put(KEPT_MESSAGES.name, (run.run_id, number), (records.encode(kept),))
         self._add(run, 1, number)
 
@@ -236,9 +260,13 @@ class FailedMessages:
         self._rows.put(KEPT_MESSAGES.name, (run.run_id, kept.number), None)
         if isinstance(event, Reminder):
             event = evolve(event, redelivered=True)
-        if self._live.level >= STABLE_KEYS:  # its steps get new idempotency keys
+        if self._live.level >= STABLE_KEYS:  # the source of its new idempotency keys
             assert isinstance(event, SignalReceived | Reminder | ReplyReceived), "it had no caller"
             event = evolve(event, cause=new_cause(run, self._live.clock_ns))
+            is_unknown = not kept.is_recorded and run.workflow_type not in BUILT_IN_TYPES
+            if is_unknown and self._live.level >= RETRIED_MESSAGES:
+                plan = Forked("", run.run_id, "", run.run_id, guards=Guards((_UNRECORDED,)))
+                event = evolve(event, delivery=FailedDelivery(plan))
         self._live.enqueue(run, event)
         self._live.notices.append(MessageRedelivered(run.run_id, kept.number, run.inbox_last))
 

@@ -329,12 +329,12 @@ class KeyedActors:
         # The result is the number of the new history row, or 0 if the activation was refused.
         if row := apply_advance(self._live, advance, kept):
             self.advanced(advance, row)
-            for number, event, failure in failed:
-                self.failed.keep(run, number, event, failure)
+            for event, end in failed:
+                self.failed.keep(run, event, end)
 
-    def _failed_in(self, run: RunState, advance: Advance) -> list[tuple[int, RunEvent, Failure]]:
+    def _failed_in(self, run: RunState, advance: Advance) -> list[tuple[RunEvent, EndMessage]]:
         """The messages that fail in an activation and have no caller to receive the error."""
-        failed: list[tuple[int, RunEvent, Failure]] = []
+        failed: list[tuple[RunEvent, EndMessage]] = []
         current = self.active[run.run_id].current
         if self._live.level < FAILED_MESSAGES:
             return failed
@@ -345,7 +345,7 @@ class KeyedActors:
                 if current is not None and current.number == end.number:
                     event = current.event
                 if event is not None:  # otherwise the activation is stale, and will be refused
-                    failed.append((end.number, event, end.failure))
+                    failed.append((event, end))
         return failed
 
     def advanced(self, advance: Advance, row: int) -> None:

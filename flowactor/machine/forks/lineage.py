@@ -302,10 +302,10 @@ class Lineage:
 
     def kept_key_of(self, run_id: RunId, call: ScheduleStep) -> KeptKey | None:
         """The idempotency key that a call of an open run takes over from its origin, if any."""
+        if call.note is not None and (choice := call.note.choice) is not None:  # also in actors
+            return KeptKey(call.step, choice.key) if choice.key else None
         if not self.is_open_fork(run_id):
             return None
-        if call.note is not None and (choice := call.note.choice) is not None:
-            return KeptKey(call.step, choice.key) if choice.key else None
         is_listed = bool(self.first_run_of(run_id, call.step))
         for step, first_key in key_sources(call, is_listed=is_listed):
             if kept := self._origins.get_as(KeptKey, run_id, _name_of(f"key {first_key}", step)):

@@ -5,9 +5,10 @@ therefore matched with an ``EarlierCall``. If that has an outcome, these functio
 inbox at once, as if the step had run or the receiver had answered.
 """
 
-from flowactor.identity import RunId
+from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.machine.commands import ScheduleStep, Send
 from flowactor.machine.events import EarlierCall, MessageAnswered, ReplyReceived, StepCompleted
+from flowactor.machine.forks.lineage import Lineage
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import SendUpdate, StartChild, Wanted
 from flowactor.machine.replies import Done
@@ -20,15 +21,24 @@ def reuse_step(live: LiveState, run: RunState, call: ScheduleStep, earlier: Earl
     """
     if earlier.outcome is not None:
         live.enqueue(run, StepCompleted(call.step, 0, earlier.outcome.result))
-    elif earlier.first_key and earlier.key == call.step:
+    elif earlier.first_key and earlier.key == call.step and run.version != ACTOR_VERSION:
         live.lineage.resume_step(run.run_id, call.step, RunId(earlier.first_key))
     return earlier.outcome is not None
+
+
+def original_prefix_of(lineage: Lineage, run: RunState, call: ScheduleStep) -> str:
+    """The prefix of the first key of a step that a retry or a redelivery resumes, or else ""."""
+    if run.version != ACTOR_VERSION:
+        return lineage.first_run_of(run.run_id, call.step)
+    # An actor has no rows for its resumed steps, because nothing would ever delete them.
+    return call.earlier.first_key if call.earlier and call.earlier.key == call.step else ""
 
 
 def start_over(live: LiveState, run: RunState, call: ScheduleStep) -> None:
     """Take from a call what the fork has inherited for its place. Since level 12."""
     live.checkpoints.drop(run.run_id, call.step)
-    live.lineage.resume_step(run.run_id, call.step, RunId(""))
+    if run.version != ACTOR_VERSION:
+        live.lineage.resume_step(run.run_id, call.step, RunId(""))
 
 
 def reuse_message(live: LiveState, run: RunState, send: Send, earlier: EarlierCall) -> bool:

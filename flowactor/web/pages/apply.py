@@ -16,13 +16,20 @@ from starlette.responses import Response
 
 from flowactor.client import Selection
 from flowactor.client.bulk import outbox_warning
-from flowactor.client.forks.attended import begin_forks
 from flowactor.client.narrowing import narrowed
 from flowactor.errors import DeadlineExceeded, InvalidInput, WorkflowFailed
 from flowactor.levels import CONFIRMED_BULKS
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.replies import RunStatus
-from flowactor.web.actions import FORK, OPEN, Action, action_named, keys_in, matching_in
+from flowactor.web.actions import (
+    DESPITE_PARENT,
+    FORK,
+    OPEN,
+    Action,
+    action_named,
+    keys_in,
+    matching_in,
+)
 from flowactor.web.refusals import in_form_words
 from flowactor.web.run_filter import RunFilter
 from flowactor.web.run_kinds import Kinds
@@ -71,12 +78,13 @@ async def act(visit: Visit) -> Response:
                 "other runs match now than those that you confirmed, so nothing was changed"
             )
     if action is FORK:
-        operation = await begin_forks(
-            selection,
-            matching_in(form),
+        operation = await selection.begin(
+            "fork",
+            option=matching_in(form),
             name=form.get("before", ""),
             repair=form.get("repair", ""),
             keys=keys_in(form),
+            despite_parent=bool(form.get(DESPITE_PARENT.name)),
             at_most=int(confirmed),
         )
     else:

@@ -127,6 +127,11 @@ class ActorInterpreter:
             identity = self.identity if level >= STABLE_KEYS else b""
             begin = BeginMessage(item.number, event, level=level, identity=identity)
             message = self._begin(begin, validates=True)
+            if message.earlier:
+                # A redelivery may ask at once. It begins in an activation of its own, so that the
+                # answer finds a current message.
+                message.unfinished = True
+                return (*consumed, item), (*commands, begin)
             try:
                 issued = yield from self._go_on(message, now_ns, ())
             except UnreadableState:
@@ -163,6 +168,9 @@ class ActorInterpreter:
             (begin,) = (command for command in recorded if isinstance(command, BeginMessage))
             recorded = recorded[recorded.index(begin) + 1 :]
             message = self._begin(begin, validates=False)
+            if message.earlier:  # its code has not run in this activation
+                message.unfinished = True
+                return
         else:
             for item in advance.consumed:
                 if not isinstance(item, InboxRef):

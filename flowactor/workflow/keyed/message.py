@@ -5,13 +5,16 @@ run of its own.
 rows. ``_last_command`` puts those changes into one ``EndMessage`` command, or drops them if the
 handler has failed. So a message changes the state atomically.
 
+A message that fails without a caller ends with the plan for its redelivery, which then is a retry
+of the handler (``workflow.forks.redeliveries``).
+
 A message is a signal, an update, a reminder, or the end of a child (``ReplyReceived``). From the
 base class come ``_scheduler``, which runs the tasks, and ``_root``, which starts the main task and
 keeps its error.
 """
 
-from collections.abc import Mapping
-from typing import Any, get_args
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, get_args
 
 from attrs import evolve
 
@@ -23,7 +26,7 @@ from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context_envelope import context_of
 from flowactor.errors import InvalidInput, ReadOnlyViolation
 from flowactor.identity import BUILT_IN_TYPES, actor_of
-from flowactor.levels import FAILED_MESSAGES, SEARCHABLE_CONTEXTS, STABLE_KEYS
+from flowactor.levels import FAILED_MESSAGES, RETRIED_MESSAGES, SEARCHABLE_CONTEXTS, STABLE_KEYS
 from flowactor.limits import LEVEL
 from flowactor.machine.actors.rows import ENTRY, reminder_key
 from flowactor.machine.commands import (
@@ -34,13 +37,16 @@ from flowactor.machine.commands import (
     MarkReading,
 )
 from flowactor.machine.events import (
+    FailedDelivery,
     Reminder,
     ReplyReceived,
+    RunEvent,
     RunStarted,
     SignalReceived,
     UpdateReceived,
     handler_name,
 )
+from flowactor.machine.execution.call_identities import digest_of
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import Done
 from flowactor.workflow.contexts import receiving
@@ -49,14 +55,17 @@ from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.causes import HandlerCause, Message, cause_of
 from flowactor.workflow.engine.context import CallUserCode
 from flowactor.workflow.engine.errors.failures import encode_failure
-from flowactor.workflow.engine.interpreter import ActiveRun, Interpreter
+from flowactor.workflow.engine.interpreter import Activation, ActiveRun, Interpreter, _Work
 from flowactor.workflow.engine.outgoing import SentMessage
 from flowactor.workflow.engine.readings import (
     begin_context,
     recorded_arguments,
 )
+from flowactor.workflow.engine.replay import Activated
+from flowactor.workflow.engine.retries.earlier_calls import UndecidedCall
 from flowactor.workflow.engine.run_updates import refusal_of
 from flowactor.workflow.engine.scheduler import RunInfo, Scheduler
+from flowactor.workflow.forks.redeliveries import plan_redelivery, renumbered
 from flowactor.workflow.keyed.collections import lose
 from flowactor.workflow.keyed.definition import DELETE, ActorDefinition
 from flowactor.workflow.keyed.rows import StateRows
@@ -65,6 +74,12 @@ from flowactor.workflow.logs import logger
 from flowactor.workflow.messaging.handles import RunHandle
 from flowactor.workflow.reminders import HANDLING, Handling
 from flowactor.workflow.searchable import context_attributes
+
+_ABOUT_REDELIVERY: Final = (
+    "\nThis retry is a redelivered message, and the actor's later messages wait for your answer. It"
+    " cannot be terminated or forked. To start over, drop it with `flowactor skip`, and send it"
+    " again."
+)
 
 
 class MessageInterpreter(Interpreter):
@@ -75,6 +90,7 @@ class MessageInterpreter(Interpreter):
 
     Attributes:
         name: the handler's name.
+        earlier: set if the message is redelivered, and has made calls before.
         searchable: the keys of ``fa.context`` that become search attributes of the actor.
     """
 
@@ -108,7 +124,58 @@ class MessageInterpreter(Interpreter):
         self._writes: dict[bytes, bytes] = {}
         # Prefixes of the rows to delete first. The empty prefix deletes the whole state.
         self._cleared: list[bytes] = []
-        self._events.append(RunStarted(arguments=b"", level=message.level))
+        started = RunStarted(arguments=b"", level=message.level)
+        self._events.append(started)
+        self.earlier: FailedDelivery | None = getattr(message.event, "delivery", None)
+        # The activations so far, and the events of the current one, for ``plan_redelivery``.
+        self._past: list[Activated] = []
+        self._given: tuple[RunEvent, ...] = (started,)
+        self._may_be_retried = (
+            message.level >= RETRIED_MESSAGES
+            and not isinstance(message.event, UpdateReceived)
+            and definition.name not in BUILT_IN_TYPES
+        )
+        if self.earlier:
+            self.earlier = evolve(self.earlier, plan=renumbered(self.earlier.plan, message.number))
+            self._given += (self.earlier.plan,)
+            self._guard(self.earlier.plan)
+
+    def _begin(
+        self, now_ns: int, events: Sequence[RunEvent], recorded: Sequence[Command] | None
+    ) -> None:
+        if self._may_be_retried:
+            self._given += tuple(events)
+        super()._begin(now_ns, events, recorded)
+
+    def _conclude(self, work: _Work) -> Activation:
+        try:
+            activation = super()._conclude(work)
+        except UndecidedCall as question:
+            raise UndecidedCall(
+                f"{question}{_ABOUT_REDELIVERY}", question.without_values + _ABOUT_REDELIVERY
+            ) from None
+        if self._may_be_retried and not self.closed:
+            # Only the recorded commands have their notes.
+            self._note_activation(activation.commands if work.recorded is None else work.recorded)
+        return activation
+
+    def _note_activation(self, commands: Sequence[Command]) -> None:
+        self._past.append(Activated(self._scheduler.now_ns, self._given, tuple(commands)))
+        self._given = ()
+
+    def _succeeds(self) -> bool:
+        # A handler that has made no call relies on none, unless it has left out finished ones.
+        return self._root.error is None and bool(self._past or self._scheduler.earlier)
+
+    def _delivery(self) -> FailedDelivery | None:
+        """Describe the calls of the handler, which has just failed."""
+        scheduler = self._scheduler
+        if not (self._past or scheduler.commands):
+            return self.earlier  # it has made none
+        self._note_activation((*scheduler.marks, *scheduler.commands, super()._last_command()))
+        plan = plan_redelivery(self.info.run_id, self._past)
+        assert scheduler.cause is not None, "every message of this level has one"
+        return plan and FailedDelivery(plan, scheduler.cause.identity)
 
     def _start(self, event: RunStarted) -> None:
         # The number is in the keys of all steps, so that no two messages share them.
@@ -117,8 +184,18 @@ class MessageInterpreter(Interpreter):
         if event.level >= STABLE_KEYS:
             self._scheduler.identity, self._scheduler.seed = self._identity, self._identity.hex()
             self._scheduler.cause = self._cause()
+        if self.earlier:
+            self._retry(self.earlier)
         begin_context(self._scheduler)
         self._root.start(self._run(), "")
+
+    def _retry(self, earlier: FailedDelivery) -> None:
+        """Like a fork, a redelivery has the old random values, but its new calls have new keys."""
+        scheduler = self._scheduler
+        if earlier.seed and scheduler.cause:
+            scheduler.identity = digest_of(self._identity, scheduler.cause.identity)
+            scheduler.cause.identity = earlier.seed
+        self._expect(earlier.plan.earlier)
 
     def _cause(self) -> HandlerCause:
         """Identify the message, for the idempotency keys and the random values of its handler."""
@@ -241,12 +318,15 @@ class MessageInterpreter(Interpreter):
         writes = tuple(sorted((self._fired_reminder | self._writes).items()))
         idle_ns = self._actor.idle_ns
         cleared = tuple(self._cleared)
+        delivery = self._delivery() if error is not None and self._may_be_retried else None
         cause = self._scheduler.cause
         # The identity is recorded only if a call or a random value was derived from the message.
         identity = self._identity if cause is not None and cause.is_used else b""
         end = EndMessage(
             self._number, self.name, idle_ns, cleared, writes, failure, site, self._level, identity
         )
+        if delivery:
+            end = evolve(end, delivery=delivery)
         if self.searchable and self._is_accepted and self._level >= SEARCHABLE_CONTEXTS:
             arguments = getattr(self._event, "arguments", b"")
             end = evolve(end, attributes=context_attributes(self.searchable, arguments))

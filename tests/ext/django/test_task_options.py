@@ -16,7 +16,7 @@ import flowactor as fa
 from flowactor.ext.django import conf, make_app, once, task_workflow
 from flowactor.ext.django.framework import TaskResultStatus as Status
 from flowactor.ext.django.framework import task
-from flowactor.ext.django.jobs import TaskExpired, run_task
+from flowactor.ext.django.jobs import TaskExpired, call_of, job_of, run_task
 from flowactor.ext.django.testing import local_node
 from flowactor.observability.events import StepAbandoned
 from flowactor.workflow.steps import definition
@@ -116,6 +116,20 @@ def real_node_with(stack, tmp_path, entries, **config):
 def outcome(result):
     until(lambda: result.refresh() or result.is_finished)
     return result.errors[0].exception_class if result.errors else result.return_value
+
+
+def test_the_relay_recognizes_at_most_once_tasks():
+    """After a restore, it holds back their rows, and the rows that it cannot read."""
+    calls = [
+        call_of(job_of(each, ["ann"], {}, timezone.now()), each) for each in (greet, old_greet)
+    ]
+    calls.append(None)
+    for entries, expected in (
+        ({greet.module_path: {"at_most_once": True}}, [True, False, True]),
+        ({}, [False, False, False]),
+    ):
+        with with_tasks(entries):
+            assert [task_workflow.is_at_most_once(call, conf.load()) for call in calls] == expected
 
 
 def test_the_most_specific_entry_wins_for_each_option():
@@ -427,17 +441,15 @@ def charge_without_answer(cents):
     raise TimeoutError(cents)
 
 
-def test_a_retried_task_keeps_its_key(stack, caplog):
-    """Without the option, it gets a new key and a warning."""
+def test_a_retried_task_keeps_its_key(stack):
+    """It gets a new one only on request."""
     node = node_with(stack, {})
     result = charge_without_answer.enqueue(450)
     node.run(10)
-    for keys in ("keep", "keep", None):
-        assert "idempotency key" not in caplog.text
-        node.client.get_handle(result.id).fork(keys=keys)
+    for options in ({}, {}, {"keys": "new"}):
+        node.client.get_handle(result.id).fork(**options)
         node.run(10)
     assert [key == EVENTS[0] for key in EVENTS] == [True, True, True, False]
-    assert "new idempotency keys" in caplog.text
 
 
 def test_a_retried_stored_call_keeps_its_key(stack):

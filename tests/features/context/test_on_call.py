@@ -144,11 +144,11 @@ async def test_a_parent_marks_its_repaired_children(nodes, autojump_clock, files
         assert "repaired" not in await get(client, "/run?id=night")
         child = client.get_handle("file-0")
         if fork_id is None:  # the first retry fails too
-            await (child := await child.fork()).wait()
+            await (child := await child.fork(despite_parent=True)).wait()
         warning = "The parent night has already received this failure"
         assert warning in words(await get(client, f"/run?id={child.id}"))
         BROKEN.clear()
-        await (await child.fork(id=fork_id)).result()
+        await (await child.fork(id=fork_id, despite_parent=True)).result()
         await trio.sleep(1)
         assert "failed repaired" in words(section(await get(client, "/run?id=night"), "family"))
         assert "KeyError repaired" in words(section(await get(client), "errors"))

@@ -1,5 +1,6 @@
 """A bank, and orders of many shapes that pay it. The bank knows nothing of flowactor's rules."""
 
+import re
 from collections import Counter
 from contextlib import nullcontext
 from random import Random
@@ -22,6 +23,7 @@ class Bank:
         self.rng = rng
         self.trouble = 0.0
         self.charges = {}  # the order of each key, which is also the receipt
+        self.answered = set()  # the receipts that the bank has returned
         self.undone = set()
         self.shipped = set()
         self.most_paid = Counter()
@@ -41,6 +43,7 @@ class Bank:
             self.most_paid[order] = max(self.most_paid[order], self.paid(order))
         if fault == "lost":
             raise TimeoutError("the answer did not arrive")
+        self.answered.add(key)
         return key
 
     def fails(self, share=1.0):
@@ -67,6 +70,15 @@ charge_card = fa.step(name="charge_card", retry=TWICE)(_charge)
 @fa.step(retry=TWICE)
 async def charge_amount(order: str, _cents: int) -> str:
     return await _charge(order)
+
+
+@fa.step(retry=TWICE)
+async def charge_and_book(order: str) -> str:
+    """The charge is a checkpoint, after which the step can still fail."""
+    receipt = await fa.compute("charge", _charge, order)
+    if BANK.fails(0.5):
+        raise BANK.rng.choice((fa.NonRetryableError, TimeoutError))("the books are closed")
+    return receipt
 
 
 @fa.step
@@ -131,6 +143,7 @@ async def payment(order: str) -> str:
 
 PAYERS = {
     "step": charge,
+    "checkpoint": charge_and_book,
     "child": lambda order: fa.execute_child(payment, order, id=f"payment of {order}"),
     "actor": lambda order: fa.get_actor(Account, order).update(Account.pay, order),
     "voiding actor": lambda order: fa.get_actor(Account, order).update(Account.pay_or_void, order),
@@ -142,6 +155,15 @@ async def _after_new_step(order):
     return await charge(order)
 
 
+async def _by_number(order):
+    return await create_payment([int(part) for part in re.findall(r"\d+", order)])
+
+
+@fa.step(retry=TWICE)
+async def create_payment(number: list[int]) -> str:
+    return await _charge("order-{}.{}".format(*number))
+
+
 async def _in_branch(order):
     (receipt,) = await fa.gather(charge(order))
     return receipt
@@ -150,6 +172,7 @@ async def _in_branch(order):
 EDITS = {
     "renamed": charge_card,
     "renamed with a new parameter": lambda order: charge_amount(order, 100),
+    "renamed with other arguments": _by_number,
     "moved into a branch": _in_branch,
     "moved into a child": PAYERS["child"],
     "moved into an actor": PAYERS["actor"],
@@ -164,6 +187,7 @@ class Program(NamedTuple):
     is_parallel: bool = False
     has_deadline: bool = False
     orders: int = 1
+    host: str = "workflow"
 
 
 async def _with_others(program, order, paying):
@@ -187,6 +211,36 @@ async def voids_in_except(program, order, pay):
         await void(order)
         raise
     await ship(order)
+
+
+async def refunds_in_except(program, order, pay):
+    await _with_others(program, order, lambda: pay(order))
+    try:
+        await ship(order)
+    except ConnectionError:
+        await void(order)
+        raise
+
+
+async def refunds_in_finally(program, order, pay):
+    is_shipped = False
+    try:
+        await _with_others(program, order, lambda: pay(order))
+        await ship(order)
+        is_shipped = True
+    finally:
+        if not is_shipped:
+            await void(order)
+
+
+async def refunds_after_except(program, order, pay):
+    await _with_others(program, order, lambda: pay(order))
+    try:
+        return await ship(order)
+    except ConnectionError as error:
+        failure = error
+    await void(order)
+    raise failure
 
 
 async def releases_in_finally(program, order, pay):
@@ -233,6 +287,9 @@ async def saga_that_voids(program, order, pay):
 GUARDS = {
     "none": unguarded,
     "except": voids_in_except,
+    "refund": refunds_in_except,
+    "refund in finally": refunds_in_finally,
+    "later refund": refunds_after_except,
     "finally": releases_in_finally,
     "undo": saga_with_undo,
     "mixed": mixed_saga,
@@ -245,8 +302,7 @@ def orders_of(name, program):
     return [f"{name}.{number}" for number in range(program.orders)]
 
 
-@fa.workflow
-async def purchase(name: str, program: Program) -> None:
+async def _purchase(name, program):
     """Handle each order, and raise their errors at the end."""
     pay = EDITS.get(BANK.edit) or PAYERS[program.payer]
     errors = []
@@ -262,4 +318,23 @@ async def purchase(name: str, program: Program) -> None:
         raise ExceptionGroup("some orders have failed", errors)
 
 
-APP = fa.App([purchase, payment, Account])
+@fa.workflow
+async def purchase(name: str, program: Program) -> None:
+    await _purchase(name, program)
+
+
+@fa.actor
+class Shop:
+    purchases: int = 0
+
+    @fa.signal
+    async def buy(self, name: str, program: Program) -> None:
+        await _purchase(name, program)
+        self.purchases += 1
+
+    @fa.query
+    def is_done(self) -> bool:
+        return self.purchases > 0
+
+
+APP = fa.App([purchase, payment, Account, Shop])

@@ -14,7 +14,7 @@ import flowactor as fa
 
 ONCE = fa.FAIL_ON_ERROR
 NAMING = ("named", "context")
-"""A retry of a job that has only these operations needs no decision."""
+"""A retry of a job that has one of these operations needs no decision about a result."""
 ANYWHERE = (*NAMING, "named", "number", "key", "time", "total", "chained", "nested", "cleanup")
 IN_WORKFLOWS = ("closure", "opaque", "child", "signal", "saga", "checkpoint", "branches")
 TASK = ContextVar("task")
@@ -55,7 +55,7 @@ class Job:
     @property
     def needs_no_decision(self):
         is_simple = self.shape in ("loop", "gather") and not self.summary and not self.fix
-        return is_simple and set(self.kinds) <= set(NAMING)
+        return is_simple and len(self.kinds) == 1 and self.kinds[0] in NAMING
 
 
 @dataclass
@@ -100,7 +100,7 @@ class Ledger:
         return None if self.done[task] or len(results) > 1 else "rerun"
 
     def check(self, *, is_complete):
-        assert not self.wrong, self.job
+        assert not self.wrong, (self.wrong, self.job)
         tasks = [f"{x}.{place}" for x in self.job.items for place in range(len(self.job.kinds))]
         assert not is_complete or [x for x in tasks if self.done[x] != 1] == [], self.job
 

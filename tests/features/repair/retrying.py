@@ -28,7 +28,7 @@ IDS = count(1000)
 async def settled(run):
     """The status of a run, once it has ended or is parked."""
     while (status := (await run.describe()).status) is fa.RunStatus.RUNNING:
-        with suppress(fa.DeadlineExceeded):
+        with suppress(fa.DeadlineExceeded, fa.DeterminismViolation):
             await run.wait(0.05)
     return status
 
@@ -37,7 +37,7 @@ def wait_for_question(run):
     for _ in range(1500):
         if reason := run.describe().reason:
             return reason
-        with suppress(fa.DeadlineExceeded):
+        with suppress(fa.DeadlineExceeded, fa.DeterminismViolation):
             run.wait(0.02)
     return ""
 

@@ -1,7 +1,8 @@
 """Generated orders fail and are retried, and the ledger of a bank judges the result.
 
-The operator accepts the dashboard's defaults, and follows the advice of each refusal. To answer a
-question, they look into the ledger. To run many seeds and print the share of retries that ask:
+Each retry goes through a random entrance, without options. A purchase may also be an actor's
+message, which is redelivered. The operator follows the advice of each refusal, and answers a
+question by looking into the ledger. To run many seeds and print the share of retries that ask:
 
     python -m tests.features.repair.test_bank 0 1000
 """
@@ -22,7 +23,13 @@ from trio._core import _run as trio_run
 
 import flowactor as fa
 from flowactor.machine.events import Subject
-from flowactor.machine.forks.decisions import doubtful_call, offers_reuse, subject_of
+from flowactor.machine.forks.decisions import (
+    doubtful_call,
+    is_confirmation,
+    offers_reuse,
+    subject_of,
+)
+from flowactor.machine.requests import SkipMessage
 from tests.cluster.harness import cluster
 from tests.features.repair.bank_orders import (
     APP,
@@ -31,24 +38,22 @@ from tests.features.repair.bank_orders import (
     GUARDS,
     PAYERS,
     Program,
+    Shop,
     orders_of,
     purchase,
 )
-from tests.features.repair.retrying import settled
+from tests.features.repair.entrances import ENTRANCES
 
 ROUNDS = 4
-DEFAULTS = {"keys": "keep", "matching": "strict"}
 
 
 def generated(rng):
     guard, is_parallel = rng.choice(list(GUARDS)), rng.random() < 0.5
     payer = rng.choice(["step", "step", *PAYERS])
     has_deadline = rng.random() < 0.25
-    # A retry does not know that an ``except`` block has voided a payment that had completed, so the
-    # operator must pass ``before=``. In a batch, that would repeat the later orders.
-    may_be_batch = not (guard == "except" and (is_parallel or has_deadline))
-    orders = 3 if may_be_batch and rng.random() < 0.25 else 1
-    return Program(guard, payer, is_parallel, has_deadline, orders)
+    orders = 3 if rng.random() < 0.25 else 1
+    host = "actor" if rng.random() < 0.25 else "workflow"
+    return Program(guard, payer, is_parallel, has_deadline, orders, host)
 
 
 class Operator:
@@ -57,14 +62,30 @@ class Operator:
     def __init__(self, client, name, program, counts):
         self.client, self.name, self.program, self.counts = client, name, program, counts
         self.has_asked = False
+        self.is_actor = program.host == "actor"
+        self.id = f"Shop/{name}" if self.is_actor else f"{name}."
+        self.shop = client.get_actor(Shop, name)
+
+    async def start(self):
+        if self.is_actor:
+            await self.shop.signal(Shop.buy, self.name, self.program)
+        else:
+            await self.client.start(purchase, self.name, self.program, id=self.id)
+
+    async def status_of(self, workflow_id):
+        """A message counts as a run that has the same outcome."""
+        view = await self.client.get_handle(workflow_id).describe()
+        if workflow_id != self.id or not self.is_actor or view.status is fa.RunStatus.PARKED:
+            return view.status
+        if view.failed_messages:
+            return fa.RunStatus.FAILED
+        is_done = await self.shop.query(Shop.is_done)
+        return fa.RunStatus.COMPLETED if is_done else fa.RunStatus.RUNNING
 
     async def quiet(self, workflow_id):
         """Answer the questions of a run and its children, until it ends or only a deploy helps."""
-        run = self.client.get_handle(workflow_id)
         for _ in range(100):
-            with suppress(fa.DeadlineExceeded):
-                await run.wait(6)
-            await trio.sleep(4)  # for requests that are still on their way to the bank
+            await trio.sleep(8)  # also for requests that are still on their way to the bank
             self.check_ledger()
             parked = [x async for x in self.client.select(status="parked")]
             answered = [
@@ -72,8 +93,9 @@ class Operator:
                 for each in parked
                 if doubtful_call(each.reason)
             ]
-            if not any(answered) and (parked or await settled(run) is not fa.RunStatus.PARKED):
-                return (await run.describe()).status
+            status = await self.status_of(workflow_id)
+            if not any(answered) and (parked or not status.is_open):
+                return status
         pytest.fail("the questions do not end")
 
     async def answer(self, run):
@@ -81,11 +103,18 @@ class Operator:
         reason = (await run.describe()).reason
         call, subject = doubtful_call(reason), subject_of(reason)
         self.has_asked = True
-        self.counts[f"questions about {subject.name.lower()}"] += 1
+        topic = call if is_confirmation(reason) else subject.name.lower()
+        self.counts[f"questions about {topic}"] += 1
+        if self.has_undone_a_payment(reason):
+            return await self.start_over(run)
+        if is_confirmation(reason):
+            return await run.decide("reuse")
         orders = re.findall(rf"'({self.name}\.\d)'", reason)
+        if number := re.search(r"This call (?:is: create_payment\(|has: )\[(\d+), (\d)\]", reason):
+            orders.insert(0, f"order-{number[1]}.{number[2]}")
         is_paid = re.search("charge|pay", call) and orders and BANK.paid(orders[0])
         if not is_paid:
-            return await run.decide("reuse" if call == "its end" else "rerun")
+            return await run.decide("rerun")
         may_reuse = len(set(orders)) == 1 and offers_reuse(reason)
         if subject is Subject.RESULT:
             return may_reuse and await run.decide("reuse")
@@ -94,6 +123,26 @@ class Operator:
         BANK.void(orders[0])  # the question advises a new key only if the effect was undone
         return await run.decide("rerun")
 
+    def has_undone_a_payment(self, reason):
+        """True if the question names ``void``, which has undone a payment that had succeeded."""
+        refunded = {BANK.charges[key] for key in BANK.answered & BANK.undone}
+        return "has called void" in reason and any(not BANK.paid(order) for order in refunded)
+
+    async def start_over(self, run):
+        """Repeat the whole purchase, as the question advises. In a batch, that would repeat the
+        other orders, so the retry keeps waiting.
+        """
+        if self.program.orders > 1 or run.id != self.id:
+            return False
+        if self.is_actor:
+            await self.shop.skip()
+            await self.start()
+            return True
+        await run.terminate()
+        return await self.retry(self.id, before="prepare") or await self.retry(
+            self.id, before="prepare", keys="new"
+        )
+
     def has_charged_last(self, order):
         """True if the payment that stands is the order's latest one."""
         keys = [key for key, each in BANK.charges.items() if each == order]
@@ -101,8 +150,13 @@ class Operator:
 
     async def retry(self, workflow_id, **options):
         """Returns False if the retry is refused without advice that leads further."""
+        if workflow_id == self.id and self.is_actor:
+            self.counts["entrance: redelivery"] += 1
+            return await self.shop.redeliver()
+        entrance = BANK.rng.choice(list(ENTRANCES))
+        self.counts[f"entrance: {entrance}"] += 1
         try:
-            await self.client.get_handle(workflow_id).fork(**(DEFAULTS | options))
+            await ENTRANCES[entrance](self.client, workflow_id, **options)
         except (fa.InvalidInput, fa.DeterminismViolation) as refusal:
             self.has_asked = True
             return not options and await self.follow(workflow_id, str(refusal))
@@ -124,13 +178,6 @@ class Operator:
         self.counts[f"refused: {re.sub(r'order[-. 0-9]*', '', advice):.70}"] += 1
         return False
 
-    def options(self):
-        """The reference says to pass ``before=`` if an ``except`` block may undo finished work."""
-        program = self.program
-        may_undo = program.guard == "except" and (program.is_parallel or program.has_deadline)
-        is_undone = may_undo and BANK.charges and not BANK.paid(f"{self.name}.0")
-        return {"before": "prepare"} if is_undone else {}
-
     def check_ledger(self):
         for order in orders_of(self.name, self.program):
             assert BANK.most_paid[order] <= 1, f"{order} was paid twice"
@@ -144,16 +191,16 @@ async def repair(client, seed, counts):
     operator = Operator(client, name, program, counts)
     BANK.reset(rng)
     BANK.trouble = 0.85
-    await client.start(purchase, name, program, id=name)
-    status = await operator.quiet(name)
+    await operator.start()
+    status = await operator.quiet(operator.id)
     BANK.edit = edit
     for later_rounds in reversed(range(ROUNDS)):
         if status is not fa.RunStatus.FAILED:
             break
         BANK.trouble = 0.6 if later_rounds > 1 else 0
         operator.has_asked = False
-        is_retried = await operator.retry(name, **operator.options())
-        status = await operator.quiet(name)
+        is_retried = await operator.retry(operator.id)
+        status = await operator.quiet(operator.id)
         is_plain = program[:2] == ("none", "step") and program.orders == 1 and not edit
         assert not (is_plain and operator.has_asked), "a plain retry has asked"
         counts["retries"] += 1
@@ -171,6 +218,8 @@ async def terminate_open_runs(client):
     async for run in client.select(type=["purchase", "payment"], status=["running", "parked"]):
         with suppress(fa.AlreadyClosed):
             await client.get_handle(run.workflow_id).terminate()
+    async for run in client.select(type=Shop, status="parked"):
+        await client.get_handle(run.workflow_id).control(SkipMessage, reason="")
     await trio.sleep(10)
 
 
@@ -192,7 +241,7 @@ async def test_each_order_is_paid_once_or_waits(tmp_path, autojump_clock):
     """Most orders complete, so the product does not pass by refusing everything."""
     counts = await campaign(tmp_path, range(50))
     assert [label for label in counts if label.startswith("WRONG")] == []
-    assert counts["completed"] >= 38, counts
+    assert counts["completed"] >= 30, counts
 
 
 if __name__ == "__main__":

@@ -17,7 +17,14 @@ import trio
 import trio.testing
 
 import flowactor as fa
-from flowactor.machine.forks.decisions import is_about_end
+from flowactor.machine.events import Subject
+from flowactor.machine.forks.decisions import (
+    KEY_CONFLICT,
+    is_about_end,
+    is_about_start,
+    offers_reuse,
+    subject_of,
+)
 from flowactor.machine.replies import RunStatus
 from flowactor.script_journal import retries
 from flowactor.workflow.engine.retries import earlier_calls
@@ -57,8 +64,16 @@ async def retry_run(client, job, tally):
             return False
         tally["asked"] += await settled(run) is RunStatus.PARKED
         while await settled(run) is RunStatus.PARKED:
-            assert not job.needs_no_decision, (job, (await run.describe()).reason)
-            if is_about_end((await run.describe()).reason):
+            reason = (await run.describe()).reason
+            if reason.startswith(KEY_CONFLICT):  # no call that fails here has had an effect
+                await run.terminate()
+                run = await run.fork(keys="new")
+                continue
+            if is_about_start(reason) or subject_of(reason) is not Subject.RESULT:
+                assert await run.decide("reuse" if offers_reuse(reason) else "rerun")
+                continue
+            assert not job.needs_no_decision, (job, reason)
+            if is_about_end(reason):
                 tally["left out"] += 1
                 assert await run.decide("reuse")
                 continue
@@ -115,6 +130,7 @@ class Script(Batch):
 
 def execute(path, choice=""):
     """Returns the error with which the script has ended."""
+    DOUBTS.clear()
     return execute_script(path, lambda call: Script(call).run(), choice)
 
 
@@ -134,6 +150,10 @@ def retry_script(path, job, tally):
             if "about the end of the script" in str(error):
                 tally["left out"] += 1
                 error = execute(path, "reuse")
+                continue
+            if not DOUBTS:  # an equal call was made for another tenant
+                assert "context" in str(error), error
+                error = execute(path, "rerun")
                 continue
             task, rival = DOUBTS[-1]
             if (choice := LEDGER.choice(task, rival and rival.outcome.result)) is None:
@@ -159,7 +179,7 @@ def check_scripts(seeds):
 
 @pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 80), marks=pytest.mark.long)])
 def test_a_retry_has_the_effects_of_a_run_that_never_failed(seeds):
-    """Or it asks first. Jobs whose calls name their item never ask."""
+    """Or it asks first. Jobs whose calls only name their item never ask about a result."""
     assert check_runs(seeds)["retries"] >= len(seeds)
 
 

@@ -1,6 +1,6 @@
 """The contract of a retry, for generated jobs whose work spans items and for everyday workflows.
 
-Nobody answers questions here. A strict retry may ask or be refused, but if it completes, it has the
+Nobody answers questions here. A retry may ask or be refused, but if it completes, it has the
 effects and the result of a run that never failed.
 
 For more seeds: ``python -m tests.features.repair.test_contract_property FIRST COUNT``.
@@ -17,6 +17,7 @@ import trio
 import trio.testing
 
 import flowactor as fa
+from flowactor.machine.forks.decisions import needs_a_person
 from flowactor.workflow.engine.retries.batch_calls import FinishedBatches
 from flowactor.workflow.engine.retries.call_matching import Matching
 from tests.cluster.harness import cluster
@@ -39,9 +40,9 @@ def retry_runs(seeds):
         job.broken = []
         await trio.sleep(0.01)
         while await settled(run) is fa.RunStatus.FAILED:
-            run = await run.fork(matching="strict")
+            run = await run.fork()
         if await settled(run) is fa.RunStatus.PARKED:
-            assert "needs a decision" in (await run.describe()).reason, job
+            assert needs_a_person((await run.describe()).reason), job
             verdicts.append((job, job.verdict(None)))
             await run.terminate()
         else:
@@ -70,30 +71,19 @@ def retry_scripts(seeds):
             JOBS[:] = [job]
             if isinstance(execute_script(folder / str(seed), script), ExceptionGroup):
                 job.broken = []
-                end = execute_script(folder / str(seed), script, "strict")
+                end = execute_script(folder / str(seed), script)
                 has_asked = isinstance(end, fa.DeterminismViolation)
                 verdicts.append((job, job.verdict(None if has_asked else end)))
     return verdicts
 
 
-def may_ask_too_late(job):
-    """Two documented limits. With a shared counter, the repaired item takes a later item's number
-    before anything looks doubtful. In a pool, the name of a worker can be mistaken for an item.
-    """
-    return job.shared == "number" or "worker" in job.extras
-
-
 def violations(verdicts):
-    return [
-        (job, verdict)
-        for job, verdict in verdicts
-        if verdict == "wrong" or (verdict == "asked too late" and not may_ask_too_late(job))
-    ]
+    return [(job, verdict) for job, verdict in verdicts if verdict in ("wrong", "asked too late")]
 
 
 @LONG
 @pytest.mark.parametrize(("retry", "count"), [(retry_runs, 40), (retry_scripts, 100)])
-def test_a_strict_retry_never_completes_wrongly(retry, count):
+def test_a_retry_never_completes_wrongly(retry, count):
     """Many retries complete, so asking about everything would not pass."""
     verdicts = retry(range(count))
     assert violations(verdicts) == []
@@ -129,7 +119,7 @@ async def outcome(run):
     return await run.result(), +everyday.done, dict(everyday.state)
 
 
-async def verdicts_on(client, flow, matching):
+async def verdicts_on(client, flow):
     """Let each call fail once alone, and once as the start of an outage of its step."""
     expected = await outcome(await first_run(client, flow))
     repair = everyday.mail if flow is everyday.newsletter else None
@@ -137,39 +127,34 @@ async def verdicts_on(client, flow, matching):
     for call in dict.fromkeys(everyday.calls):
         for is_outage in (False, True):
             run = await first_run(client, flow, call=call, is_outage=is_outage)
-            retry = await run.fork(matching=matching, repair=repair)
+            retry = await run.fork(repair=repair)
             if await settled(retry) is fa.RunStatus.PARKED:
                 verdicts.add("asked")
                 await retry.terminate()
             else:
                 verdicts.add("right" if await outcome(retry) == expected else "wrong")
-            assert max(everyday.done.values()) <= 1, (call, everyday.done)
+            assert max(everyday.done.values(), default=0) <= 1, (call, everyday.done)
     return verdicts
 
 
-MAY_ASK = {"batch_with_progress", "buffered_import", "worker_pool", "invoices"}
-"""The repair changes the values of their later calls."""
-NEEDS_CLOSING_CALL = {"etl_best_effort", "rolling_upgrade"}
+ASKING = {
+    # The repair changes the values of their later calls.
+    *("batch_with_progress", "buffered_import", "worker_pool", "invoices"),
+    # They have closing calls.
+    *("etl_best_effort", "rolling_upgrade", "paged_sync"),
+    # They make a call in an ``except`` or ``finally`` block.
+    *("order_with_refund", "subscription", "job_with_status", "payroll"),
+}
 
 
 @LONG
 @pytest.mark.parametrize("flow", everyday.FLOWS, ids=lambda flow: flow.__name__)
 async def test_everyday_workflows(flow, tmp_path, autojump_clock):
-    """One retry is right, or asks. Only a strict one asks about closing calls."""
-    name = flow.__name__
+    """One retry is right, or asks."""
     async with cluster(tmp_path, everyday.APP, 1, seconds=3000) as c:
-        strict = await verdicts_on(c.client(1), flow, "strict")
-        default = await verdicts_on(c.client(1), flow, "checked")
-    if name == "order_with_refund":  # a documented limit: no rule sees a refund by hand
-        assert strict == default == {"right", "wrong"}
-    elif name in MAY_ASK:
-        assert "wrong" not in strict | default
-    elif name in NEEDS_CLOSING_CALL:
-        assert strict == {"right", "asked"}
-        assert "asked" not in default
-    else:
-        assert default == {"right"}
-        assert strict == ({"right", "asked"} if name == "paged_sync" else {"right"})
+        verdicts = await verdicts_on(c.client(1), flow)
+    assert "wrong" not in verdicts
+    assert ("asked" in verdicts) == (flow.__name__ in ASKING)
 
 
 def campaign(seeds):

@@ -88,12 +88,14 @@ async def test_a_call_that_is_rerun_gets_an_unused_random_value(node, autojump_c
     async with node(APP) as client:
         run = await failed(client, "a", keyed, list("abc"))
         BROKEN.add("paid a")
-        run = await run.fork()
+        run = await run.fork(keys="new")
         assert "random value" in await question(run)
         await run.decide("rerun")
+        assert "first ran without the work" in await question(run)  # the next item's payment
+        await run.decide("reuse")
         assert await settled(run) is fa.RunStatus.FAILED
         BROKEN.clear()
-        assert len(set((await (await run.fork()).result()).values())) == 3
+        assert len(set((await (await run.fork(keys="new")).result()).values())) == 3
         assert counts(["debit paid a", "paid a", "paid b", "paid c"]) == [1] * 4
 
 
@@ -114,7 +116,7 @@ async def test_many_retries_are_decided_at_once(node, autojump_clock):
         for names in ("ab", "cd"):
             await failed(client, names[0], payroll, list(names), True, id=names)
         await trio.sleep(1)
-        assert await client.select().fork() == 2
+        assert await client.select().fork(keys="new") == 2
         assert "The earlier call had: 'b'" in await question(client.get_handle("ab"))
         await question(client.get_handle("cd"))
         assert await client.select().decide("reuse", call="other") == 0
@@ -128,7 +130,7 @@ async def test_matching_by_arguments_never_asks(node, autojump_clock):
     """Each later call takes the first equal result, also in a bulk operation."""
     async with node(APP) as client:
         run = await failed(client, "a", invoices, list("abc"), id="x")
-        with pytest.raises(fa.InvalidInput, match="'checked' or 'arguments'"):
+        with pytest.raises(fa.InvalidInput, match="the default, or 'arguments'"):
             await run.fork(matching="order")
         assert await client.select().fork(matching="arguments") == 1
         numbers = await client.get_handle("x").result()
@@ -173,10 +175,10 @@ async def test_a_step_that_a_retry_has_moved_is_resumed_again(node, autojump_clo
     async with node(APP) as client:
         run = await failed(client, ["prepare a", "b"], prepared, list("ab"))
         BROKEN.add("b")
-        await question(run := await run.fork())
+        await question(run := await run.fork(keys="new"))
         await run.decide("rerun")
         assert await settled(run) is fa.RunStatus.FAILED
         BROKEN.clear()
-        assert await (await run.fork(**options)).result() == {"a": "A", "b": "B"}
+        assert await (await run.fork(keys="new", **options)).result() == {"a": "A", "b": "B"}
         assert counts(["debit a", "debit b", "a", "b"]) == [1] * 4
         assert len(KEYS["b"]) == 1

@@ -30,14 +30,14 @@ LONG = pytest.mark.long
 
 @pytest.mark.parametrize("broken", ["bd", pytest.param("ac", marks=LONG)])
 async def test_errors_that_are_raised_last(node, autojump_clock, caplog, broken):
-    """Every failed step keeps its checkpoints and its original key. The client names the others."""
+    """Every failed step keeps its checkpoints and its original key. The run logs what it reuses."""
     async with node() as client:
         run = await failed(client, broken, payroll, list("abcde"))
         with caplog.at_level(logging.WARNING):
             assert await (await run.fork()).result() == list("ABCDE")
         assert counts("abcde") == counts(f"debit {name}" for name in "abcde") == [1] * 5
         assert [len(keys) for keys in KEYS.values()] == [1] * 5
-        assert "pay#4, which finished after its fork point" in caplog.text
+        assert "the retry does not run pay#" in caplog.text
 
 
 @LONG
@@ -55,9 +55,8 @@ async def test_other_arguments_make_another_call_and_a_warning(node, autojump_cl
     async with node() as client:
         run = await failed(client, "a", payroll, list("ab"), True)
         await trio.sleep(1)
-        await (await run.fork(matching="arguments")).result()
+        await (await run.fork(matching="arguments", keys="new")).result()
         assert counts("ab") == [1, 2]
-        assert "A call with other arguments, such as a new timestamp, runs again" in caplog.text
         assert "runs pay#1 as a new call" in caplog.text
         assert "differ from those of pay#1, which had finished" in caplog.text
 
@@ -102,7 +101,12 @@ async def test_a_new_field_does_not_change_a_call(node, autojump_clock, before):
     async with node(shop()) as client:
         await failed(client, "a", "buy", id="order")
     async with node(shop(("note", str, ""))) as client:
-        await (await client.get_handle("order").fork(before)).result()
+        run = await client.get_handle("order").fork(before)
+        if not before:  # two calls in a row do not show a loop, so the second is a closing call
+            with pytest.raises(fa.DeterminismViolation, match="first ran without the work"):
+                await run.result()
+            await run.decide("reuse")
+        await run.result()
     assert counts(["debit a", "debit b"]) == [1, 2 if before else 1]
 
 
@@ -227,8 +231,12 @@ async def test_a_child_is_not_continued_if_its_parent_may_have_undone_it(node, a
         with pytest.raises(fa.InvalidInput, match=r"repeat work in 'b'.*Retry the child first"):
             await run.fork()
         assert len((await client.list()).runs) == 3
-        await client.get_handle("middle").fork()
-        await (await run.fork()).result()
+        await client.get_handle("middle").fork(keys="new")
+        await run.fork(keys="new")
+        for _ in range(3):  # each of these runs asks about the cleanup
+            await trio.sleep(2)
+            await client.select().decide("reuse")
+        await client.get_handle(run.id).result()
         assert counts(["b0", "b"]) == [1, 2]
 
 
@@ -261,12 +269,15 @@ async def test_a_deleted_child_may_have_finished_work(node, autojump_clock):
         pytest.param("collected", [2, 0, 1], marks=LONG),
     ],
 )
-async def test_a_retry_cleans_up_again(node, autojump_clock, caplog, how, deleted):
+async def test_a_retry_cleans_up_again(node, autojump_clock, how, deleted):
     """That includes a cancelled branch, but not an item that was finished after the error."""
     async with node() as client:
-        await (await (await failed(client, "a", rendering, how)).fork()).result()
+        run = await (await failed(client, "a", rendering, how)).fork(keys="new")
+        with pytest.raises(fa.DeterminismViolation, match="while it was handling an error"):
+            await run.result()
+        await run.decide("reuse")
+        await run.result()
         assert counts(["delete a", "delete slow", "delete c"]) == deleted
-        assert "which the run called to clean up" in caplog.text
 
 
 @LONG
@@ -276,7 +287,11 @@ async def test_a_fallback_is_not_cleanup(node, autojump_clock, names, broken):
     async with node() as client:
         run = await failed(client, broken, by_cheque, list(names))
         BROKEN.add("b")
-        await (await run.fork()).result()
+        run = await run.fork(keys="new")
+        with pytest.raises(fa.DeterminismViolation, match="while it was handling an error"):
+            await run.result()
+        await run.decide("reuse")
+        await run.result()
         assert counts(["cheque b", "letter b"]) == [1, 1]
 
 

@@ -42,11 +42,11 @@ async def test_mended_code_may_call_something_else(nodes, autojump_clock):
     """But only from the fork's point on. A fork that is refused changes nothing."""
     async with nodes() as c:
         run = await failed(c.client(1), "d", Line.run, list("ad"), 0, 0)
-        assert await (await run.fork(version=2)).result() == ["a", "D"]
+        assert await (await run.fork(version=2, keys="new")).result() == ["a", "D"]
         run = await failed(c.client(1), "e", Line.run, list("de"), 0, 0)
         with pytest.raises(fa.DeterminismViolation, match="before an earlier step"):
             await run.fork(version=2)
-        assert await (await run.fork("work#0", version=2)).result() == ["D", "e"]
+        assert await (await run.fork("work#0", version=2, keys="new")).result() == ["D", "e"]
 
 
 @pytest.mark.long
@@ -80,7 +80,11 @@ async def test_the_failure_is_the_one_that_ended_the_run(nodes, autojump_clock):
         BROKEN.add("optional")
         run = await failed(c.client(1), "b", Careful.run, timeout=20)
         await trio.sleep(30)
-        assert await (await run.fork()).result() == "b"
+        run = await run.fork(keys="new")
+        with pytest.raises(fa.DeterminismViolation, match="while it was handling an error"):
+            await run.result()
+        await run.decide("reuse")
+        assert await run.result() == "b"
         assert counts(["optional", "a", "b", "clean"]) == [1, 1, 2, 2]
 
 
@@ -124,7 +128,7 @@ async def test_children_that_did_not_complete_start_again(nodes, autojump_clock,
         for name in "bc" * child_first:
             await c.client(1).get_handle(name).wait()
             await c.client(1).get_handle(name).fork()
-        fork = await run.fork(None if child_first else "@failure")
+        fork = await (run.fork() if child_first else run.fork("@failure", keys="new"))
         assert await fork.result() == [[f"{name}0", name] for name in "abc"]
         assert counts(["a", "b0", "b", "c0"]) == [1, 2 - child_first, 2, 2 - child_first]
 

@@ -155,7 +155,7 @@ async def test_an_open_child_ends_first_unless_abandoned(node, autojump_clock, p
         run = await client.start(Launcher.run, policy)
         await trio.sleep(1)
         await run.terminate()
-        assert await (await run.fork(work)).result() == ["slow"]
+        assert await (await run.fork(work, keys="new")).result() == ["slow"]
         assert counts(["slow"]) == [times]
 
 
@@ -186,7 +186,7 @@ async def test_a_child_that_was_forked_or_imported_runs_again_too(node, autojump
         BROKEN.clear()
         await (await client.get_handle("pdf").fork()).result()
         PRICES.append("80")
-        assert await (await run.fork(price)).result() == ["80"]
+        assert await (await run.fork(price, keys="new")).result() == ["80"]
         assert counts(["100", "80"]) == [3, 1]
 
 

@@ -43,6 +43,15 @@ def node(tmp_path):
     return start
 
 
+async def retried(run, way):
+    retry = await run.fork(keys="new")
+    if way == "raised_by_code":  # its ``except`` block makes a call of its own
+        with pytest.raises(fa.DeterminismViolation, match="while it was handling an error"):
+            await retry.result()
+        await retry.decide("reuse")
+    return retry
+
+
 async def compensated(client, way, *more, name="order"):
     DOWN.update(["ship", *more])
     run = await client.start(Order.run, way, id=name)
@@ -108,10 +117,10 @@ async def test_the_fork_repeats_exactly_what_was_compensated(node, autojump_cloc
     async with node() as client:
         run = await compensated(client, way)
         DOWN.add("ship")
-        run = await run.fork()
+        run = await retried(run, way)
         assert (await run.wait()).status is fa.RunStatus.FAILED
         DOWN.clear()
-        await (await run.fork()).result()
+        await (await retried(run, way)).result()
         assert_everything_once()
         assert ("hold" in EFFECTS) == (way in ("nested", "after_another", "side_by_side"))
 
@@ -149,9 +158,9 @@ async def test_a_run_that_compensates_while_it_is_being_forked(node, autojump_cl
         run = await client.start(Order.run, "plain", id="order")
         await trio.sleep(0.5)
         with pytest.raises(fa.AlreadyExists, match="has an open run"):
-            await run.fork()
+            await run.fork(keys="new")
         DOWN.clear()
-        await (await run.fork()).result()
+        await (await run.fork(keys="new")).result()
         assert_everything_once()
 
 
@@ -163,7 +172,7 @@ async def test_a_cancelled_saga_starts_before_its_first_step(node, autojump_cloc
         await run.cancel()
         await run.wait()
         assert EFFECTS == ["look", "validate"]
-        await (await run.fork()).result()
+        await (await run.fork(keys="new")).result()
         assert_everything_once()
 
 
@@ -189,7 +198,7 @@ async def test_an_explicit_point_is_kept(
     """An operator may have repeated the payment by hand, so skipping it is only a warning."""
     async with old_saga(tmp_path, "plain") if is_old else node() as found:
         run = found if is_old else await compensated(found, "plain")
-        await (await run.fork(before)).wait()
+        await (await run.fork(before, keys="new")).wait()
         assert ["look", "validate", *effects] == EFFECTS
     assert len(warnings_of_forks(caplog)) == is_warned
 
@@ -199,7 +208,7 @@ async def test_an_old_saga_is_not_forked_by_default(tmp_path, autojump_clock, wa
     """Its history has no marks, so the caller must name the first compensated step."""
     async with old_saga(tmp_path, way) as run:
         with pytest.raises(fa.InvalidInput, match=r"called .*undo#0.* may have compensated"):
-            await run.fork()
+            await run.fork(keys="new")
 
 
 @LONG
@@ -207,8 +216,8 @@ async def test_an_old_cancelled_saga_is_not_forked_by_default(tmp_path, autojump
     """The refusal names the steps of the block, and a fork before the first of them is right."""
     async with old_saga(tmp_path, "nested-True") as run:
         with pytest.raises(fa.InvalidInput, match="may have compensated do#1, do#2, do#3"):
-            await run.fork()
-        await (await run.fork("do#1")).result()
+            await run.fork(keys="new")
+        await (await run.fork("do#1", keys="new")).result()
         assert_everything_once()
 
 
@@ -218,7 +227,7 @@ async def test_an_old_cancelled_saga_is_not_forked_by_default(tmp_path, autojump
 async def test_old_cleanup_is_not_taken_for_a_saga(tmp_path, autojump_clock, way, is_cancelled):
     """A step in the ``finally`` block of the interrupted function is no compensation."""
     async with old_saga(tmp_path, f"{way}-{is_cancelled}") as run:
-        await (await run.fork()).result()
+        await (await run.fork(keys="new")).result()
         assert EFFECTS == ["look", "ship"]
 
 
@@ -227,8 +236,8 @@ async def test_the_point_of_the_failure_can_be_chosen(tmp_path, autojump_clock):
     """No step names the point before a failed child, so the refusal offers ``@failure``."""
     async with old_saga(tmp_path, "reported_elsewhere") as run:
         with pytest.raises(fa.InvalidInput, match="before='@failure' if nothing was compensated"):
-            await run.fork()
-        await (await run.fork("@failure")).result()
+            await run.fork(keys="new")
+        await (await run.fork("@failure", keys="new")).result()
         assert EFFECTS == ["look", "ship"]
 
 
@@ -246,7 +255,7 @@ async def test_no_point_is_guessed(node, autojump_clock, way, reason):
         run = await compensated(client, way)
         before = list(EFFECTS)
         with pytest.raises(fa.InvalidInput, match=reason):
-            await run.fork()
+            await run.fork(keys="new")
         report = await (await client.select().begin("fork")).wait()
         assert (report.changed, report.refused) == (0, report.total)
         assert before == EFFECTS
@@ -257,7 +266,7 @@ async def test_a_bulk_fork_leaves_restarted_children_to_their_parent(node, autoj
     """Otherwise the fork of the child would ship, and so would the fork of the parent."""
     async with node() as client:
         await compensated(client, "with_children")
-        report = await (await client.select().begin("fork")).wait()
+        report = await (await client.select().begin("fork", keys="new")).wait()
         assert (report.changed, report.unchanged) == (1, 1)
         await client.get_handle("order").result()
         assert EFFECTS == ["look", "charge", "reserve", "ship"]

@@ -119,8 +119,8 @@ async def failed_child(client, how):
 
 @pytest.mark.long
 @pytest.mark.parametrize("how", FALLBACKS)
-async def test_a_strict_retry_is_refused_and_another_warns(tmp_path, autojump_clock, caplog, how):
-    """No second parcel goes out unless the caller chooses a matching that only warns."""
+async def test_the_retry_is_refused_until_it_is_confirmed(tmp_path, autojump_clock, caplog, how):
+    """No second parcel goes out unless the caller confirms it."""
     async with cluster(tmp_path, APP, 1) as nodes:
         child = await failed_child(nodes.client(1), how)
         with pytest.raises(fa.InvalidInput, match=r"order' (has|may have) \w+ without it"):
@@ -130,9 +130,9 @@ async def test_a_strict_retry_is_refused_and_another_warns(tmp_path, autojump_cl
         assert "without it" in caplog.text
         await trio.sleep(3)
         assert parcels == ["courier"]
-        caplog.clear()
-        await (await child.fork(keys="keep")).result()
-        assert "a retry does it a second time" in caplog.text
+        await child.fork(despite_parent=True)
+        await trio.sleep(3)
+        assert (await nodes.client(1).get_handle("parcel").describe()).repair.forked_from
 
 
 @pytest.mark.long
@@ -141,7 +141,7 @@ async def test_the_retry_of_a_retry_asks_too(tmp_path, autojump_clock):
     async with cluster(tmp_path, APP, 1) as nodes:
         child = await failed_child(nodes.client(1), "completes")
         down.add("post")
-        retry = await child.fork()
+        retry = await child.fork(despite_parent=True)
         assert await settled(retry) is fa.RunStatus.FAILED
         with pytest.raises(fa.InvalidInput, match="has completed without it"):
             await retry.fork(matching="strict")

@@ -5,6 +5,7 @@ import html
 import pytest
 
 import flowactor as fa
+from flowactor.protocol.bulk import StartBulk
 from tests.cli.conftest import Commands
 from tests.cluster.harness import cluster
 from tests.codec.sealers import RING
@@ -77,7 +78,7 @@ async def test_the_next_item_has_its_own_key(
         await nodes.stop(1)
         await nodes.start(1)
         run = nodes.client(1).get_handle("job")
-        for later_keys in (None, "new", "keep"):
+        for later_keys in ("new", "keep"):
             run = await failed(run.fork(keys=later_keys, matching=matching))
     assert job.credited == " ".join(job.drafts) == "ann bob cid"
 
@@ -95,15 +96,24 @@ async def test_the_call_is_compared_after_a_retry_that_has_not_reached_it(tmp_pa
     assert job.credited == "ann bob cid"
 
 
-async def test_without_the_option_the_key_stays_with_a_warning(tmp_path, autojump_clock, caplog):
+async def retry_as_an_old_client(client):
+    """The previous release sent a bulk retry without options."""
+    run_id = client._sender.entropy.token_hex(16)
+    criteria = client.select(status="failed")._criteria
+    await client._sender.change(StartBulk(f"bulk-{run_id}", run_id, criteria, "fork"))
+    await client.get_bulk(f"bulk-{run_id}").wait()
+    return client.get_handle("job")
+
+
+async def test_an_old_client_keeps_the_key_with_a_warning(tmp_path, autojump_clock, caplog):
     """A timestamp in the arguments does not pay twice, however often the run is retried."""
     job = Complaints()
     async with cluster(tmp_path, job.app, 1) as nodes:
-        run = await failed(nodes.client(1).start(job.workflow))
-        run = await failed(run.fork())
+        await failed(nodes.client(1).start(job.workflow, id="job"))
+        await failed(retry_as_an_old_client(nodes.client(1)))
         assert "the retry calls" not in caplog.text
         for job.detail in (1, 2, 2, 3):
-            run = await failed(run.fork())
+            await failed(retry_as_an_old_client(nodes.client(1)))
     assert job.credited == "ann bob"
     assert caplog.text.count("calls handle#1 with other arguments") == 3
 
@@ -168,10 +178,9 @@ async def test_a_step_without_an_agent(tmp_path, autojump_clock, through, credit
     assert (job.drafts, job.credited) == (["ann", "bob", "cid"], credited)
 
 
-def test_the_dashboard_and_the_terminal_ask(tmp_path, monkeypatch):
+def test_the_dashboard_and_the_terminal_ask(tmp_path):
     """Both keep the keys by default, show what differs, and offer a new key."""
     job = Complaints()
-    monkeypatch.setattr("flowactor.cli.commands.bulk._is_attended", lambda: True)
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
     with fa.sync.Node(job.app, config) as node:
         for name in ("cli", "web"):

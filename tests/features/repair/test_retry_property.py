@@ -14,6 +14,8 @@ from hypothesis import event, example, given
 from hypothesis import strategies as st
 
 import flowactor as fa
+from flowactor.machine.events import Subject
+from flowactor.machine.forks.decisions import is_confirmation, subject_of
 from tests.cluster.harness import cluster
 
 EFFECTS: Counter[int] = Counter()
@@ -169,9 +171,11 @@ async def come_to_rest(client):
             return await trio.sleep(18)
         for run in runs:
             handle = client.get_handle(run.workflow_id)
-            is_equal = "an equal call" in (await handle.describe()).reason
+            reason = (await handle.describe()).reason
+            is_same = "an equal call" in reason or "first ran without" in reason
+            is_same = is_same or is_confirmation(reason) or subject_of(reason) is Subject.KEY
             with suppress(fa.AlreadyClosed):
-                await handle.decide("reuse" if is_equal else "rerun")
+                await handle.decide("reuse" if is_same else "rerun")
 
 
 async def retry_until_done(client, parts, way, at_once):

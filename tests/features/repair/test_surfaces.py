@@ -307,15 +307,15 @@ def test_the_dashboard_and_a_terminal_ask_about_closing_calls(tmp_path, monkeypa
             page = visitor.get("/run?id=seats").text
             assert ("Complete anyway" in page, "do-rerun" in page) == (True, False)
             visitor.send_form("/run?id=seats", action="reuse", call="its end#0")
-        for name in ("terminal", "web"):
+        for name in ("terminal", "cron", "web"):
             assert "about publish" in wait_for_question(client.get_handle(name))
-        for name in ("cron", "news-cli", "news-web", "seats"):
+        for name in ("news-cli", "news-web", "seats"):
             client.get_handle(name).result(30)
 
 
 @pytest.mark.long
-def test_people_keep_the_keys_unless_they_choose_new_ones(tmp_path, monkeypatch):
-    """Scripts get new keys by default. The choice applies to one run and to many."""
+def test_the_keys_are_kept_unless_new_ones_are_chosen(tmp_path, monkeypatch):
+    """That holds with and without a terminal, for one run and for many."""
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
     payment_jobs.KEYS.clear()
     monkeypatch.setitem(payment_jobs.ERRORS, "bob", TimeoutError)
@@ -325,10 +325,9 @@ def test_people_keep_the_keys_unless_they_choose_new_ones(tmp_path, monkeypatch)
         for is_attended, option in ((False, "--keys=keep"), (True, "--keys=new")):
             monkeypatch.setattr(bulk, "is_terminal", lambda _, answer=is_attended: answer)
             for words in (["pay"], ["--where", "id_prefix=pay", "--yes"], ["pay", option]):
-                said = command("retry", *words).stderr
-                assert ("Choose new keys" in said) == (is_attended and option not in words)
+                assert command("retry", *words).exit_code == 0
                 client.get_handle("pay").wait(30)
-        assert payment_jobs.choices_seen() == ("new", "new", "keep", "keep", "keep", "new")
+        assert payment_jobs.choices_seen() == ("keep",) * 5 + ("new",)
         with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
             for address in ("/run?id=pay", "/apply?action=fork&q=pay"):
                 assert 'name="keys" value="keep" checked' in visitor.get(address).text

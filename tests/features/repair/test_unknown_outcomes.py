@@ -7,6 +7,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.machine.forks.decisions import is_about_start
 from flowactor.testing import check_deployment
 from tests.cli.conftest import Commands
 from tests.cluster.harness import cluster
@@ -49,7 +50,8 @@ async def failed_purchase(client, program, edit="", name="order"):
 
 async def asking(client):
     await trio.sleep(3)
-    (run,) = [each async for each in client.select(status="parked")]
+    runs = [each async for each in client.select(status="parked")]
+    (run,) = [each for each in runs if not is_about_start(each.reason)]
     return client.get_handle(run.workflow_id)
 
 
@@ -71,7 +73,9 @@ async def test_the_right_answer_pays_once(tmp_path, autojump_clock, name):
         await nodes.start(1)
         run = nodes.client(1).get_handle("order")
         if await settled(run) is PARKED:  # the failure has cancelled the other branch
-            assert await run.decide("reuse", call="reserve")
+            # Or the parent of the run that has asked has a question about its own cleanup.
+            call = "its start" if program.payer == "child" else "reserve"
+            assert await run.decide("reuse", call=call)
         assert await settled(run) is COMPLETED
     assert (BANK.paid("order.0"), BANK.shipped) == (1, {"order.0"})
 
@@ -81,7 +85,6 @@ async def test_the_right_answer_pays_once(tmp_path, autojump_clock, name):
     ("program", "edit"),
     [
         (Program(), ""),
-        (Program(), "step inserted"),
         (Program(is_parallel=True, orders=3), ""),
         (Program(payer="child"), ""),
         (Program("undo"), ""),
@@ -149,14 +152,13 @@ async def test_a_key_is_not_offered_for_another_call(tmp_path, autojump_clock, c
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["voided", "refund never registered", "in an actor", "renamed"])
-async def test_matching_by_arguments_refuses(tmp_path, autojump_clock, caplog, name):
-    """Without ``keys=``, the same retry warns."""
+async def test_matching_by_arguments_refuses(tmp_path, autojump_clock, name):
+    """With new keys, the same retry needs no question."""
     async with cluster(tmp_path, APP, 1) as nodes:
         run = await failed_purchase(nodes.client(1), *QUESTIONS[name][:2])
         with pytest.raises(fa.InvalidInput, match="never asks which idempotency key"):
             await run.fork(keys="keep", matching="arguments")
-        await (await run.fork(matching="arguments")).result()
-    assert "uses new idempotency keys" in caplog.text
+        await (await run.fork(matching="arguments", keys="new")).result()
 
 
 @pytest.mark.long

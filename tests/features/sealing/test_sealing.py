@@ -124,7 +124,8 @@ async def test_a_fork_drops_checkpoints_for_other_arguments(nodes, autojump_cloc
         vaults.OUTAGE.clear()
         await c.stop()
         await c.start(app=fa.App([Changed]))
-        assert await (await c.client(1).get_handle(run.id).fork()).result() == SECRET.lower()
+        fork = await c.client(1).get_handle(run.id).fork(keys="new")
+        assert await fork.result() == SECRET.lower()
 
 
 @pytest.mark.parametrize("size", [1, 10_000])

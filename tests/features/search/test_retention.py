@@ -117,7 +117,7 @@ async def test_runs_of_one_id_expire_one_by_one(tmp_path, autojump_clock):
         client = c.client(1)
         first = await client.start(Parcel.run, "fail", 1, id="p", attributes={"a": 1})
         await first.wait(5)
-        fork = await first.fork()
+        fork = await first.fork("@failure")
         await fork.wait(5)
         await client.execute(Parcel.run, id="p", if_closed="replace")
         await trio.sleep(7)

@@ -1,13 +1,13 @@
 """Lets the retry of a failed run reuse the work that the run had finished.
 
-Further attempts of a
-single step are a different subject: see ``machine.execution.steps``.
+Further attempts of a single step are a different subject: see ``machine.execution.steps``.
 
 - ``error_sources`` and ``cleanups`` record, when a run fails, where its retry has to begin.
 - ``call_matching`` has the rule by which a retry recognizes its origin's calls. ``item_values``,
   ``batch_calls`` and ``call_roles`` describe the calls for that rule.
 - ``earlier_calls`` applies the rule while the code runs. ``calls_by_arguments`` is the simpler rule
   that compares only arguments.
+- ``cautions`` asks first if the failed run may have undone some of its work.
 - ``retry_questions`` asks an operator about a doubtful call.
 - ``kept_keys`` accounts for the calls whose outcome is unknown, and ``kept_arguments`` ensures that
   a kept idempotency key has its old arguments.
@@ -20,5 +20,4 @@ Suppose that a payroll pays and then mails Ann, Bob and Cid, and that paying Bob
   mail to Bob.
 - A *rival* of a new call is a finished call that it may stand for, and whose work it would then do
   twice. A *doubt* arises if the rule cannot tell.
-- A *strict* retry also asks before it reuses a closing call.
 """

@@ -13,15 +13,15 @@ of the earlier calls that the failed run made from there on:
 The rules are:
 
 1. A call matches the equal earlier call, if there was only one. A repair cannot skip ahead to it.
-2. Any other call runs if it has no rival, or if it belongs to the repair: it has a value of the
-   failed call that its rivals lack, and it has no value of the next earlier call that the failed
-   call lacks.
+2. Any other call runs if it has no rival, or if it belongs to the repair: all its values come from
+   the failed call, and no rival has them too. ``invoice("bob", 502)`` does not, because the failed
+   run may have given that number to Cid.
 3. Everything else is a ``Doubt``, which a person must resolve.
 
 These rules assume that items are independent. Three more cover the work that spans items:
 
 4. A call that lists the repaired item beside finished ones is a doubt (``batch_calls``).
-5. In a strict retry, so is a closing call (``call_roles``), unless its step declares what to do.
+5. So is a closing call (``call_roles``), unless its step declares what to do.
 6. A retry must not complete unasked if it has left out an item's finished call (``left_out``).
 
 **Why.** A repaired item makes calls that it never reached, so positions shift. Equal calls, such as
@@ -88,6 +88,13 @@ AfterRepair = Literal["reuse", "rerun"]
 """What a step declares about its calls that finished after a repaired error."""
 
 
+class HasRepairOption:
+    """The base class of ``Step``, by which the engine recognizes steps without importing them."""
+
+    name: str
+    after_repair: AfterRepair | None
+
+
 @define
 class TaskCursor:
     """How far a task has got among the earlier calls.
@@ -97,7 +104,6 @@ class TaskCursor:
         number: the number of the last call that it has matched, or -1 before the first match.
         is_repairing: it is in a repair, or may be.
         failed: the call with which the repair began, if that is known.
-        made: how many calls it has made since that one.
         latest: its latest call that has values. It shows a person which item the task has reached.
     """
 
@@ -105,7 +111,6 @@ class TaskCursor:
     number: int = -1
     is_repairing: bool = False
     failed: EarlierCall | None = None
-    made: int = 0
     latest: EarlierCall | None = None
 
     @property
@@ -268,10 +273,6 @@ class Matching:
 
     def take(self, cursor: TaskCursor, call: EarlierCall | None) -> None:
         """Note that a task has matched this call, or made a new one."""
-        if call is None or call.outcome:
-            cursor.made += 1
-        else:  # it repeats a call that had not completed
-            cursor.made = 0
         if call is None:
             return
         del self.left[call.number]
@@ -311,8 +312,6 @@ class Matching:
                 return Doubt(why, match, is_closing=True)
             return match
         following = self.next_call(cursor)
-        if self._is_skipped_call(cursor, new, known, following):
-            return None
         if any(x.has_work for x in known.equal):
             why = "an equal call may have belonged to another item"
             return Doubt(why, self._likeliest(cursor, new, known))
@@ -445,41 +444,18 @@ class Matching:
         )
         return is_distinguished or not call.has_work or cursor.failed is None
 
-    def _is_skipped_call(
-        self, cursor: TaskCursor, new: EarlierCall, known: Evidence, following: EarlierCall | None
-    ) -> bool:
-        """True if the call belongs to the repair, although another item has made an equal call.
-
-        For example, each turn of a loop calls ``pay(name)`` and ``next_number()``. After the
-        repeated ``pay("bob")``, ``pay("cid")`` is still ahead. The loop has not begun Cid's turn,
-        so this ``next_number()`` is the call that Bob's error had skipped.
-        """
-        if not (known.is_in_loop and known.equal and cursor.failed and following):
-            return False
-        if known.equal[0].is_unique and not self._may_serve_any_item(known.equal[0]):
-            return False
-        failed_values = values_of(cursor.failed)
-        next_item_values = values_of(following) - failed_values
-        if following.kind == new.kind or not next_item_values:
-            return False  # the next call does not clearly mark the start of another item
-        if not next_item_values.isdisjoint(values_of(new)):
-            return False  # the new call already names that item
-        # Another item has made the same call at the same distance from its call of the failed step.
-        # That call must resemble the failed call as closely as any does, to count as the same loop.
-        calls = self._of_kind[cursor.failed.kind].values()
-        siblings = (x for x in calls if self.left.get(x.number + cursor.made + 1) in known.equal)
-        return any(
-            len(failed_values - values_of(x)) <= self._distance(cursor.failed) for x in siblings
-        )
-
-    def _distance(self, failed: EarlierCall) -> int:
-        """How many values of a failed call its most similar call lacks."""
-        failed_values = values_of(failed)
-        return min(
-            len(failed_values - values_of(each)) for each in self._of_kind[failed.kind].values()
-        )
-
     def _belongs(
+        self,
+        new: EarlierCall,
+        failed: EarlierCall,
+        cursor: TaskCursor,
+        following: EarlierCall | None,
+    ) -> bool:
+        """True if the call names the item of the failed call, and has no other values."""
+        has_own_values = not values_of(new) <= values_of(failed)
+        return not has_own_values and self._names_item(new, failed, cursor, following)
+
+    def _names_item(
         self,
         new: EarlierCall,
         failed: EarlierCall,
@@ -537,7 +513,7 @@ class Matching:
         if any(added & values_of(x) & self._private for x in others):
             return False  # in a pool of workers, it may be about the item of another task
         after = TaskCursor(path=failed.key[0], number=failed.number)
-        if self._belongs(new, failed, after, self.next_call(after)):
+        if self._names_item(new, failed, after, self.next_call(after)):
             return True
         # The values prove nothing. Position is enough only at the start, and without other rivals.
         return cursor.is_at_start and all(x is failed for x in self._rivals(cursor, new))

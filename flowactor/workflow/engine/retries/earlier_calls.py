@@ -42,7 +42,7 @@ from flowactor.errors import DeterminismViolation
 from flowactor.identity import StepKey, describe_key
 from flowactor.levels import REUSED_CALLS
 from flowactor.machine.commands import CallNote, Likeness, ScheduleStep, Send
-from flowactor.machine.events import CallDecided, CallRole, EarlierCall
+from flowactor.machine.events import CallDecided, EarlierCall
 from flowactor.machine.forks.decisions import END, parts_of, question, question_about_end
 from flowactor.workflow.engine.recorded_commands import is_same_call
 from flowactor.workflow.engine.retries.call_matching import (
@@ -126,12 +126,13 @@ class EarlierCalls:
         warn: Callable[..., Any],
         *,
         keeps_keys: bool = False,
+        rule: type[Matching] = Matching,
     ) -> None:
         self.doubt: UndecidedCall | None = None
         self.keeps_keys: Final = keeps_keys
         self._scheduler: Final = scheduler
         self._warn: Final = warn
-        self._matching: Final = Matching([call for call in calls if not call.is_kept])
+        self._matching: Final = rule([call for call in calls if not call.is_kept])
         # The keys of the unfinished steps that the retry may resume. New calls skip these keys.
         self._reserved: Final = {x.key for x in calls if _resumes_step(x) and not x.is_kept}
         # The index of ``_equal_to``. Its outer key is a call's ``kind``: (name, is a message).
@@ -147,8 +148,7 @@ class EarlierCalls:
         self._states: Final[list[tuple[Random, Any]]] = []
         # The recorded notes that this activation has yet to use. None until the first lookup.
         self._notes: dict[tuple[object, ...], deque[CallNote | None]] | None = None
-        # The warnings that were logged, as (name of the call, its result may be outdated).
-        self._warned: Final[set[tuple[str, bool]]] = set()
+        self._reported: Final[set[str]] = set()  # the steps whose reuse has been logged
         for task in scheduler.tasks:
             self.spawned(task, spawner=None)
         # The code has already made the kept calls, so they never reach ``claim``. They are executed
@@ -262,28 +262,15 @@ class EarlierCalls:
             if not earlier.is_handling:  # repeated cleanup does not begin a repair
                 self._begin_repair(branch, earlier)
         elif takes_over_work:
-            self._report_reuse(key, earlier, is_intended=bool(declared or applicable))
+            self._report_reuse(key)
         note = evolve(note, earlier=earlier.number, likeness=likeness)
         return Claim(key, note, earlier if takes_over_work else None)
 
-    def _report_reuse(self, key: StepKey, call: EarlierCall, *, is_intended: bool) -> None:
-        """Log the first reused call of each step, and its first undecided closing call.
-
-        The reuse ``is_intended`` if an operator's decision or the step's ``after_repair`` covers
-        it.
-        """
-        may_be_outdated = call.role is CallRole.CLOSING and not is_intended
+    def _report_reuse(self, key: StepKey) -> None:
+        """Log the first reused call of each step."""
         _, name, _ = key
-        if (name, may_be_outdated) in self._warned:
-            return
-        self._warned.add((name, may_be_outdated))
-        if may_be_outdated:
-            self._warn(
-                "the retry does not run %s, which had finished, although it ran without the"
-                ' repaired work. To choose, give the step after_repair="rerun" or "reuse"',
-                describe_key(key),
-            )
-        else:
+        if name not in self._reported:
+            self._reported.add(name)
             self._warn("the retry does not run %s, which had finished", describe_key(key))
 
     def check_end(self) -> None:

@@ -1,4 +1,4 @@
-"""Ensures that a fork with ``keys="keep"`` never repeats a call of unknown outcome unasked.
+"""Ensures that a fork which keeps its keys never repeats a call of unknown outcome unasked.
 
 Suppose that a bank has charged a card, but its answer was lost. Other modules decide which of the
 fork's calls resumes that call, and gets its idempotency key. They can miss it, for example if a
@@ -10,34 +10,38 @@ So every call that the fork executes passes this check, whatever those modules h
     gets the key of an unknown call, and there is no doubt         runs, and accounts for that call
     gets such a key despite a doubt, or equals an unknown call     asks
     is a new call of a step that has an unknown call               asks
-    has a name that the origin never called, and all the values    asks
-        of an unknown call
+    is a call that the origin never made                           asks
     would get the key of a checkpointed call with other values     asks (``replaced_steps``)
     is anything else                                               runs
+
+There is one exception, for batches. Once the retry has repeated ``pay("bob")``, it runs
+``send_payslip("bob")`` although the key of ``pay("cid")`` is still unclaimed.
 
 An operator answers "reuse" to keep the key, or "rerun" for a new one. The key is only offered for
 equal arguments (``kept_arguments``). As for other questions, the activation is discarded and the
 run is parked. The answer is recorded in the call's note, from which a replay and later retries read
-it. ``client.forks.unknown_outcomes`` lists the unknown calls.
+it. ``workflow.forks.unknown_outcomes`` lists the unknown calls.
 
 ``tests/features/repair/test_bank.py`` judges the result by the ledger of a bank.
 """
 
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from typing import Any, Final, NamedTuple, TypeVar
 
 from attrs import evolve
 
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.identity import StepKey, describe_key
-from flowactor.machine.commands import CallNote, Command, KeyChoice, ScheduleStep, Send
+from flowactor.machine.commands import CallNote, Command, KeyChoice, Likeness, ScheduleStep, Send
 from flowactor.machine.events import CallDecided, EarlierCall, Forked, KeptKey, Subject, UnknownCall
 from flowactor.machine.execution.call_identities import digest_of
 from flowactor.machine.forks.decisions import parts_of, question_about_key
 from flowactor.machine.messages.kinds import SendUpdate, payload_of
 from flowactor.workflow.engine.findings import Finding
+from flowactor.workflow.engine.retries.cautions import acts
 from flowactor.workflow.engine.retries.earlier_calls import UndecidedCall
-from flowactor.workflow.engine.retries.item_values import values_of_payload
+from flowactor.workflow.engine.retries.item_values import Values, values_of, values_of_payload
 from flowactor.workflow.engine.retries.kept_arguments import (
     KeptArguments,
     arguments_for,
@@ -48,9 +52,11 @@ from flowactor.workflow.engine.signatures import Signature
 
 _Call = TypeVar("_Call", ScheduleStep, Send)
 
+_BUILT_IN: Final = "flowactor."
+
 NEVER_ASKS: Final = (
-    'A retry with matching="arguments" never asks which idempotency key to use. Retry with'
-    ' matching="checked" to be asked, or with keys="new" if the earlier call had no effect or was'
+    'A retry with matching="arguments" never asks which idempotency key to use. Retry without'
+    ' that option to be asked, or with keys="new" if the earlier call had no effect or was'
     " undone"
 )
 
@@ -109,6 +115,13 @@ class KeptKeys:
         self._by_key: Final = {call.kept.key: at for at, call in self._unaccounted.items()}
         self._known: Final = frozenset(unknown.known if unknown else ())
         self._may_ask: Final = unknown is not None and unknown.may_ask
+        self._is_redelivery: Final = forked.is_redelivery
+        self._is_guarded: Final = forked.guards is not None
+        # A retry that succeeds does not repeat the failed run's cleanup, so those keys stay unused.
+        self._cleanup: Final = {x.step for x in forked.guards.cautions} if forked.guards else set()
+        # By kind, the fork's latest call of a step or a message that has unknown calls.
+        self._repairs: Final[dict[tuple[str, bool], EarlierCall]] = {}
+        self._kinds: Final = {as_earlier(call).kind for call in self._unaccounted.values()}
         checkpointed = forked.checkpointed.calls if forked.checkpointed else ()
         self._checkpointed: Final = {call.step for call in checkpointed}
         self._decisions: dict[str, CallDecided] = {}  # of this activation, by the call's name
@@ -123,8 +136,17 @@ class KeptKeys:
                 _, name = parts_of(decision.call)
                 self._for_remaining[name, decision.subject] = decision
         for command in recorded or ():
-            if isinstance(command, ScheduleStep | Send) and command.note and command.note.choice:
-                self._unaccounted.pop(command.note.choice.unknown, None)
+            if isinstance(command, ScheduleStep | Send):
+                if command.note and command.note.choice:
+                    self._unaccounted.pop(command.note.choice.unknown, None)
+                self._note_repair(command)
+
+    def _note_repair(self, command: _Call) -> _Call:
+        if self._unaccounted and acts(command):
+            call = as_call(command)
+            if call.kind in self._kinds:
+                self._repairs[call.kind] = call
+        return command
 
     def check(self) -> None:
         """Raise ``UndecidedCall`` if this activation must not be recorded."""
@@ -138,15 +160,21 @@ class KeptKeys:
 
     def step(self, call: ScheduleStep, signature: Signature | None) -> ScheduleStep:
         """Return the command for a new call of a step, with its key and its arguments."""
+        return self._note_repair(self._checked_step(call, signature))
+
+    def _checked_step(self, call: ScheduleStep, signature: Signature | None) -> ScheduleStep:
         if call.earlier and call.earlier.outcome:  # its body does not run
             return call
         kept = self._arguments.key_of(call)
         number = self._by_key.get(kept.key, -1) if kept else -1
         resumed = self._unaccounted.get(number)
         suspicion: _Suspicion | None = None
-        if resumed and resumed.doubt:
-            suspicion = _Suspicion(number, arguments_for(resumed.kept, call, signature))
-        elif not resumed:
+        if resumed:
+            arguments = arguments_for(resumed.kept, call, signature)
+            # An actor's state may have changed the arguments, which no deploy would change back.
+            if resumed.doubt or (arguments is None and self._is_redelivery):
+                suspicion = _Suspicion(number, arguments)
+        else:
             suspicion = self._suspicion(call, signature, is_resumed=kept is not None)
         if suspicion:
             return self._decided(call, suspicion)
@@ -159,6 +187,9 @@ class KeptKeys:
 
     def message(self, send: Send) -> Send:
         """Like ``step``, for a message to another run."""
+        return self._note_repair(self._checked_message(send))
+
+    def _checked_message(self, send: Send) -> Send:
         earlier = send.earlier
         if not self._unaccounted or (earlier and earlier.is_reused):
             return send
@@ -188,8 +219,34 @@ class KeptKeys:
             if arguments is not None:
                 return _Suspicion(number, arguments)
             first = first or _Suspicion(number, None)
-        is_other_call = is_resumed or call_digest(call) in self._known
-        return None if is_other_call else first
+        if is_resumed or call_digest(call) in self._known:
+            return None
+        return first or self._displaced_by(command)
+
+    def _displaced_by(self, command: ScheduleStep | Send) -> _Suspicion | None:
+        """Find an unknown call whose work this call may do, with another name and other values."""
+        call = as_call(command)
+        note = command.note
+        # The generated id of a child differs from the origin's, so its digest is never known.
+        has_matched = note is not None and note.earlier >= 0 and note.likeness is Likeness.EQUAL
+        is_built_in = call.key[1].startswith(_BUILT_IN)
+        if not self._is_guarded or has_matched or is_built_in or not acts(command):
+            return None
+        values = values_of(call)
+        repaired = {kind for kind, repair in self._repairs.items() if values <= values_of(repair)}
+        for number in self._unaccounted:
+            kind, own_values = self._described[number]
+            # A call whose arguments did not fit into the fork has no values that could differ.
+            is_other_item = kind in repaired and own_values and not values <= own_values
+            if not is_other_item and kind[0] not in self._cleanup:
+                return _Suspicion(number, None)
+        return None
+
+    @cached_property
+    def _described(self) -> dict[int, tuple[tuple[str, bool], Values]]:
+        """The kind and the values of each unknown call that was unaccounted at the first use."""
+        calls = {number: as_earlier(each) for number, each in self._unaccounted.items()}
+        return {number: (call.kind, values_of(call)) for number, call in calls.items()}
 
     def _similar_to(self, call: EarlierCall) -> Iterator[int]:
         """The unknown calls with the same name. For a new name, the calls with its values."""
@@ -221,7 +278,19 @@ class KeptKeys:
             command = evolve(command, earlier=None)  # so that it gets a new id
         # "Rerun" may also mean that this is other work. The unknown call may then still follow.
         is_same_place = call.key == unknown.kept.step and (subject is Subject.KEY or unknown.doubt)
+        if (
+            isinstance(command, ScheduleStep)
+            and is_same_place
+            and unknown.doubt
+            and self._is_guarded
+        ):
+            command = self._started_over(command)
         return self._noted(command, KeyChoice(suspicion.number if is_same_place else -1, ""))
+
+    def _started_over(self, call: _Call) -> _Call:
+        """The earlier call was undone, so its checkpoints and its original key no longer count."""
+        note = evolve(call.note or CallNote(), starts_over_in=self._run_id)
+        return evolve(call, earlier=call.earlier and evolve(call.earlier, first_key=""), note=note)
 
     def _replacing(
         self, call: ScheduleStep, kept: KeptKey, signature: Signature | None

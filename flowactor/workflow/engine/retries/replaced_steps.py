@@ -5,19 +5,18 @@ An agent derives the keys of its tools from ``original_key``, so Cid's credit wo
 Bob's. And if only the context names the customer, Cid's step would even get Bob's checkpoints.
 
 But the arguments also differ if they contain the time, and a new key would then pay twice. So such
-a step *starts over* only if somebody has chosen the ``keys``. With ``"keep"``, ``kept_keys`` asks
-before the call can get a key that belongs to other values. A fork without the option warns.
+a step *starts over* only if somebody has decided so: either by ``keys="new"``, or by answering the
+question of ``kept_keys``.
 
 ``client.forks.checkpoints`` lists the calls that are compared. The tests are in
 ``tests/features/repair/test_replaced_steps.py``.
 """
 
-from collections.abc import Callable
 from typing import Final
 
 from attrs import evolve
 
-from flowactor.identity import RunId, describe_key
+from flowactor.identity import RunId
 from flowactor.machine.commands import CallNote, ScheduleStep
 from flowactor.machine.events import CheckpointedCalls, KeptKey
 from flowactor.workflow.engine.retries.kept_arguments import arguments_for, has_other_context
@@ -27,28 +26,20 @@ from flowactor.workflow.engine.signatures import Signature
 class ReplacedSteps:
     """Compares the new calls of a fork with the checkpointed calls whose places they take."""
 
-    def __init__(self, fork: RunId, origin: CheckpointedCalls, warn: Callable[..., None]) -> None:
+    def __init__(self, fork: RunId, origin: CheckpointedCalls) -> None:
         self._fork: Final = fork
         self._calls: Final = {call.step: call for call in origin.calls}
-        self._may_start_over: Final = origin.may_start_over
-        self._warn: Final = warn
 
     def step(self, call: ScheduleStep, signature: Signature | None) -> ScheduleStep:
         """Return the command for a new call of a step."""
         replaced, earlier = self._calls.get(call.step), call.earlier
         if replaced is None or (earlier and earlier.outcome):
             return call
-        if not _differs(call, replaced, signature):
-            return call
-        if not self._may_start_over:
-            self._warn(
-                "the retry calls %s with other arguments or another context than the failed run,"
-                " but resumes the failed call, so the tools of an agent in it keep their"
-                " idempotency keys. If it is other work, check that it has had its effects. Pass"
-                ' keys="new" (--keys new) to give such a call new keys',
-                describe_key(call.step),
-            )
-            return call
+        return self._replacing(call) if _differs(call, replaced, signature) else call
+
+    def _replacing(self, call: ScheduleStep) -> ScheduleStep:
+        """Let other work start over."""
+        earlier = call.earlier
         note = call.note or CallNote()
         has_chosen_key = note.choice is not None and bool(note.choice.key)
         if earlier and earlier.key == call.step and not has_chosen_key:

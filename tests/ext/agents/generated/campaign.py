@@ -13,6 +13,7 @@ The folder of a batch with faults is kept.
 # ruff: noqa: T201
 
 import json
+import secrets
 import shutil
 import subprocess
 import sys
@@ -25,9 +26,11 @@ from pathlib import Path
 from subprocess import PIPE
 
 import attrs
+from attrs import evolve
 
 import flowactor as fa
 from flowactor.machine.forks.decisions import doubtful_call, offers_reuse
+from flowactor.protocol.bulk import StartBulk
 from tests.ext.agents.generated.contract import faults_of
 from tests.ext.agents.generated.conversations import Conversation
 from tests.processes.addresses import free_addresses
@@ -72,9 +75,20 @@ class Person:
             retries -= 1
             if self.conversation.edit in ("swap", "timestamp", "note"):
                 self.conversation.write("asked again")  # the step loses its checkpoints
-            self.run.fork(keys=self.conversation.keys)
+            self.retry()
             self.run = self.client.get_handle(self.conversation.name)
         self.conversation.write("end", phase=self.phase, status=status, error=error)
+
+    def retry(self):
+        """Without ``keys``, act as a client of the previous release, which sent no options."""
+        if keys := self.conversation.keys:
+            self.run.fork(keys=keys)
+            return
+        run_id = secrets.token_hex(16)
+        criteria = self.client.select(id_prefix=self.run.id, status="failed")._criteria
+        criteria = evolve(criteria, id_suffix=self.run.id)
+        self.client._sender.change(StartBulk(f"bulk-{run_id}", run_id, criteria, "fork"))
+        self.client.get_bulk(f"bulk-{run_id}").wait()
 
     def follow(self):
         deadline = time.monotonic() + PATIENCE_SECONDS

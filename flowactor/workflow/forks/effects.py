@@ -4,10 +4,10 @@
 """
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from flowactor.errors import InvalidInput
-from flowactor.identity import StepKey, describe_key
+from flowactor.identity import RunId, StepKey, describe_key
 from flowactor.machine.commands import (
     CancelStep,
     Command,
@@ -19,7 +19,17 @@ from flowactor.machine.events import StepCompleted, StepEnded
 from flowactor.machine.forks.plan import ForkPlan
 from flowactor.machine.history import AttemptFailed, HistoryRecord
 from flowactor.machine.operations import Advance
-from flowactor.workflow import Activated
+from flowactor.workflow.engine.replay import Activated
+
+
+class RecordedRun(Protocol):
+    """The history of a run, such as an ``ExportedHistory``."""
+
+    @property
+    def run_id(self) -> RunId: ...
+    @property
+    def rows(self) -> Sequence[HistoryRecord]: ...
+    def activations(self) -> Sequence[Activated]: ...
 
 
 class RecordedEffect(NamedTuple):

@@ -10,8 +10,8 @@ reaches Cid, his call is *unclaimed*, and is passed on to the next retry.
 Refusing all such retries would also refuse every run that has an ``except`` or ``finally`` block.
 
 **Matching.** A retry that matches by *arguments* reuses the first finished call with equal
-arguments. *Checked* matching asks the user where it cannot tell calls apart, and *strict* matching
-also asks about calls that may have needed the failed work.
+arguments. Any other retry asks the user where it cannot tell calls apart, and about calls that may
+have needed the failed work.
 
 **A change must preserve** these rules (``tests/features/repair``):
 
@@ -29,9 +29,6 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks.compensations import Compensations
-from flowactor.client.forks.effects import ForkPoint, RecordedEffect, effects_in, issued_in
 from flowactor.codec.payloads.compact_form import comparable
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.identity import RunId, StepKey, describe_key
@@ -73,6 +70,14 @@ from flowactor.workflow.engine.replay import unread_events
 from flowactor.workflow.engine.retries.batch_calls import elements_of
 from flowactor.workflow.engine.retries.call_roles import MadeCall, roles_of
 from flowactor.workflow.engine.retries.item_values import context_in
+from flowactor.workflow.forks.compensations import Compensations
+from flowactor.workflow.forks.effects import (
+    ForkPoint,
+    RecordedEffect,
+    RecordedRun,
+    effects_in,
+    issued_in,
+)
 
 _NAMES_MAX: Final = 5
 _GENERATED_ID: Final = re.compile(r".*-[0-9a-f]{20}")
@@ -93,7 +98,7 @@ class RunWork:
         unclaimed: if the run is a fork, the earlier calls that it has not made.
     """
 
-    def __init__(self, run: ExportedHistory) -> None:
+    def __init__(self, run: RecordedRun) -> None:
         history = run.activations()
         events = [*(each for one in history for each in one.events), *unread_events(run.rows)]
         sagas = Compensations(history)
@@ -125,7 +130,7 @@ class RunWork:
         given = _given(run.run_id, events)
         own = (e for e in events if isinstance(e, Forked) and e.run_id == run.run_id)
         self._resumed: Final = {step: prefix for forked in own for step, prefix in forked.resumed}
-        # True if this run or an ancestor is a retry that has used checked or strict matching.
+        # True if this run or an ancestor is a retry that has used ``call_matching``.
         forks = (e.origin if isinstance(e, RunStarted) else e for e in events)
         self._is_checked: Final = any(
             call.is_checked for fork in forks for call in getattr(fork, "earlier", ())
@@ -243,14 +248,9 @@ class RunWork:
         return tuple(evolve(call, number=number) for number, call in enumerate(wanted))
 
     def checked_calls(
-        self,
-        point: ForkPoint,
-        resumed: Collection[StepKey],
-        joins: Mapping[str, RunId],
-        *,
-        is_strict: bool = False,
+        self, point: ForkPoint, resumed: Collection[StepKey], joins: Mapping[str, RunId]
     ) -> tuple[EarlierCall, ...]:
-        """The earlier calls for a retry that uses checked or strict matching (``call_matching``).
+        """The earlier calls for a retry that uses strict matching (``call_matching``).
 
         Unlike ``earlier_calls``, the list includes the calls that will be repeated, so that the
         retry can tell them from similar finished calls. It is empty if there is no result to reuse,
@@ -265,7 +265,7 @@ class RunWork:
             if x.position >= point.position and x.number in calls
         ]
         later += self._unclaimed_as_checked()
-        later = [self._with_question(call, is_strict=is_strict) for call in later]
+        later = [self._with_question(call) for call in later]
         if not any(
             x.is_reused or x.needs_decision or (x.first_key and x.key not in resumed) for x in later
         ):
@@ -306,16 +306,16 @@ class RunWork:
                 )
         return pending
 
-    def _with_question(self, call: EarlierCall, *, is_strict: bool) -> EarlierCall:
-        """Mark a call if this retry must ask the user about it. Only a strict retry does.
+    def _with_question(self, call: EarlierCall) -> EarlierCall:
+        """Mark a call if this retry must ask the user about it.
 
         It asks about a closing call, which may have needed the failed work (``publish()`` after a
         loop), and about cleanup that has handled a batch of items (``finally: flush(rows)``).
         """
-        if is_strict and call.is_handling and call.key in self.cleanup and elements_of(call):
+        if call.is_handling and call.key in self.cleanup and elements_of(call):
             call = evolve(call, role=CallRole.CLEANUP_BATCH)
         may_ask = call.role in (CallRole.CLOSING, CallRole.CLEANUP_BATCH)
-        return evolve(call, needs_decision=is_strict and may_ask)
+        return evolve(call, needs_decision=may_ask)
 
     def _with_roles(
         self, calls: Mapping[int, EarlierCall], point: ForkPoint

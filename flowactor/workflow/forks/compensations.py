@@ -16,7 +16,6 @@ from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from flowactor.client.forks.effects import ForkPoint, RecordedEffect, effects_in, issued_in
 from flowactor.codec.payloads.api import decode_payload
 from flowactor.errors import InvalidInput
 from flowactor.identity import StepKey, describe_key
@@ -24,7 +23,8 @@ from flowactor.machine.commands import (
     MarkUndo,
 )
 from flowactor.machine.events import ReplyReceived, StepCompleted
-from flowactor.workflow import Activated
+from flowactor.workflow.engine.replay import Activated
+from flowactor.workflow.forks.effects import ForkPoint, RecordedEffect, effects_in, issued_in
 from flowactor.workflow.steps.stopped_wait import wait_for_stopped_steps
 
 

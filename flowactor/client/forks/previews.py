@@ -1,38 +1,19 @@
-"""Supports the retries that a person starts, in the dashboard or at a terminal.
-
-These differ from a program's retries in two ways. They use strict matching by default, which asks
-for a decision when it is unclear whether an earlier result may be reused. And ``preview`` can show
-beforehand which calls would be kept and which would be repeated.
-
-A retry's ``matching`` decides how its calls are paired with the calls that its origin finished
-after the fork point. ``"checked"`` is the ordinary matching.
-"""
-
-from typing import Any
+"""Shows beforehand which calls a retry would keep, and which it would repeat."""
 
 from flowactor._support.lazy_classes import frozen
-from flowactor.client.bulk import BulkOperation
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks.finished_work import RunWork
 from flowactor.client.forks.planning import (
-    Matching,
+    NO_ANCESTORS,
+    guarded_point,
     later_calls,
     retry_point,
     unexplained_failures,
     with_cause,
 )
-from flowactor.client.forks.unknown_outcomes import UnknownOutcomes
-from flowactor.client.selection import Selection
 from flowactor.machine.events import CallRole, EarlierCall
 from flowactor.workflow.engine.retries.kept_keys import as_earlier
-
-
-async def begin_forks(
-    selection: Selection, matching: Matching | None, **given: Any
-) -> BulkOperation:
-    """Retry many runs, strictly by default. ``given`` is for ``Selection.begin``."""
-    option = "" if matching == "checked" else matching or "strict"
-    return await selection.begin("fork", option=option, **given)
+from flowactor.workflow.forks.finished_work import RunWork
+from flowactor.workflow.forks.unknown_outcomes import UnknownOutcomes
 
 
 @frozen
@@ -42,7 +23,7 @@ class RetryPreview:
     Attributes:
         kept: the calls that finished before the fork point.
         repeated: the calls that had not finished, or were compensated.
-        cleanup: the calls that handled the error. They run again if the retry reaches them.
+        cleanup: the calls that handled the error. The retry asks about them before it begins.
         reused: the later calls whose results the retry takes.
         closing: the later calls that ran without the failed work.
         unexplained: the steps whose failed calls are only repeated with ``repair``.
@@ -66,11 +47,13 @@ def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
     history = origin.activations()
     work = RunWork(origin)
     point = retry_point(history, origin.status, work)
-    later = later_calls(history, work, point, {}, "checked")
-    finished = [call for call in later if call.outcome]
+    later = later_calls(history, work, point, {}, "strict")
+    finished = [call for call in later if call.outcome and not call.is_handling]
     # These calls need not run again: they ended before the fork point and are not to be redone, or
     # they finished after it.
     settled = work.settled_before(point) - set(point.redo) | {call.key for call in finished}
+    unknown = UnknownOutcomes(origin, work)
+    handlers = {each.key for each in unknown.handlers()} & work.outcomes.keys()
     kept = []
     repeated = []
     cleanup = []
@@ -78,12 +61,12 @@ def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
         call = work.described(effect)
         if point.keeps(effect) and effect.key in work.outcomes:
             kept.append(call)
-        elif effect.key in work.cleanup:
+        elif effect.key in work.cleanup or effect.key in handlers:
             cleanup.append(call)
         elif effect.key not in settled:
             repeated.append(call)
-    unknown = UnknownOutcomes(origin, work)
-    listed = unknown.for_fork(unknown.point_before(point), may_ask=True)
+    guarded, _ = guarded_point(work, unknown, point, "keep", NO_ANCESTORS)
+    listed = unknown.for_fork(guarded, may_ask=True)
     return RetryPreview(
         kept,
         repeated,

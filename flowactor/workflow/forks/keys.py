@@ -1,9 +1,9 @@
-"""Finds the idempotency keys that a fork with ``keys="keep"`` gives to the steps that it resumes.
+"""Finds the idempotency keys that a fork gives to the steps that it resumes.
 
 Suppose that a bank has charged a card, but its answers were lost until the step ran out of
 attempts. The bank recognizes a retry only if it comes with the same key. On the other hand, a
 service that has refused a call may repeat that refusal for as long as it gets the same key. Only
-the operator knows which is the case, so it is an option.
+the operator knows which is the case, so ``keys="new"`` is an option. Keeping is the default.
 
 **A kept key is the one that the call had last**, whereas ``original_key`` is its first. If a card
 was declined under one key, and a retry with a new key then timed out, the payment may exist under
@@ -18,14 +18,11 @@ the second key.
   same keys.
 """
 
-import logging
 from collections.abc import Iterator, Sequence
 from typing import Final, Literal
 
 from attrs import evolve
 
-from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks.finished_work import RunWork
 from flowactor.identity import RunId, StepKey
 from flowactor.levels import STABLE_KEYS
 from flowactor.machine.commands import CancelStep, ScheduleStep
@@ -33,6 +30,8 @@ from flowactor.machine.events import EarlierCall, Forked, KeptKey, RunEvent, Run
 from flowactor.machine.execution.call_identities import digest_of, key_of_step, key_prefix_of
 from flowactor.machine.forks.lineage import key_sources
 from flowactor.machine.forks.plan import ForkPlan
+from flowactor.workflow.forks.effects import RecordedRun
+from flowactor.workflow.forks.finished_work import RunWork
 
 Keys = Literal["keep", "new"]
 """Which idempotency keys a fork gives to the steps that it resumes."""
@@ -51,7 +50,7 @@ class UnfinishedSteps:
         forked: the run's own ``Forked`` event, if it is a fork.
     """
 
-    def __init__(self, run: ExportedHistory, work: RunWork) -> None:
+    def __init__(self, run: RecordedRun, work: RunWork) -> None:
         self._run_id: Final = run.run_id
         self._work: Final = work
         self._history: Final = work.history
@@ -189,14 +188,3 @@ def without_kept_arguments(plan: ForkPlan, *, only_unknown: bool = False) -> For
 
     kept = tuple(evolve(one, events=tuple(map(shrunk, one.events))) for one in plan.kept)
     return evolve(plan, kept=kept, inbox=tuple(map(shrunk, plan.inbox)))
-
-
-def warn_of_new_keys(workflow_id: str, calls: str) -> None:
-    """Tell a caller who has not chosen the ``keys`` that these calls may act twice."""
-    logging.getLogger("flowactor").warning(
-        "the retry of %r uses new idempotency keys for %s, which may already have had an effect."
-        ' Pass keys="keep" (--keys keep) so that the receiver can recognize a repeated call, or'
-        ' keys="new" if you want new keys',
-        workflow_id,
-        calls,
-    )

@@ -1,9 +1,10 @@
 """Lists the calls of a run that may have had their effect, although the run has no result for them.
 
-A fork with ``keys="keep"`` gets this list, and accounts for each of these calls while it runs
+A fork that keeps its keys gets this list, and accounts for each of these calls while it runs
 (``workflow.engine.retries.kept_keys``). A call's outcome is known if it has completed, if its
 target has rejected it, if its only attempt has raised a final error, or if its own ``undo=`` has
-compensated it. Every other step and update is *unknown*. For children, see ``relatives``.
+compensated it. Every other step and update is *unknown*. For children, see
+``client.forks.relatives``.
 
 Keeping the key of an unknown call is *doubtful* if the call may have been undone. The bank would
 answer that it has already charged the card, and the order would ship although the charge was
@@ -26,22 +27,21 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks.effects import ForkPoint, RecordedEffect
-from flowactor.client.forks.finished_work import RunWork
-from flowactor.client.forks.keys import UnfinishedSteps, kept_key
 from flowactor.identity import StepKey, describe_key
 from flowactor.machine.commands import FailRun, RunEndedCancelled, ScheduleStep, Send
 from flowactor.machine.events import StepEnded, UnknownCall, UnknownCalls
 from flowactor.machine.execution.call_identities import identity_of_call
 from flowactor.machine.forks.failed_calls import failed_calls
-from flowactor.machine.messages.kinds import AwaitEnd, SendUpdate, StartChild, Wanted, id_of_message
+from flowactor.machine.messages.kinds import ParentClose, SendUpdate, StartChild, id_of_message
+from flowactor.workflow.engine.retries.cautions import acts
 from flowactor.workflow.engine.retries.kept_keys import (
     as_call,
-    as_earlier,
     call_digest,
     name_digest,
 )
+from flowactor.workflow.forks.effects import ForkPoint, RecordedEffect, RecordedRun
+from flowactor.workflow.forks.finished_work import RunWork
+from flowactor.workflow.forks.keys import UnfinishedSteps, kept_key
 
 
 class UnknownOutcomes:
@@ -55,7 +55,7 @@ class UnknownOutcomes:
         inherited: if the run is a fork, the calls of its origins that it has not accounted for.
     """
 
-    def __init__(self, run: ExportedHistory, work: RunWork, undone_above: str = "") -> None:
+    def __init__(self, run: RecordedRun, work: RunWork, undone_above: str = "") -> None:
         self.steps: Final = UnfinishedSteps(run, work)
         self._run_id: Final = run.run_id
         self._work: Final = work
@@ -92,6 +92,14 @@ class UnknownOutcomes:
         """The starts of the unfinished children that no ``undo=`` of their own has undone."""
         return [each for each in self._unfinished_starts() if each.key not in self._settled]
 
+    def handlers(self) -> list[RecordedEffect]:
+        """The calls that have handled an error, and may have acted. Compensations are left out."""
+        work = self._work
+        refused = {each.key for each in work.every if each.is_step} - work.completed
+        refused -= {each.key for each in self.calls}
+        left_out = refused | work.sagas.compensations()
+        return [each for each in self._cleanup if each.key not in left_out]
+
     def undone_children(self) -> dict[str, str]:
         """For the id of each unfinished child, the call that may have undone its work, or ""."""
         found = {}
@@ -114,19 +122,41 @@ class UnknownOutcomes:
 
     # -- what a fork gets -------------------------------------------------------------------------
 
-    def point_before(self, point: ForkPoint) -> ForkPoint:
-        """Move a fork point back until the fork makes each doubtful call again."""
+    def point_before(
+        self, point: ForkPoint, *, keeps_keys: bool = True, asks_first: bool = False
+    ) -> ForkPoint:
+        """Move a fork point back until the fork makes each doubtful call again. A retry that
+        ``asks_first`` must not execute any call before its answer, so all calls are doubtful.
+        """
+        if not (keeps_keys or asks_first):
+            return point
         positions = {each.key: each.position for each in self._work.every}
         chosen_by_caller = self._work.sagas.kept_at(point)
         while True:
             copied = [each for each in self.repeated_at(point) if each.position < point.position]
             first = [each.position for each in copied if self._doubt_about(each, point)]
+            if asks_first:
+                first += (each.position for each in self._executed_at_once(point))
             # The fork must not keep a call whose compensation lies after the new point.
             if (compensated := self._work.sagas.kept_at(point)) not in (None, chosen_by_caller):
                 first.append(positions[compensated])
             if not first:
                 return point
             point = ForkPoint(min(first), repeats=True)
+
+    def _executed_at_once(self, point: ForkPoint) -> Iterator[RecordedEffect]:
+        """The copied calls that a fork at this point executes again before its code has run."""
+        work = self._work
+        ended = (work.settled_before(point) | work.completed) - set(point.redo)
+        for each in work.every:
+            if each.position >= point.position or each.key in ended:
+                continue
+            message = each.command.message if isinstance(each.command, Send) else None
+            if isinstance(message, StartChild):  # a fork joins a child that is still running
+                if message.on_parent_close is not ParentClose.ABANDON or each.key in work.replies:
+                    yield each
+            elif message is None or isinstance(message, SendUpdate):
+                yield each
 
     def repeated_at(self, point: ForkPoint) -> list[RecordedEffect]:
         """The unknown calls that a fork may execute again, because it does not keep their end."""
@@ -161,14 +191,12 @@ class UnknownOutcomes:
         calls += (evolve(x, doubt=x.doubt or self._doubt_from_above()) for x in self.inherited)
         if not calls:
             return None
-        kinds = {as_earlier(call).kind for call in calls}
         given = self.steps.forked and self.steps.forked.unknown
         known = set(given.known if given and self.inherited else ())
         for each in work.every:
             call = as_call(each.command)
             known.add(name_digest(call))
-            is_other_call = each.position >= point.position and each.key not in unknown
-            if is_other_call and call.kind in kinds:
+            if each.position >= point.position and each.key not in unknown:
                 known.add(call_digest(call))
         return UnknownCalls(tuple(calls), tuple(sorted(known)), may_ask)
 
@@ -220,7 +248,7 @@ class UnknownOutcomes:
     def _executed(self) -> list[RecordedEffect]:
         """The calls that this run has executed, except compensations that belong to one step."""
         exact = self._work.sagas.compensations(only_exact=True)
-        return [each for each in self._work.every if each.key not in exact and _acts(each.command)]
+        return [each for each in self._work.every if each.key not in exact and acts(each.command)]
 
     @cached_property
     def _cleanup(self) -> list[RecordedEffect]:
@@ -246,15 +274,6 @@ class UnknownOutcomes:
     @cached_property
     def _ends(self) -> dict[StepKey, int]:
         return failed_calls(self._work.history)
-
-
-def _acts(call: ScheduleStep | Send) -> bool:
-    """False for a call that has reused a result, only waits, or was sent automatically."""
-    if call.earlier is not None and call.earlier.outcome is not None:
-        return False
-    return isinstance(call, ScheduleStep) or (
-        call.wanted is not Wanted.NONE and not isinstance(call.message, AwaitEnd)
-    )
 
 
 def _was_refused(call: ScheduleStep, end: StepEnded | None) -> bool:
