@@ -75,7 +75,7 @@ async def billing(shape: str) -> None:
         except (fa.NonRetryableError, TimeoutError) as error:
             errors.append(error)
             if shape == "refunds":
-                await refund(name)
+                await refund(450)
             continue
         number += 1
         await (invoice(name, number) if shape == "numbers" else invoice(name))

@@ -505,8 +505,8 @@ class Matching:
             return False
         if failed.has_work and not cursor.is_at_start:
             return False  # its partial work may belong to a later item
-        if not cursor.is_at_start and self.has_value_of_another(new, failed):
-            return False  # it may have drawn the random value of another call
+        if self._may_have_drawn(cursor, new, failed):
+            return False
         added = values_of(new) - values_of(failed)
         calls = self._of_kind[new.kind].values()
         others = (x for x in calls if x.key[0] != failed.key[0] and _is_rival(x, new))
@@ -517,6 +517,12 @@ class Matching:
             return True
         # The values prove nothing. Position is enough only at the start, and without other rivals.
         return cursor.is_at_start and all(x is failed for x in self._rivals(cursor, new))
+
+    def _may_have_drawn(self, _cursor: TaskCursor, new: EarlierCall, failed: EarlierCall) -> bool:
+        """True if the call may have the random value of another call. That is possible even at the
+        start, because the origin may be a retry that was terminated in the middle of a repair.
+        """
+        return self.has_value_of_another(new, failed)
 
     def _rivals(self, cursor: TaskCursor, new: EarlierCall) -> Iterator[EarlierCall]:
         """The calls whose work would be done twice if the new call stood for them."""

@@ -26,6 +26,9 @@ class OldMatching(Matching):
     ) -> bool:
         return self._names_item(new, failed, cursor, following)
 
+    def _may_have_drawn(self, cursor: TaskCursor, new: EarlierCall, failed: EarlierCall) -> bool:
+        return not cursor.is_at_start and super()._may_have_drawn(cursor, new, failed)
+
 
 class OldReplacedSteps(ReplacedSteps):
     """For a fork whose caller did not choose the ``keys``: other work resumes the failed call."""
