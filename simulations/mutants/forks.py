@@ -20,6 +20,7 @@ from flowactor.machine.start_policy import IfTaken
 from flowactor.simulation.scenario import Scenario
 from flowactor.workflow.engine.retries.call_matching import Matching
 from flowactor.workflow.engine.retries.cautions import Cautions
+from flowactor.workflow.engine.retries.kept_keys import KeptKeys
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.forks.compensations import Compensations
 from flowactor.workflow.steps.calls import SagaMarks
@@ -164,13 +165,14 @@ def fork_forgets_kept_keys(original: Original, lineage: Any, fork: str, kept: An
 
 
 @mutant(
-    Lineage.kept_key_of,
+    KeptKeys._decision_about,
     rule="retry_accounts_for_unknown_outcomes",
     workload=scripted(a_retry_asks_for_its_key.STORY),
 )
-def retry_ignores_the_chosen_key(original: Original, lineage: Any, run_id: str, call: Any) -> Any:
+def retry_ignores_the_chosen_key(original: Original, keys: Any, key: Any, subject: Any) -> Any:
     """A voided payment keeps its key although the operator has asked for a new one."""
-    return original(lineage, run_id, evolve(call, note=None))
+    decision = original(keys, key, subject)
+    return decision and evolve(decision, reuses=True)
 
 
 @mutant(
