@@ -13,6 +13,7 @@ from flowactor.ports import Entropy
 from flowactor.protocol.requests import Answer, Request
 from flowactor.protocol.validation import Serve
 from flowactor.steps.inline_calls import InlinePortal
+from flowactor.workflow import App
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.steps.calls import current_step, outside_a_step
 
@@ -84,3 +85,11 @@ class _ServedChannel:
 
     async def request(self, request: Request) -> Answer:
         return await self.serve(request)
+
+
+def with_app(client: Client, app: App) -> Client:
+    """Tell the client of a node's steps which app that node runs, and return the client. The relay
+    of an outbox reads the app's code to find its at-most-once work.
+    """
+    client._sender.app = app  # noqa: SLF001  # not an option of ``Client``
+    return client

@@ -76,7 +76,7 @@ class Parents:
     def __init__(self, sender: RequestSender, repair: str = "") -> None:
         self._sender: Final = sender
         self._repair: Final = repair
-        self._relatives: Final = Relatives(sender, None)
+        self._relatives: Final = Relatives(sender, "keep")
         self._children: Final[dict[RunId, _Children]] = {}
         self._reading: Final = trio.Lock()
 

@@ -175,7 +175,7 @@ class MessageInterpreter(Interpreter):
         self._note_activation((*scheduler.marks, *scheduler.commands, super()._last_command()))
         plan = plan_redelivery(self.info.run_id, self._past)
         assert scheduler.cause is not None, "every message of this level has one"
-        return plan and FailedDelivery(plan, scheduler.cause.identity)
+        return FailedDelivery(plan, scheduler.cause.identity) if plan else None
 
     def _start(self, event: RunStarted) -> None:
         # The number is in the keys of all steps, so that no two messages share them.

@@ -65,9 +65,9 @@ def test_a_fork_with_other_arguments_fails(small_shop):
     run.wait()
     texts[0] = "45 cents"
     with pytest.raises(fa.WorkflowFailed, match="with other arguments"):
-        (run := run.fork()).result()
+        (run := run.fork(keys="new")).result()
     texts[0] = "450 cents"
-    run.fork().result()
+    run.fork(keys="new").result()
     assert small_shop.entries() == ["450 cents"]
 
 

@@ -75,7 +75,7 @@ def test_queues_children_forks_blobs_and_encryption(small_shop, tmp_path):
         wait_until(lambda: list(node.client.select(type=Collector)))
         send(*(fa.Message.signal("child", Collector.add, word) for word in ("a", "b", SECRET)))
         assert node.client.get_handle("parent").wait().status is fa.RunStatus.FAILED
-        fork = node.client.get_handle("parent").fork()
+        fork = node.client.get_handle("parent").fork(keys="new")
         send(fa.Message.signal("parent", Parent.finish, "end"))
         assert fork.result() == ["a", "b", SECRET, "blob", "end"]
     stored = [path.read_bytes() for path in (tmp_path / "node").rglob("*") if path.is_file()]

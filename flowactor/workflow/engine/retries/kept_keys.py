@@ -141,12 +141,11 @@ class KeptKeys:
                     self._unaccounted.pop(command.note.choice.unknown, None)
                 self._note_repair(command)
 
-    def _note_repair(self, command: _Call) -> _Call:
+    def _note_repair(self, command: ScheduleStep | Send) -> None:
         if self._unaccounted and acts(command):
             call = as_call(command)
             if call.kind in self._kinds:
                 self._repairs[call.kind] = call
-        return command
 
     def check(self) -> None:
         """Raise ``UndecidedCall`` if this activation must not be recorded."""
@@ -160,7 +159,9 @@ class KeptKeys:
 
     def step(self, call: ScheduleStep, signature: Signature | None) -> ScheduleStep:
         """Return the command for a new call of a step, with its key and its arguments."""
-        return self._note_repair(self._checked_step(call, signature))
+        call = self._checked_step(call, signature)
+        self._note_repair(call)
+        return call
 
     def _checked_step(self, call: ScheduleStep, signature: Signature | None) -> ScheduleStep:
         if call.earlier and call.earlier.outcome:  # its body does not run
@@ -187,7 +188,9 @@ class KeptKeys:
 
     def message(self, send: Send) -> Send:
         """Like ``step``, for a message to another run."""
-        return self._note_repair(self._checked_message(send))
+        send = self._checked_message(send)
+        self._note_repair(send)
+        return send
 
     def _checked_message(self, send: Send) -> Send:
         earlier = send.earlier
@@ -278,17 +281,14 @@ class KeptKeys:
             command = evolve(command, earlier=None)  # so that it gets a new id
         # "Rerun" may also mean that this is other work. The unknown call may then still follow.
         is_same_place = call.key == unknown.kept.step and (subject is Subject.KEY or unknown.doubt)
-        if (
-            isinstance(command, ScheduleStep)
-            and is_same_place
-            and unknown.doubt
-            and self._is_guarded
-        ):
+        if is_same_place and unknown.doubt and self._is_guarded:
             command = self._started_over(command)
         return self._noted(command, KeyChoice(suspicion.number if is_same_place else -1, ""))
 
     def _started_over(self, call: _Call) -> _Call:
         """The earlier call was undone, so its checkpoints and its original key no longer count."""
+        if as_call(call).is_message:
+            return call
         note = evolve(call.note or CallNote(), starts_over_in=self._run_id)
         return evolve(call, earlier=call.earlier and evolve(call.earlier, first_key=""), note=note)
 
