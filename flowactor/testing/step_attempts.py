@@ -126,6 +126,10 @@ def step_attempt(
             ``checkpoints`` of an earlier block, or a dict such as ``{"plan": "go north"}``.
         resources: what the ``lifespan`` of the app would yield.
         client: what ``fa.step_client()`` and ``fa.sync.step_client()`` return.
+
+    Raises:
+        DeterminismViolation: a call of ``fa.compute`` does not fit its checkpoint, so that a node
+            would park the run. It is raised at the end of the block.
     """
 
     def get_client() -> object:
@@ -158,8 +162,12 @@ def step_attempt(
         client=get_client,
         checkpoints=Checkpoints(),
     )
-    with step_context(info), provided(resources):
-        yield StepAttempt(reports)
+    try:
+        with step_context(info), provided(resources):
+            yield StepAttempt(reports)
+    finally:
+        assert info.checkpoints is not None, "they were set above"
+        info.checkpoints.raise_doubt()
 
 
 def is_in_step_attempt() -> bool:

@@ -248,6 +248,7 @@ RULES: Final = (
     "context_follows_the_call",
     "one_alert_per_failure",
     "report_recorded_once",
+    "checkpoint_fits_its_call",
     "checkpoint_is_final",
     "heartbeat_resumes",
     "found_by_attributes",

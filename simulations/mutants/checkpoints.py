@@ -4,12 +4,13 @@ from typing import Any, Final
 
 from attrs import evolve
 
+from flowactor.machine.forks import decisions
 from flowactor.machine.interaction.checkpoints import StepCheckpoints
 from flowactor.machine.requests import fork
 from flowactor.simulation.faults import Partition
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.steps.reports import AttemptReports
-from flowactor.workflow.steps import call_data
+from flowactor.workflow.steps.checkpoint_matching import CallData
 from flowactor.workflow.steps.checkpoints import Checkpoints
 from simulations import swarm
 from simulations.checkpoints import with_checkpoints
@@ -69,11 +70,13 @@ def resumed_attempt_counts_from_zero(original: Original, checkpoints: Any, detai
     """An attempt that skips calls after a heartbeat gets the results of the skipped calls."""
 
 
-@mutant(
-    call_data.data_digest,
-    rule="checkpoint_is_final",
-    test="tests/workflow/steps/test_checkpoint_data.py::test_other_data_is_reported",
-)
-def checkpoint_has_no_digest(original: Original, function: Any, args: Any) -> bytes:
-    """A call with other data gets the result of an earlier attempt, and nobody is told."""
-    return b""
+@mutant(CallData.differences, rule="checkpoint_fits_its_call", workload=CHECKPOINTS)
+def checkpoint_is_not_compared(original: Original, call: Any, origin: Any) -> tuple[str, ...]:
+    """A call with other data gets the result of an earlier attempt, and nobody is asked."""
+    return ()
+
+
+@mutant(decisions.answer_key, rule="checkpoint_fits_its_call", workload=CHECKPOINTS)
+def rerun_reuses_the_checkpoint(original: Original, question_id: str, **choice: bool) -> Any:
+    """The state machine records every answer about a checkpoint as ``reuse``."""
+    return original(question_id, **{**choice, "reuses": True})

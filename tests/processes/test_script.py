@@ -200,6 +200,23 @@ def test_a_replaced_run_executes_nothing_more():
     assert CALLS == ["a", "a"]
 
 
+@fa.step(retry=fa.RetryPolicy(initial_interval=0.01))
+async def ship_the_rest() -> None:
+    for item in [each for each in "ab" if each not in CALLS]:
+        await fa.compute("ship", CALLS.append, item)
+        if fa.step_info().attempt == 1:
+            raise ConnectionError
+
+
+def test_a_script_answers_the_question_of_a_checkpoint(monkeypatch):
+    """The answer is in the environment of the next call."""
+    with pytest.raises(fa.DeterminismViolation, match="FLOWACTOR_RETRY=rerun"):
+        fa.run(ship_the_rest.run)
+    monkeypatch.setenv("FLOWACTOR_RETRY", "rerun")
+    fa.run(ship_the_rest.run)
+    assert CALLS == ["a", "b"]
+
+
 def test_a_run_of_a_missing_version_is_reported_and_can_be_replaced():
     """The call does not wait for code that will never come."""
 

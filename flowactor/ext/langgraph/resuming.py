@@ -95,7 +95,10 @@ async def invoke(
     given: RunnableConfig = {**(config or {}), "configurable": configurable}
     compared = {key: value for key, value in given.items() if key != "callbacks"}
     call = _Call(graph, saver, given)
-    result = await fa.compute(f"langgraph {thread}", call.run, context, compared, input)
+    # The thread identifies the work. Its input often has fresh message ids or timestamps.
+    differing = ("context", "_settings", "given")
+    name = f"langgraph {thread}"
+    result = await fa.compute(name, call.run, context, compared, input, may_differ=differing)
     return saver.serde.loads_typed(result)
 
 
@@ -103,7 +106,7 @@ class _Call:
     """The functions that ``invoke`` passes to ``fa.compute``.
 
     A graph, its checkpointer and its callbacks change as they are used. They are private attributes
-    here, so that ``fa.compute`` does not warn that a retry has other arguments.
+    here, so that ``fa.compute`` does not compare them.
     """
 
     def __init__(
@@ -114,7 +117,7 @@ class _Call:
         self._config: Final = config
 
     async def run(self, context: Any, _settings: object, given: Any) -> tuple[str, bytes]:
-        """Return the encoded result. The settings are passed only so that they are compared."""
+        """Return the encoded result. The settings help to tell calls apart after a heartbeat."""
         result = await _continue(self._graph, self._saver, given, self._config, context)
         return self._saver.serde.dumps_typed(result)
 
@@ -157,6 +160,7 @@ async def _continue(
     progress = _Call(graph, saver, config).progress
     scope = checkpoint_scope()
     assert scope is not None, "this function runs inside fa.compute"
+    scope.start_over()
     options = {
         key: value for key, value in config["configurable"].items() if key != "checkpoint_id"
     }

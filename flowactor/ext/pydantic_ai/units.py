@@ -174,6 +174,7 @@ async def record_unit(context: RunContext[Any] | None, name: str, body: Body) ->
     if calls is not None:
         calls.restore()
     unit = _Unit(body if calls is None else partial(calls.execute, name, body))
-    result = await fa.compute(name, unit.execute, context and context.prompt)
+    prompt = context and context.prompt
+    result = await fa.compute(name, unit.execute, prompt, may_differ=["self", "_prompt"])
     record_durable_unit(executed=unit.was_executed)
     return result["result"] if calls is not None and _has_changes(result) else result

@@ -28,6 +28,9 @@ START: Final = "its start"
 """Takes the place of a call's key in the question whether a retry may begin. Since level 13."""
 _MAY_REPEAT: Final = "It has not run, because it may repeat a call whose outcome is unknown."
 _OFFERS_KEY: Final = "Choose reuse to keep the idempotency key,"
+_ABOUT_CHECKPOINT: Final = "Its attempt has stopped at a call of fa.compute, with question "
+ANSWER_PREFIX: Final = "/answer "
+"""Begins the key of a checkpoint that holds an answer. No key of a call begins with a slash."""
 END: Final = "its end"
 """Takes the place of a call's key in the question whether a retry may complete. Since level 10."""
 # An optional task path, a name and an optional count, as in "1.2/pay#3".
@@ -75,6 +78,31 @@ def question_about_key(call: str, why: str, values: str = "", *, offers_key: boo
             " new key, if the earlier call was undone or this is other work."
         )
     return f"{_ASKS}{call}\n{_MAY_REPEAT}\n{choices}\n{why}{values}"
+
+
+def question_about_checkpoint(step: str, question_id: str, details: str) -> str:
+    """The reason for parking a run whose step has a doubtful call of ``fa.compute``
+    (``workflow.steps.checkpoint_matching``). Since level 13.
+    """
+    return (
+        f"{_ASKS}{step}\n{_ABOUT_CHECKPOINT}{question_id}\n{details}.\n"
+        f"{_OFFERS}that checkpoint, if it is the same work. Choose rerun to execute the call, if it"
+        " is other work. Or fix the step and resume the run: list an argument such as a timestamp"
+        " in may_differ=, and make setup calls before fa.last_heartbeat."
+    )
+
+
+def checkpoint_question(reason: str) -> str:
+    """The id in the result of ``question_about_checkpoint``. Empty for any other reason."""
+    line = reason.partition("\n")[2].partition("\n")[0]
+    is_question = reason.startswith(_ASKS) and line.startswith(_ABOUT_CHECKPOINT)
+    return line.removeprefix(_ABOUT_CHECKPOINT) if is_question else ""
+
+
+def answer_key(question_id: str, *, reuses: bool, is_for_remaining: bool) -> str:
+    """The key of the checkpoint that tells a step's next attempts the answer to a question."""
+    choice, scope = "reuse" if reuses else "rerun", "remaining" if is_for_remaining else "once"
+    return f"{ANSWER_PREFIX}{choice} {scope} {question_id}"
 
 
 def subject_of(reason: str) -> Subject:

@@ -11,7 +11,7 @@ client may be anywhere inside them.
 whole list of items, so only the beginning of a captured value counts.
 
 Digests are stored with recorded results, so that a retry can notice a call with other data.
-Changing how a value is hashed therefore makes stored digests mismatch (see ``has_old_digest``).
+Changing how a value is hashed would therefore park open runs.
 """
 
 import dataclasses
@@ -76,11 +76,72 @@ def inputs_of(function: object, args: tuple[Any, ...]) -> tuple[tuple[Any, ...],
     return args, tuple(captured)
 
 
-def data_digest(function: object, args: tuple[Any, ...]) -> bytes:
-    """Eight bytes that differ if two calls have different data."""
-    # The arguments have no size limit, and both caches start empty. Each digest begins at depth 0.
+def named_inputs(function: object, args: tuple[Any, ...]) -> dict[str, Any]:
+    """The inputs of a call, by the names of their parameters or captured variables. The object of
+    a method is ``self``, and the arguments that no named parameter takes are ``args``.
+    """
+    if isinstance(function, partial):
+        return named_inputs(function.func, (*function.args, *args)) | function.keywords
+    if inspect.ismethod(function):
+        names = _parameters_of(function.__func__)[1:]
+        return {"self": function.__self__} | _by_name(names, args)
+    if not inspect.isfunction(function):
+        return _by_name((), args)
+    code = function.__code__
+    inputs = dict(function.__kwdefaults__ or {})
+    own_names = code.co_varnames[: code.co_argcount]
+    inputs.update(zip(own_names[::-1], (function.__defaults__ or ())[::-1], strict=False))
+    for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # the variable has no value yet
+            inputs[name] = cell.cell_contents
+    return inputs | _by_name(_parameters_of(function), args)
+
+
+def _parameters_of(function: Any) -> tuple[str, ...]:
+    """The names of the positional parameters, which a decorator does not hide."""
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return () if code is None else code.co_varnames[: code.co_argcount]
+
+
+def _by_name(names: tuple[str, ...], args: tuple[Any, ...]) -> dict[str, Any]:
+    named = dict(zip(names, args, strict=False))
+    if further := args[len(names) :]:
+        named["*args" if "args" in named else "args"] = further
+    return named
+
+
+def data_digest(function: object, args: tuple[Any, ...], nesting: int = _RECORD_DEPTH_MAX) -> bytes:
+    """Eight bytes that differ if two calls have different data. For ``nesting``, see ``_Walk``."""
+    return _Walk(math.inf, {}, {}, nesting).of_call(function, args)
+
+
+def digests_of(
+    function: object, args: tuple[Any, ...], inputs: Mapping[str, Any]
+) -> tuple[bytes, dict[str, bytes]]:
+    """Return the ``data_digest`` of a call, and a digest of each of its ``named_inputs``."""
     walk = _Walk(math.inf, {}, {})
-    return _joined([walk.digest(args, 0), walk.digest(function, 0)])
+    whole = walk.of_call(function, args)
+    captured = _captured_names(function, args, inputs)
+    parts = {
+        name: walk.of_captured(value, 1) if name in captured else walk.digest(value, 1)
+        for name, value in inputs.items()
+    }
+    return whole, parts
+
+
+def captured_objects(function: object, args: tuple[Any, ...]) -> frozenset[str]:
+    """The names of the captured values that ``digest_of_arguments`` leaves out."""
+    inputs = named_inputs(function, args)
+    names = _captured_names(function, args, inputs)
+    return frozenset(name for name in names if not _scalar_digest(inputs[name]))
+
+
+def _captured_names(function: object, args: tuple[Any, ...], inputs: Mapping[str, Any]) -> set[str]:
+    given_ids = {id(value) for value in inputs_of(function, args)[0]}
+    return {name for name, value in inputs.items() if id(value) not in given_ids} - {
+        "args",
+        "*args",
+    }
 
 
 def digest_of_arguments(function: object, args: tuple[Any, ...]) -> bytes:
@@ -89,17 +150,6 @@ def digest_of_arguments(function: object, args: tuple[Any, ...]) -> bytes:
     """
     given, captured = inputs_of(function, args)
     return data_digest(None, (*given, *filter(_scalar_digest, captured)))
-
-
-def has_no_data(digest: bytes) -> bool:
-    """True if this is the digest of a call without arguments, whose function captures no data."""
-    return digest == data_digest(lambda: None, ())
-
-
-def has_old_digest(function: object, args: tuple[Any, ...], digest: bytes) -> bool:
-    """Check a digest from version 0.5, which ignored any object with a private attribute."""
-    walk = _Walk(math.inf, {}, {}, nesting=0)
-    return digest == _joined([walk.digest(args, 0), walk.digest(function, 0)])
 
 
 def _joined(digests: Iterable[bytes]) -> bytes:
@@ -130,6 +180,15 @@ class _Walk:
         self._nesting = nesting
         self._seen: Final = seen
         self._seen_captured: Final = seen_captured  # these digests may be incomplete
+
+    def of_call(self, function: object, args: tuple[Any, ...]) -> bytes:
+        """Hash the arguments of a call, and what its function has captured."""
+        return _joined([self.digest(args, 0), self.digest(function, 0)])
+
+    def of_captured(self, value: Any, depth: int) -> bytes:
+        """Hash the beginning of a value that a function has captured."""
+        seen = self._seen_captured
+        return _Walk(CAPTURED_PARTS_MAX, seen, seen, self._nesting).digest(value, depth)
 
     def digest(self, value: Any, depth: int) -> bytes:
         """Return the digest of a value. It is empty if the value is ignored or cannot be read."""
@@ -194,9 +253,7 @@ class _Walk:
             return _joined(self.digest(part, depth) for part in parts)
         _, bound_values = inputs_of(function, ())
         captured = [*bound_values, *(function.__kwdefaults__ or {}).values()]
-        seen = self._seen_captured
-        walk = partial(_Walk, CAPTURED_PARTS_MAX, seen, seen, self._nesting)
-        return _joined(walk().digest(each, depth) for each in captured)
+        return _joined(self.of_captured(each, depth) for each in captured)
 
 
 def _flat_digest(value: list[Any] | dict[Any, Any]) -> bytes:
@@ -264,18 +321,28 @@ def _is_record(value: object, depth: int) -> bool:
     )
 
 
-def _public_data(value: object) -> dict[str, Any]:
-    """The public attributes of an object, and the private ones behind properties of their name. A
-    client has none. It manages a resource, exposes a lock, or belongs to the standard library.
-    """
+def has_private_data(value: object) -> bool:
+    """True for an object that is not a client, and has attributes that its digest leaves out."""
+    return not _is_client(value) and any(name.startswith("_") for name in _attributes_of(value))
+
+
+def _is_client(value: object) -> bool:
+    """True if an object manages a resource, exposes a lock, or belongs to the standard library."""
     cls = type(value)
     is_standard = cls.__module__.partition(".")[0] in sys.stdlib_module_names
     if (is_standard and cls is not SimpleNamespace) or any(hasattr(cls, x) for x in _OF_CLIENTS):
+        return True
+    return any(hasattr(type(each), "acquire") for each in _public(_attributes_of(value)).values())
+
+
+def _public_data(value: object) -> dict[str, Any]:
+    """The public attributes of an object, and the private ones behind properties of their name. A
+    client has none.
+    """
+    if _is_client(value):
         return {}
-    attributes = _attributes_of(value)
+    cls, attributes = type(value), _attributes_of(value)
     public = _public(attributes)
-    if any(hasattr(type(each), "acquire") for each in public.values()):
-        return {}
     behind_properties = {}
     for name in attributes.keys() - public:
         # Both ``_total`` and the mangled ``_Order__total`` belong to a property ``total``.

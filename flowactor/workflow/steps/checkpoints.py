@@ -9,33 +9,24 @@ like an enclosing call (``graph_tasks``).
 attempt reads the heartbeat and begins at page 3, so its first call must get the key ``fetch#3``.
 For that, a heartbeat's note has a *resume position*: its own number (``beat``) and the counts by
 name. A checkpoint's note has the number of the heartbeat before it, and digests of its arguments.
-Keys are stored, so their format must not change.
 
-There are two digests. One covers the simple arguments, and helps a resumed attempt to number its
-calls (``checkpoint_positions``). The other covers the call's data more fully (``call_data``). A
-call with other data gets the result all the same, with a warning. A call without any data cannot be
-for another item, so it gets no warning.
+A call gets a checkpoint only if their data is equal. Otherwise the attempt stops with a question
+(``checkpoint_matching``), because the next item looks exactly like a fresh request id.
 
-**Why only a warning.** The next time window looks exactly like a fresh timestamp, and the next item
-like a fresh request id. Calling the function again would pay twice for the latter, and failing
-would stop steps that work. Looking for another checkpoint with equal data would silently skip the
-second of two equal items.
-
-**What a change must preserve.** The key alone selects a result, so a wrong count returns another
-call's result. ``test_checkpoints.py`` and ``test_checkpoint_positions.py`` in
+**What a change must preserve.** ``test_checkpoints.py`` and ``test_checkpoint_positions.py`` in
 ``tests/workflow/steps`` test the numbering.
 
 - A call returns, and uses up its number, only after its result is committed. So a position never
   counts a result that could be lost, and the repetition of a failed call gets the same key.
 - Calls are skipped only after the body has read its heartbeat (``resume``). A body that only sends
   heartbeats starts from the beginning.
-- Both digests are computed before the function runs, because it may change its arguments.
+- The digests are computed before the function runs, because it may change its arguments.
 - The first attempt also returns the decoded payload, so that all attempts see the same value.
 """
 
 import inspect
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from hashlib import blake2b
@@ -46,7 +37,7 @@ from attrs import evolve
 
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import NonRetryableError, WorkflowMisuse
-from flowactor.levels import AGENT_KEYS, CHECKPOINT_DATA, CHECKPOINT_POSITIONS
+from flowactor.levels import AGENT_KEYS, CHECKPOINT_POSITIONS, COMPARED_CHECKPOINTS
 from flowactor.limits import (
     CHECKPOINT_OVERHEAD_BYTES,
     CHECKPOINTS_BYTES_MAX,
@@ -57,7 +48,7 @@ from flowactor.limits import (
 from flowactor.workflow.engine.signatures import signature_of
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.steps import checkpoint_positions as positions
-from flowactor.workflow.steps.call_data import data_digest, has_no_data, has_old_digest, inputs_of
+from flowactor.workflow.steps.call_data import captured_objects, named_inputs
 from flowactor.workflow.steps.calls import (
     StepInfo,
     current_step,
@@ -65,15 +56,22 @@ from flowactor.workflow.steps.calls import (
     described_by,
     outside_a_step,
 )
+from flowactor.workflow.steps.checkpoint_matching import (
+    CallData,
+    CallStopped,
+    CheckpointMismatch,
+    Doubt,
+    Matching,
+    Place,
+)
 from flowactor.workflow.steps.graph_tasks import GraphTask, announce_task, graph_task
+from flowactor.workflow.steps.old_checkpoints import OldMatching, digest_of, old_origin
 from flowactor.workflow.steps.task_calls import COUNTS, TaskCalls
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _ESCAPES: Final = str.maketrans({"%": "%25", "/": "%2F", "#": "%23"})
 _NAME_BYTES: Final = 16
 """The size of a count in a position, in addition to its name."""
-_WARNINGS_MAX: Final = 10
-"""How many calls with other data one attempt reports. A loop with a timestamp has thousands."""
 
 
 class CheckpointStore(Protocol):
@@ -130,20 +128,20 @@ class _Name:
 
     Attributes:
         count: the number of the next call. All calls before it have returned or were skipped.
-        failed: the inputs of the last call, if it failed or was cancelled.
+        failed: the last call, if it failed or was cancelled.
         first_beat, last_beat: the heartbeats after which the first and the last call returned.
             Both are -1 until a call has returned.
-        recorded: the checkpoints of earlier attempts, once a resumed attempt has looked them up.
+        matching: compares the calls with their checkpoints. None until the first call.
     """
 
-    __slots__ = ("count", "failed", "first_beat", "is_running", "last_beat", "recorded")
+    __slots__ = ("count", "failed", "first_beat", "is_running", "last_beat", "matching")
 
     def __init__(self) -> None:
         self.count = 0
-        self.failed: tuple[Any, ...] | None = None
+        self.failed: CallData | None = None
         self.is_running = False
         self.first_beat = self.last_beat = -1
-        self.recorded: list[positions.CheckpointOrigin] | None = None
+        self.matching: Matching | OldMatching | None = None
 
 
 class _Attempt:
@@ -159,6 +157,8 @@ class _Attempt:
         recent: the names that the next position may need, with the keys of their enclosing calls.
         skipped: the keys of recorded results that no call shall receive.
         digests: see ``TaskCalls``.
+        restarted: the prefixes of the scopes in which ``saved`` does not apply.
+        doubt: the question at which this attempt has stopped.
     """
 
     def __init__(self) -> None:
@@ -173,10 +173,11 @@ class _Attempt:
         self.running: Final = RunningCalls()
         self.skipped: Final[set[str]] = set()
         self.digests: Final[dict[str, list[bytes]]] = {}
+        self.restarted: tuple[str, ...] = ()
+        self.doubt: Doubt | None = None
         # The position and the details of the latest heartbeat, which may be an earlier attempt's.
         self._position: positions.Position | None = None
         self._details = b""
-        self._mismatches = 0  # how many calls got a result that was recorded for other data
 
     async def load(self, store: CheckpointStore) -> _Results:
         values = await store.load_checkpoints()
@@ -191,31 +192,6 @@ class _Attempt:
             self._details = positions.without_note(last_details)
             self._position = positions.position_in(last_details)
             self.beat = self._position.beat if self._position else 0
-
-    def with_origin(self, payload: bytes, digest: bytes, data: bytes) -> bytes:
-        """Attach the origin to a checkpoint, unless it is not needed or would not fit."""
-        # Both are digests: ``digest`` finds the place to resume, and ``data`` serves the warning.
-        if not (self.uses_heartbeats or data):
-            return payload
-        noted = positions.with_note(payload, positions.CheckpointOrigin(self.beat, digest, data))
-        return noted if len(noted) <= PAYLOAD_BYTES_MAX else payload
-
-    def report_other_data(self, info: StepInfo, name: str, key: str) -> None:
-        self._mismatches += 1
-        if self._mismatches <= _WARNINGS_MAX:
-            _LOGGER.warning(
-                "fa.compute(%r, ...) in step %s of %r gets the result of checkpoint %r, which was"
-                " recorded for other arguments. If this call is for another item, that result is"
-                " wrong: put the item's id into the name. If only a timestamp or a random id"
-                " differs, create it inside the function%s",
-                name,
-                info.name,
-                info.workflow_id,
-                key,
-                ". Further calls of this attempt are not reported"
-                if self._mismatches == _WARNINGS_MAX
-                else "",
-            )
 
     def returned(self, name: str, calls: _Name) -> None:
         if calls.first_beat < 0:
@@ -385,47 +361,41 @@ class Checkpoints:
         function: Callable[..., Any],
         args: tuple[Any, ...],
         returns: Any,
+        may_differ: frozenset[str],
     ) -> Any:
         """Return the recorded result of this call, or call the function and record its result.
 
         ``info`` describes the caller, and ``returns`` is the type hint of the result.
+
+        Raises:
+            CallStopped: this call, or an earlier call of the attempt, needs a decision.
         """
-        calls = self._begin(name, function, args)
+        if self._task:  # the graph's state selects the work, and a node's clients change with use
+            may_differ |= captured_objects(function, args)
+        call = CallData(function, args, may_differ)
+        calls = self._begin(name, call)
         attempt = self._attempt
         full_name = self.prefix + name.translate(_ESCAPES)
         running_key = ""
         try:
             results = await self._results(info)
-            resume_digest = (
-                positions.digest_of(_inputs(function, args)) if attempt.uses_heartbeats else b""
-            )
-            if attempt.saved is not None:
-                _skip(calls, full_name, resume_digest, attempt.saved, results)
-            if attempt.skipped:
-                calls.count = self.next_number(name)
-            key = _key(full_name, calls.count)
-            await attempt.running.begin(key, (info.checkpoints or self).prefix.removesuffix("/"))
-            running_key = key
+            # The old digest is for older runs, and for workers of version 0.9.0.
+            old_digest = digest_of(call.values) if attempt.uses_heartbeats else b""
+            place = await self._take_place(info, full_name, calls, call, results)
+            key = running_key = positions.key_of(full_name, place.number)
             where = f"result of compute {key}"
-            warning_digest = data_digest(function, args) if self.level >= CHECKPOINT_DATA else b""
             if self._task_calls is not None:
-                await self._task_calls.begin(key, function, args, warning_digest)
+                await self._task_calls.begin(key, function, args, call.digest)
             if key not in results.values:
                 value = await self._execute(info, key, partial(function, *args), results)
                 payload = payloads.encode_payload(value, returns, where)
-                results.add(key, attempt.with_origin(payload, resume_digest, warning_digest))
-            elif warning_digest:
-                stored = positions.origin_in(results.values[key]).data
-                if stored not in (b"", warning_digest) and not (
-                    has_no_data(warning_digest) or has_old_digest(function, args, stored)
-                ):
-                    attempt.report_other_data(info, name, key)
+                results.add(key, self._with_origin(payload, old_digest, call))
             if key in results.uncommitted:
                 await results.commit(key)
-            calls.count = calls.count + 1
+            calls.count = place.next_count
             calls.failed = None
         except BaseException:
-            calls.failed = _inputs(function, args)
+            calls.failed = call
             raise
         finally:
             calls.is_running = False
@@ -434,6 +404,42 @@ class Checkpoints:
         return payloads.decode_payload(
             positions.without_note(results.values[key]), returns, where, keeps_type=True
         )
+
+    async def _take_place(
+        self, info: StepInfo, full_name: str, calls: _Name, call: CallData, results: _Results
+    ) -> Place:
+        """Number a call and register it as running, or stop the attempt if it is doubtful."""
+        attempt = self._attempt
+        if calls.matching is None:
+            rules = Matching if self.level >= COMPARED_CHECKPOINTS else OldMatching
+            calls.matching = rules(full_name, results.values, attempt.skipped)
+        saved = None if full_name.startswith(attempt.restarted) else attempt.saved
+        while True:
+            place = calls.matching.place(calls.count, call, saved)
+            if isinstance(place, Doubt):
+                attempt.doubt = attempt.doubt or place
+                raise CallStopped(place.text)
+            calls.count = place.retry_count
+            key = positions.key_of(full_name, place.number)
+            was_recorded = key in results.values
+            await attempt.running.begin(key, (info.checkpoints or self).prefix.removesuffix("/"))
+            if was_recorded or key not in results.values:
+                return place
+            # A call that an earlier try has left running has recorded it meanwhile.
+            attempt.running.end(key)
+
+    def _with_origin(self, payload: bytes, old_digest: bytes, call: CallData) -> bytes:
+        """Attach the origin to a checkpoint, unless it would not fit."""
+        if self.level < COMPARED_CHECKPOINTS:
+            origin = old_origin(self.level, self._attempt.beat, old_digest, call)
+            if not (self._attempt.uses_heartbeats or origin.data):
+                return payload
+        else:
+            origin = positions.CheckpointOrigin(
+                self._attempt.beat, old_digest, call.digest, call.parts
+            )
+        noted = positions.with_note(payload, origin)
+        return noted if len(noted) <= PAYLOAD_BYTES_MAX else payload
 
     async def _execute(
         self, info: StepInfo, key: str, function: Callable[[], Any], results: _Results
@@ -456,9 +462,32 @@ class Checkpoints:
             await results.commit(key + COUNTS)
         return value
 
-    async def finish(self) -> None:
-        """The body has failed. Wait for the calls that it has left running, and begin no others."""
-        await self._attempt.running.finish()
+    async def end_body(self, error: BaseException | None) -> None:
+        """The body has returned, or raised this error. After a failure, wait for the calls that it
+        has left running, and begin no others.
+
+        Raises:
+            CheckpointMismatch: a call needs a decision, even if the body has caught its stop.
+        """
+        if self._shared is None and error is None:
+            return
+        is_stop = error is None or isinstance(error, Exception | CallStopped | BaseExceptionGroup)
+        has_stopped = is_stop and self._attempt.doubt is not None
+        if has_stopped or isinstance(error, Exception):
+            await self._attempt.running.finish()
+        if is_stop:
+            self.raise_doubt()
+
+    def raise_doubt(self) -> None:
+        """Raise ``CheckpointMismatch`` if a call needs a decision."""
+        if self._shared is not None and (doubt := self._shared.doubt):
+            mismatch = CheckpointMismatch(doubt.text)
+            mismatch.add_note(doubt.id)
+            raise mismatch from None
+
+    def start_over(self) -> None:
+        """See ``extending.CheckpointScope``."""
+        self._attempt.restarted += (self.prefix,)
 
     @property
     def has_resumed(self) -> bool:
@@ -521,7 +550,7 @@ class Checkpoints:
         return attempt.results or await attempt.load(cast("CheckpointStore", info.reporter))
 
     def _key_of(self, name: str, number: int) -> str:
-        return _key(self.prefix + name.translate(_ESCAPES), number)
+        return positions.key_of(self.prefix + name.translate(_ESCAPES), number)
 
     def upcoming(self, ending: str) -> Iterator[bytes]:
         """For each name with this ending, the payload that its next call will receive, if any.
@@ -536,7 +565,9 @@ class Checkpoints:
             if full_name.endswith(ending) and full_name.startswith(self.prefix):
                 name = full_name.removeprefix(self.prefix)
                 if "/" not in name and (
-                    payload := values.get(_key(full_name, self.next_number(unquote(name))))
+                    payload := values.get(
+                        self._key_of(unquote(name), self.next_number(unquote(name)))
+                    )
                 ):
                     yield positions.without_note(payload)
 
@@ -552,9 +583,13 @@ class Checkpoints:
         if self.level >= CHECKPOINT_POSITIONS:
             self._attempt.use_heartbeats(last_details)
             self._attempt.saved = positions.position_in(last_details)
+            others = (x for x in self._attempt.restarted if not self.prefix.startswith(x))
+            self._attempt.restarted = tuple(others)
 
-    def _begin(self, name: str, function: object, args: tuple[Any, ...]) -> _Name:
+    def _begin(self, name: str, call: CallData) -> _Name:
         """Refuse a call that a later attempt could mistake for another one."""
+        if (doubt := self._attempt.doubt) is not None:
+            raise CallStopped(doubt.text)
         calls = self._names.get(name) or self._names.setdefault(name, _Name())
         if calls.is_running:
             raise WorkflowMisuse(
@@ -562,44 +597,15 @@ class Checkpoints:
                 " could swap their results. Give each call its own name, such as"
                 f' f"{name} {{item.id}}"'
             )
-        if calls.failed is not None and _differ(calls.failed, _inputs(function, args)):
+        if calls.failed is not None and _differ(calls.failed, call):
             raise WorkflowMisuse(
                 f"fa.compute({name!r}, ...) has failed, and is now called with other arguments."
                 " Errors are not recorded, so a later attempt would mix up the two calls. Give"
                 " each call its own name, or catch the error inside the function and return it as"
-                " a value"
+                " a value. If this is the same call, list what has changed in may_differ="
             )
         calls.is_running = True
         return calls
-
-
-def _key(name: str, count: int) -> str:
-    return f"{name}#{count}" if count else name
-
-
-def _skip(
-    calls: _Name, name: str, digest: bytes, saved: positions.Position, results: _Results
-) -> None:
-    """Advance the count past the calls that a resumed attempt leaves out.
-
-    The count normally jumps to its value at the saved heartbeat. It stays if the call looks like
-    setup or a repetition, judging by the ``digest`` of its arguments. Once the count is past all
-    recorded calls, nothing is skipped.
-    """
-    if calls.recorded is None:
-        calls.recorded = []
-        while payload := results.values.get(_key(name, len(calls.recorded))):
-            calls.recorded.append(positions.origin_in(payload))
-    if calls.count < len(calls.recorded):
-        calls.count = positions.resumed_index(saved, name, calls.count, calls.recorded, digest)
-        if not calls.count and positions.is_ambiguous(saved, name, calls.recorded, digest):
-            _LOGGER.warning(
-                "A step has read its last heartbeat, and then called fa.compute(%r, ...) with the"
-                " arguments of its first call, so it gets the result of that call. If it has"
-                " resumed at a later item with equal arguments, that result is wrong. To tell the"
-                " calls apart, put the number of the item into the name",
-                name,
-            )
 
 
 def _fitting(name: object) -> object:
@@ -612,7 +618,9 @@ def _fitting(name: object) -> object:
     return f"{given[:64].decode(errors='ignore')}...{blake2b(given, digest_size=16).hexdigest()}"
 
 
-async def compute_in_step(name: str, function: object, args: tuple[Any, ...], retry: object) -> Any:
+async def compute_in_step(
+    name: str, function: object, args: tuple[Any, ...], retry: object, may_differ: Collection[str]
+) -> Any:
     """``fa.compute`` for a caller that is not workflow code."""
     info = current_step()
     name = checked_name(_fitting(name), "compute")
@@ -642,7 +650,22 @@ async def compute_in_step(name: str, function: object, args: tuple[Any, ...], re
     scope = info.checkpoints.here()
     from flowactor.workflow.steps.running_calls import run_call  # as in ``_Attempt``
 
-    return await run_call(scope, name, partial(scope.compute, info, name, function, args, returns))
+    exempt = _checked_names(may_differ, function, args, where)
+    call = partial(scope.compute, info, name, function, args, returns, exempt)
+    return await run_call(scope, name, call)
+
+
+def _checked_names(
+    may_differ: Collection[str], function: object, args: tuple[Any, ...], where: str
+) -> frozenset[str]:
+    """Refuse a ``may_differ`` with a name that the call does not have."""
+    names = frozenset([may_differ] if isinstance(may_differ, str) else may_differ)
+    if names and (unknown := names - (inputs := named_inputs(function, args)).keys()):
+        raise WorkflowMisuse(
+            f"{where}: may_differ has {', '.join(sorted(map(repr, unknown)))}, but the arguments"
+            f" and captured variables of this call are: {', '.join(inputs) or 'none'}"
+        )
+    return names
 
 
 def using_key(key: str) -> AbstractContextManager[None]:
@@ -659,17 +682,15 @@ def using_key(key: str) -> AbstractContextManager[None]:
     return described_by(evolve(info, idempotency_key=key, original_run_id=""))
 
 
-def _inputs(function: object, args: tuple[Any, ...]) -> tuple[Any, ...]:
-    """The arguments of a call, including those that a partial, a method or a lambda has bound."""
-    given, captured = inputs_of(function, args)
-    return (*given, *captured)
-
-
-def _differ(before: tuple[Any, ...], now: tuple[Any, ...]) -> bool:
+def _differ(before: CallData, call: CallData) -> bool:
     """True if two calls have different values as arguments. Objects that are compared by identity,
     such as connections, do not count.
     """
-    for one, other in zip(before, now, strict=False):
+    pairs = list(zip(before.values, call.values, strict=False))
+    if call.may_differ:
+        names = (before.inputs.keys() & call.inputs.keys()) - call.may_differ
+        pairs = [(before.inputs[name], call.inputs[name]) for name in names]
+    for one, other in pairs:
         equality: object = type(one).__eq__
         if one is not other and equality is not object.__eq__:
             with suppress(TypeError, ValueError):  # arrays have no truth value

@@ -6,7 +6,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -20,11 +20,15 @@ import numpy as np
 import pydantic
 import pytest
 import trio
+from attrs import evolve
 
 import flowactor as fa
 from flowactor.testing import step_attempt
 from flowactor.workflow.steps import call_data
+from flowactor.workflow.steps import checkpoint_positions as positions
 from flowactor.workflow.steps.call_data import data_digest
+from flowactor.workflow.steps.calls import described_by
+from flowactor.workflow.steps.checkpoints import Checkpoints
 
 
 class Client:
@@ -111,15 +115,16 @@ VALUES = {
 }
 
 
-async def results_of(*calls):
-    """Make one call in each attempt, and return the results."""
-    checkpoints, results = None, []
-    for call in calls:
-        with step_attempt(checkpoints=checkpoints) as attempt:
-            results.append(await fa.compute("work", *call))
-        checkpoints = attempt.checkpoints
-    assert dict(checkpoints) == {"work": results[0]}
-    return results
+async def is_reused(first, second, **options):
+    """Make one call in each of two attempts. False if the second attempt stops at its call."""
+    with step_attempt() as attempt:
+        result = await fa.compute("work", *first)
+    try:
+        with step_attempt(checkpoints=attempt.checkpoints):
+            assert await fa.compute("work", *second, **options) == result
+    except fa.DeterminismViolation:
+        return False
+    return True
 
 
 def work(*_, **__):
@@ -127,59 +132,87 @@ def work(*_, **__):
 
 
 @pytest.mark.parametrize("kind", VALUES)
-async def test_other_data_is_reported(caplog, kind):
-    """Equal data is not. In both cases the function is called only once."""
+async def test_other_data_stops_the_step(kind):
+    """Equal data gets the recorded result."""
     make = VALUES[kind]
-    assert len(set(await results_of((work, make(0)), (work, make(0))))) == 1
-    assert not caplog.records
-    assert len(set(await results_of((work, make(0)), (work, make(1))))) == 1
-    assert "fa.compute('work', ...)" in caplog.text
+    assert await is_reused((work, make(0)), (work, make(0)))
+    assert not await is_reused((work, make(0)), (work, make(1)))
+
+
+def pay(x, customer="ann"):
+    return os.urandom(8)
 
 
 @pytest.mark.parametrize(
-    "bind",
+    ("bind", "name"),
     [
-        lambda n: lambda: n,
-        lambda n: lambda x=n: x,
-        lambda n: lambda *, x=n: x,
-        lambda n: partial(work, x=n),
-        lambda n: Customer(n).greet,
+        (lambda n: (pay, n), "x"),
+        (lambda n: (lambda: n,), "n"),
+        (lambda n: (lambda x=n: x,), "x"),
+        (lambda n: (lambda *, x=n: x,), "x"),
+        (lambda n: (partial(pay, n),), "x"),
+        (lambda n: (partial(work, x=n),), "x"),
+        (lambda n: (Customer(n).greet,), "self"),
+        (lambda n: (str, n), "args"),
     ],
 )
-async def test_captured_data_counts(caplog, bind):
+async def test_captured_data_counts_unless_it_may_differ(bind, name):
     """It makes no difference how the function gets its item."""
-    await results_of((bind(0),), (bind(0),))
-    assert not caplog.records
-    await results_of((bind(0),), (bind(1),))
-    assert len(caplog.records) == 1
+    assert await is_reused(bind(0), bind(0))
+    assert not await is_reused(bind(0), bind(1))
+    assert await is_reused(bind(0), bind(1), may_differ=[name])
 
 
-async def test_clients_are_not_data(caplog):
+async def test_may_differ_covers_only_its_names():
+    """A name that the call does not have is refused."""
+    assert not await is_reused((pay, 1, "ann"), (pay, 2, "bob"), may_differ=["x"])
+    with pytest.raises(fa.WorkflowMisuse, match="this call are: customer, x"):
+        await is_reused((pay, 1), (pay, 2), may_differ=["y"])
+
+
+async def test_a_failed_call_may_be_repeated_with_what_may_differ():
+    """A retry loop inside the step passes a new timestamp."""
+    with step_attempt():
+        with pytest.raises(ZeroDivisionError):
+            await fa.compute("work", lambda x: 1 / x, 0, may_differ=["x"])
+        assert await fa.compute("work", lambda x: 1 / x, 1, may_differ=["x"]) == 1
+
+
+async def test_clients_are_not_data():
     """Neither are fields that are excluded from comparisons, nor the order of a dict."""
 
     def locks(free):
         return asyncio.Semaphore(free), trio.Semaphore(free)
 
     with closing(sqlite3.connect(":memory:")) as one, closing(sqlite3.connect(":memory:")) as two:
-        await results_of(
+        assert await is_reused(
             (work, Client(1), one, Job(1, trace=1), {"a": 1, "b": Client(1)}, *locks(1)),
             (work, Client(2), two, Job(1, trace=2), {"b": Client(2), "a": 1}, *locks(2)),
         )
-    assert not caplog.records
 
 
-async def test_digests_of_earlier_versions_cause_no_warning(caplog, monkeypatch):
-    """They left out objects with private attributes."""
-    with monkeypatch.context() as earlier, step_attempt() as first:
+@contextmanager
+def old_attempt(**given):
+    """An attempt in a run that began with version 0.9.0."""
+    with (
+        step_attempt(**given) as attempt,
+        described_by(evolve(fa.step_info(), checkpoints=Checkpoints(12))),
+    ):
+        yield attempt
+
+
+async def test_an_old_run_reuses_its_checkpoints_with_a_warning(caplog, monkeypatch):
+    """The digests of version 0.5 left out objects with private attributes, which is no reason."""
+    with monkeypatch.context() as earlier, old_attempt() as first:
         earlier.setattr(call_data, "_public_data", lambda _: {})
-        await fa.compute("work", work, 1, User("ann"))
+        result = await fa.compute("work", work, 1, User("ann"))
     for number in (1, 2):
-        with step_attempt(checkpoints=first.checkpoints):
-            await fa.compute("work", work, number, User("ann"))
+        with old_attempt(checkpoints=first.checkpoints):
+            assert await fa.compute("work", work, number, User("ann")) == result
         assert len(caplog.records) == number - 1
 
 
-async def test_a_resumed_loop_over_time_windows_is_reported(caplog):
+async def test_a_resumed_loop_over_time_windows_gets_new_results():
     """After one item, it looks like a plan that is repeated with a fresh timestamp."""
     checkpoints = None
     for details in (None, 1):
@@ -188,19 +221,7 @@ async def test_a_resumed_loop_over_time_windows_is_reported(caplog):
             await fa.compute("fetch", work, "acme", datetime(2026, 3, 1, hour, tzinfo=UTC))
             fa.heartbeat(hour + 1)
         checkpoints = attempt.checkpoints
-    assert "recorded for other arguments" in caplog.text
-
-
-async def test_a_long_loop_does_not_flood_the_log(caplog):
-    """The last warning says that there are more."""
-    checkpoints = None
-    for stamp in (1.0, 2.0):
-        with step_attempt(checkpoints=checkpoints) as attempt:
-            for _ in range(30):
-                await fa.compute("work", work, stamp)
-        checkpoints = attempt.checkpoints
-    assert len(caplog.records) == 10
-    assert "Further calls" in caplog.messages[-1]
+    assert list(checkpoints) == ["fetch", "fetch#1"]
 
 
 def test_only_the_beginning_of_a_captured_value_is_read():
@@ -250,3 +271,11 @@ def test_the_items_of_a_dict_and_exceptions_are_data(make):
     """Their digest depends on their contents, and not on their identity."""
     first, same, other = (data_digest(print, (make(n),)) for n in (1, 1, 2))
     assert first == same != other
+
+
+def test_older_workers_get_notes_that_they_can_read():
+    """Level 12 knows notes with three parts."""
+    origin = positions.CheckpointOrigin(3, b"digest", b"data", {"x": b"part"})
+    checkpoint = positions.with_note(b"\x01", origin)
+    assert positions.origin_in(positions.for_level(checkpoint, 13)) == origin
+    assert positions._note_in(positions.for_level(checkpoint, 12)) == [3, b"digest", b"data"]

@@ -1,18 +1,24 @@
 """A step that resumes from a heartbeat gets the checkpoints of the calls that it really makes."""
 
+import threading
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from itertools import count
 
 import pytest
+from attrs import evolve
 
 import flowactor as fa
 from flowactor.codec.payloads import api as payloads
+from flowactor.limits import LEVEL
 from flowactor.testing import step_attempt
+from flowactor.workflow.steps.calls import described_by
 from flowactor.workflow.steps.checkpoint_positions import POSITION_BYTES_MAX, without_note
+from flowactor.workflow.steps.checkpoints import Checkpoints
 
-ITEMS = ["tea", "jam", "rye", "jam", "oat"]
+ITEMS = ["tea", "jam", "rye", "fig", "oat"]
+STAMP = ["stamp"]
 
 
 class Shop:
@@ -20,8 +26,9 @@ class Shop:
 
     def __init__(self, paid, received, fails_at):
         self.paid, self.received, self.fails_at = paid, received, fails_at
+        self.lock = threading.Lock()
 
-    def buy(self, item, *_):
+    def buy(self, item, stamp=None):
         self.paid.append(item)
         return f"{item} {len(self.paid)}"
 
@@ -33,14 +40,32 @@ class Shop:
 
 async def loop(shop):
     for at in range(fa.last_heartbeat(int) or 0, len(ITEMS)):
-        shop.got(at, await fa.compute("buy", shop.buy, ITEMS[at], shop, time.time()))
+        shop.got(at, await fa.compute("buy", shop.buy, ITEMS[at], time.time(), may_differ=STAMP))
         fa.heartbeat(at + 1)
 
 
 async def changing_arguments(shop):
     for at in range(fa.last_heartbeat(int) or 0, len(ITEMS)):
         fa.heartbeat(at)
-        shop.got(at, await fa.compute("buy", shop.buy, ITEMS[at], str(time.time_ns())))
+        shop.got(
+            at, await fa.compute("buy", shop.buy, ITEMS[at], str(time.time_ns()), may_differ=STAMP)
+        )
+
+
+class Hidden:
+    """Like the calls in the guide for the OpenAI Agents SDK."""
+
+    def __init__(self, shop):
+        self._shop = shop
+
+    def run(self):
+        return self._shop.buy("any")
+
+
+async def hidden_arguments(shop):
+    for at in range(fa.last_heartbeat(int) or 0, len(ITEMS)):
+        shop.got(at, await fa.compute("buy", Hidden(shop).run))
+        fa.heartbeat(at + 1)
 
 
 async def no_arguments(shop):
@@ -51,11 +76,18 @@ async def no_arguments(shop):
 
 async def setup_first(shop):
     start = fa.last_heartbeat(int) or 0
-    shop.got("plan", await fa.compute("plan", shop.buy, "plan", datetime.now(UTC)))
+    shop.got(
+        "plan", await fa.compute("plan", shop.buy, "plan", datetime.now(UTC), may_differ=STAMP)
+    )
     shop.got("bag", await fa.compute("buy", shop.buy, "bag"))
     for at in range(start, len(ITEMS)):
         shop.got(at, await fa.compute("buy", shop.buy, at))
         fa.heartbeat(at + 1)
+
+
+async def setup_before_the_heartbeat(shop):
+    shop.got("bag", await fa.compute("buy", shop.buy, "bag"))
+    await repeated_details(shop)
 
 
 async def skips_nothing(shop):
@@ -75,12 +107,15 @@ async def now_and_then(shop):
     for at in range(fa.last_heartbeat(int) or 0, len(ITEMS)):
         if at in (0, 4):
             shop.got(f"gift {at}", await fa.compute("gift", shop.buy, f"gift {at}"))
-        shop.got(at, await fa.compute(f"buy {at}", shop.buy, at, str(time.time_ns())))
+        shop.got(
+            at, await fa.compute(f"buy {at}", shop.buy, at, str(time.time_ns()), may_differ=STAMP)
+        )
         fa.heartbeat(at + 1)
 
 
 async def repeated_details(shop):
     done = fa.last_heartbeat(int) or 0
+    fa.heartbeat(done)
     for at in range(done, len(ITEMS)):
         result = await fa.compute("buy", shop.buy, ITEMS[at])
         fa.heartbeat(done)
@@ -92,21 +127,24 @@ async def nested(shop):
     await fa.compute("all", loop, shop)
 
 
+BODIES = [
+    loop,
+    changing_arguments,
+    hidden_arguments,
+    setup_before_the_heartbeat,
+    never_reads,
+    now_and_then,
+    repeated_details,
+    nested,
+]
+ONLY_IN_OLD_RUNS = [setup_first, skips_nothing, no_arguments]
+
+
 @pytest.mark.parametrize(
-    "body",
-    [
-        loop,
-        changing_arguments,
-        no_arguments,
-        setup_first,
-        skips_nothing,
-        never_reads,
-        now_and_then,
-        repeated_details,
-        nested,
-    ],
+    ("body", "level"),
+    [*((body, LEVEL) for body in BODIES), *((body, 12) for body in BODIES + ONLY_IN_OLD_RUNS)],
 )
-async def test_each_call_is_paid_once_and_gets_its_own_result(body):
+async def test_each_call_is_paid_once_and_gets_its_own_result(body, level):
     """Wherever two attempts fail, the results are those of a step that never fails."""
 
     async def outcome(*failures):
@@ -114,6 +152,7 @@ async def test_each_call_is_paid_once_and_gets_its_own_result(body):
         for fails_at in (*failures, None):
             with (
                 step_attempt(checkpoints=checkpoints, last_heartbeat=details) as attempt,
+                described_by(evolve(fa.step_info(), checkpoints=Checkpoints(level))),
                 suppress(ConnectionError),
             ):
                 await body(Shop(paid, received, fails_at))
@@ -144,13 +183,30 @@ async def test_heartbeats_stay_small_and_readable():
     assert payloads.payload_to_json(many) == 300
 
 
-@pytest.mark.parametrize(("third", "warns"), [("tea", True), ("rye", False)])
-async def test_a_call_that_could_be_either_is_reported(caplog, third, warns):
-    """A loop that resumes at an item equal to its first one looks like a loop that starts over."""
+@pytest.mark.parametrize(("third", "stops"), [("tea", True), ("jam", True), ("rye", False)])
+async def test_a_call_that_could_be_either_stops_the_step(third, stops):
+    """A loop that resumes at an item equal to an earlier one looks like a loop that goes back."""
     with step_attempt() as attempt:
         for at, item in enumerate(["tea", "jam"], fa.last_heartbeat(int) or 0):
             await fa.compute("buy", str, item)
             fa.heartbeat(at + 1)
-    with step_attempt(checkpoints=attempt.checkpoints, last_heartbeat=2):
-        await fa.compute("buy", str, ["tea", "jam", third][fa.last_heartbeat(int)])
-    assert ("put the number of the item into the name" in caplog.text) == warns
+    with (
+        pytest.raises(fa.DeterminismViolation, match="has skipped") if stops else nullcontext(),
+        step_attempt(checkpoints=attempt.checkpoints, last_heartbeat=2),
+    ):
+        assert await fa.compute("buy", str, ["tea", "jam", third][fa.last_heartbeat(int)]) == third
+
+
+@pytest.mark.parametrize("body", ONLY_IN_OLD_RUNS)
+async def test_a_call_from_before_the_heartbeat_is_not_paid_again(body):
+    """The step has read its heartbeat, and then repeats its setup or seems to start over."""
+    paid = []
+    with step_attempt() as first, suppress(ConnectionError):
+        await body(Shop(paid, {}, fails_at=2))
+    before = list(paid)
+    with (
+        pytest.raises(fa.DeterminismViolation),
+        step_attempt(checkpoints=first.checkpoints, last_heartbeat=2),
+    ):
+        await body(Shop(paid, {}, fails_at=None))
+    assert paid == before

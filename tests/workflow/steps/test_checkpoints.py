@@ -4,6 +4,7 @@ import re
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from queue import SimpleQueue
 
 import pytest
 import trio
@@ -43,7 +44,7 @@ async def test_every_attempt_gets_the_decoded_result():
     assert (made, made is original) == (original, False)
     assert list(first.checkpoints) == ["plan", "n", "n#1"]
     with step_attempt(attempt=2, checkpoints=first.checkpoints):
-        assert [await fa.compute("n", never) for _ in range(2)] == [1, 2]
+        assert [await fa.compute("n", never, each) for each in "12"] == [1, 2]
         assert await fa.compute("plan", plan) == original
     with step_attempt(checkpoints={"n": 7}) as given:
         assert await fa.compute("n", never) == 7
@@ -71,10 +72,10 @@ async def test_nested_calls_belong_to_their_outer_call():
     """A retry skips a finished outer call together with its inner calls. That shifts neither the
     inner calls of the next outer call, nor calls of the same name at other depths.
     """
-    executed = []
+    executed = SimpleQueue()  # a list would be compared as data
 
     def fetch(what: str) -> str:
-        executed.append(what)
+        executed.put(what)
         return what
 
     async def chapter(name: str) -> list[str]:
@@ -92,7 +93,8 @@ async def test_nested_calls_belong_to_their_outer_call():
         await body()
     with step_attempt(attempt=2, checkpoints=first.checkpoints):
         assert await body() == ["cover", [["a1", "a2"], ["b1", "b2"], ["c1", "c2"]], "back"]
-    assert executed == ["cover", "a1", "a2", "b1", "b2", "c1", "c2", "back"]
+    fetched = [executed.get() for _ in range(executed.qsize())]
+    assert fetched == ["cover", "a1", "a2", "b1", "b2", "c1", "c2", "back"]
 
 
 async def test_each_call_has_its_own_key_whatever_its_name():
