@@ -256,10 +256,10 @@ class ScriptJournal:
             self._ask(match.question, doubted)
         elif match.concern and reuses:
             self._ask(question_about(call.name, match.concern), sealed(match.concern, sealer))
-        if self._question:
-            _LOGGER.error("%s", self._question)
-            raise DeterminismViolation(self._question)
-        return match
+        else:
+            return match
+        _LOGGER.error("%s", self._question)
+        raise DeterminismViolation(self._question)
 
     def _ask(self, question: str, entry: CallDoubted | ConcernRaised) -> None:
         """Record a question for the next execution, which also tries the failed runs again."""

@@ -65,9 +65,14 @@ def fork_forgets_checkpoints(original: Original, live: Any, run: Any, plan: Any)
     """A fork executes the recorded calls of the failed step again."""
 
 
-@mutant(Checkpoints.resume, rule="checkpoint_is_final", workload=CHECKPOINTS)
+@mutant(
+    Checkpoints.resume,
+    rule="checkpoint_is_final",
+    test="tests/workflow/steps/test_checkpoint_positions.py"
+    "::test_each_call_is_paid_once_and_gets_its_own_result",
+)
 def resumed_attempt_counts_from_zero(original: Original, checkpoints: Any, details: bytes) -> None:
-    """An attempt that skips calls after a heartbeat gets the results of the skipped calls."""
+    """An attempt that skips calls after a heartbeat meets the checkpoints of the skipped calls."""
 
 
 @mutant(CallData.differences, rule="checkpoint_fits_its_call", workload=CHECKPOINTS)
