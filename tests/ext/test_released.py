@@ -60,7 +60,10 @@ def continued(data_format, folder, script, *arguments):
     with tarfile.open(DATA / f"{data_format}/script.tar.xz") as archive:
         archive.extractall(folder, filter="data")
     (path,) = folder.rglob(script)
-    (folder / "sitecustomize.py").write_text(SET_CLOCK.format(now_ns=written_ns(folder) + HOUR_NS))
+    killed_ns = written_ns(folder)
+    for journal in folder.rglob("*.journal"):  # the archive has no times
+        os.utime(journal, ns=(killed_ns, killed_ns))
+    (folder / "sitecustomize.py").write_text(SET_CLOCK.format(now_ns=killed_ns + HOUR_NS))
     search_path = os.pathsep.join(filter(None, [str(folder), os.environ.get("PYTHONPATH")]))
     environment = os.environ | {"WHEN": "now", "PYTHONPATH": search_path}
     command = [sys.executable, script, *arguments]
