@@ -7,15 +7,14 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.levels import CHECKPOINT_POSITIONS, COMPARED_CHECKPOINTS, STEP_CHECKPOINTS
+from flowactor.levels import CHECKPOINT_POSITIONS, STEP_CHECKPOINTS
 from flowactor.simulation.failure import CheckFailed
-from flowactor.simulation.scenario import Act, Depth, Fork, Resume, Scenario, Start
+from flowactor.simulation.scenario import Act, Depth, Fork, Scenario, Start
 from flowactor.simulation.world import Effect, World, current_world
 from flowactor.workflow import has_level
 from simulations.child_runs import moves_near
 
 PREFIX: Final = "research/"
-_SHORTER: Final = f"{PREFIX}shorter"
 QUESTIONS: Final = 8
 
 
@@ -85,29 +84,7 @@ class Reading:
         return []
 
 
-@fa.step(retry=fa.RetryPolicy(initial_interval=0.05))
-async def read_the_rest() -> list[int]:
-    """Leaves out the page that its first attempt has read, so it may be parked with a question.
-    Returns the pages for which it got the checkpoint of another page.
-    """
-    is_first = fa.step_info().attempt == 1
-    for page in range(0 if is_first else 1, 3):
-        if await fa.compute("page", translate, page) != page:
-            return [page]
-        if is_first:
-            raise ConnectionError("the line is dead")
-    return []
-
-
-@fa.workflow
-class ShorterReading:
-    async def run(self) -> list[int]:
-        if has_level(COMPARED_CHECKPOINTS) and (wrong := await read_the_rest()):
-            raise ValueError(f"page {wrong[0]} got the checkpoint of another page")
-        return []
-
-
-WORKFLOWS: Final = (Research, Reading, ShorterReading)
+WORKFLOWS: Final = (Research, Reading)
 
 
 def _first_run(world: World, workflow_id: str) -> str:
@@ -152,8 +129,6 @@ def with_checkpoints(scenario: Scenario, depth: Depth) -> Scenario:
         if number % 2 == 0:
             acts.append(Fork(round(min(begins + 2, scenario.seconds), 3), name))
     acts.append(Start(round(scenario.seconds / 4, 3), "Reading", f"{PREFIX}reading"))
-    acts.append(Start(round(scenario.seconds / 8, 3), "ShorterReading", _SHORTER))
-    acts += (Resume(round(scenario.seconds * x, 3), _SHORTER, choice="rerun") for x in (0.6, 1))
     moves = moves_near(random, acts, scenario.seconds) if depth is Depth.NODE else []
     return evolve(
         scenario,

@@ -75,13 +75,23 @@ def resumed_attempt_counts_from_zero(original: Original, checkpoints: Any, detai
     """An attempt that skips calls after a heartbeat meets the checkpoints of the skipped calls."""
 
 
-@mutant(CallData.differences, rule="checkpoint_fits_its_call", workload=CHECKPOINTS)
+@mutant(
+    CallData.differences,
+    rule="checkpoint_fits_its_call",
+    test="tests/features/calls/test_checkpoint_questions.py"
+    "::test_a_shorter_list_parks_the_run_and_one_answer_finishes_it",
+)
 def checkpoint_is_not_compared(original: Original, call: Any, origin: Any) -> tuple[str, ...]:
     """A call with other data gets the result of an earlier attempt, and nobody is asked."""
     return ()
 
 
-@mutant(decisions.answer_key, rule="checkpoint_fits_its_call", workload=CHECKPOINTS)
+@mutant(
+    decisions.answer_key,
+    rule="checkpoint_fits_its_call",
+    test="tests/features/calls/test_checkpoint_questions.py"
+    "::test_a_shorter_list_parks_the_run_and_one_answer_finishes_it",
+)
 def rerun_reuses_the_checkpoint(original: Original, question_id: str, **choice: bool) -> Any:
     """The state machine records every answer about a checkpoint as ``reuse``."""
     return original(question_id, **{**choice, "reuses": True})
