@@ -12,6 +12,7 @@ from flowactor.cli.commands.health import health
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.survey import PATIENCE_SECONDS, stopped_groups, survey
 from flowactor.errors import Refused, Unavailable
+from flowactor.protocol.key_views import DescribeKeys, KeysView
 from flowactor.protocol.views import ClusterView, GroupView, NodeView
 
 
@@ -19,7 +20,7 @@ def view(node, *silent, cluster="ours"):
     """The cluster of three nodes, as ``node`` sees it."""
     nodes = [NodeView(each, f"{each}:1", each not in silent, (), 0) for each in (1, 2, 3)]
     group = GroupView(0, "leader", 1, 1, 5, 5, 5, (1, 2, 3), ())
-    return ClusterView(cluster, node, "1", tuple(nodes), (group,), 0)
+    return ClusterView(cluster, node, "1", tuple(nodes), (group,), 0, workers=(), keys=KeysView(()))
 
 
 class FakeClient:
@@ -27,6 +28,14 @@ class FakeClient:
 
     def __init__(self, seconds, answer):
         self.seconds, self.answer, self.cluster = seconds, answer, self
+        self._sender = self
+
+    async def read(self, request):
+        assert request == DescribeKeys()
+        return KeysView(())
+
+    async def workers(self):
+        return ()
 
     async def view(self, *, everywhere):
         assert everywhere

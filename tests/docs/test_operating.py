@@ -16,6 +16,10 @@ from tests.docs.procedures import PATIENCE_SECONDS, Operator, parse, procedures,
 
 FOLLOWED: set[str] = set()
 ELSEWHERE = {
+    "upgrades.md#upgrading-from-an-older-release": (
+        5,
+        "tests/processes/test_upgrade_cold.py::test_two_nodes_of_a_killed_cluster_have_everything",
+    ),
     "security.md#switching-a-running-cluster-to-tls": (
         4,
         "tests/processes/test_change_to_tls.py::test_a_cluster_changes_to_tls_without_stopping",

@@ -73,7 +73,12 @@ def alternatives(hint: object) -> set[object]:
     return {typing.get_origin(member) or member for member in members}
 
 
-IMPORTED_LATER = {"Backup": fa.Backup, "BlobLocations": BlobLocations, "Store": Store}
+IMPORTED_LATER = {
+    "Backup": fa.Backup,
+    "BlobLocations": BlobLocations,
+    "Store": Store,
+    "RetryPolicy": fa.RetryPolicy,
+}
 
 
 @cache
@@ -91,7 +96,11 @@ def public_parameters() -> list[tuple[str, str, set[object]]]:
                 options = {name: hint}
                 if typing.get_origin(hint) is typing.Unpack:
                     [packed] = typing.get_args(hint)
-                    options = typing.get_type_hints(packed) if typing.is_typeddict(packed) else {}
+                    options = (
+                        typing.get_type_hints(packed, localns=IMPORTED_LATER)
+                        if typing.is_typeddict(packed)
+                        else {}
+                    )
                 found += [(where, key, alternatives(value)) for key, value in options.items()]
     return found
 

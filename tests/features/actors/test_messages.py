@@ -157,7 +157,7 @@ async def test_history_and_answers_do_not_grow(autojump_clock, tmp_path):
 
 
 @pytest.mark.long
-async def test_a_quiet_actor_forgets_an_id_after_a_day(autojump_clock, tmp_path):
+async def test_a_quiet_actor_forgets_an_id_after_four_days(autojump_clock, tmp_path):
     """The second use counts for the whole time too, even if the first is deleted in that time."""
     async with cluster(tmp_path, app, 1) as c:
         counter = c.client(1).get_actor(Counter, "k")

@@ -178,7 +178,7 @@ def test_shared_parts_hold_only_the_new_value(ring, compress):
     stored = sealer.seal("".join(records).encode())
     for seed in range(1, 40):
         records = edited(records, seed)
-        parts = sealer.seal_sharing(value := "".join(records).encode(), stored, in_parts=True)
+        parts = sealer.seal_sharing(value := "".join(records).encode(), stored)
         stored = b"".join(stored[x.start : x.stop] if type(x) is range else x for x in parts)
         assert sealer.open(stored) == value == sealer.open(sealer.without_delta(stored))
         assert not is_delta(stored)
@@ -190,7 +190,7 @@ def test_shared_parts_hold_only_the_new_value(ring, compress):
 def test_parts_cannot_be_reordered_or_dropped():
     """The digest in the first envelope covers all parts."""
     sealer = Sealer(compress=True)
-    head, *parts = sealer.seal_sharing(Random(1).randbytes(9000), b"", in_parts=True)
+    head, *parts = sealer.seal_sharing(Random(1).randbytes(9000), b"")
     for damaged in (parts[::-1], parts[:-1], [*parts, parts[0]], [head, *parts]):
         with pytest.raises(UnsealError):
             sealer.open(b"".join([head, *damaged]))
