@@ -13,9 +13,9 @@ from flowactor.machine.commands import RetryRule
 from flowactor.machine.execution import steps
 from flowactor.machine.state import PendingStep
 from flowactor.simulation.faults import Crash
-from flowactor.simulation.scenario import Depth, Scenario
+from flowactor.simulation.scenario import Depth, Scenario, Start
 from simulations import swarm
-from simulations.at_most_once import with_at_most_once
+from simulations.at_most_once import PREFIX, check_at_most_once, with_at_most_once
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
 from simulations.workflows import app
@@ -37,6 +37,20 @@ def _one_crash(seed: int) -> Scenario:
     crash = Crash(1, at, at + 0.5)
     return _only_payouts(
         Scenario(app=app, nodes=1, seed=seed, seconds=6.0, faults=(crash,)), Depth.CORE
+    )
+
+
+def _crash_during_a_fee(seed: int) -> Scenario:
+    """A payout pays its fee last. A ledger shows whether the crash has repeated it."""
+    at = round(Random(seed).uniform(4, 6.5), 3)
+    return Scenario(
+        app=app,
+        nodes=1,
+        seed=seed,
+        seconds=7.0,
+        acts=tuple(Start(0.5 * number, "Payout", f"{PREFIX}{number}") for number in range(5)),
+        faults=(Crash(1, at, at + 0.5),),
+        invariants=(check_at_most_once,),
     )
 
 
@@ -75,7 +89,7 @@ def crash_uses_up_an_attempt(original: Original, step: PendingStep) -> None:
     """An attempt that a change of the owner cuts off counts towards the limit."""
 
 
-@mutant(decision._leaves_doubt, rule="single_attempt", workload=Workload(_one_crash))
+@mutant(decision._leaves_doubt, rule="single_attempt", workload=Workload(_crash_during_a_fee))
 def single_attempt_is_repeated(original: Original, rule: RetryRule, reason: Reason) -> bool:
     """A step with ``maximum_attempts=1`` runs again after an interruption."""
     return bool(original(evolve(rule, is_single=False), reason))
