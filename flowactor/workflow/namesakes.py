@@ -34,7 +34,8 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from flowactor.workflow.declarations import declared_as, source_file, written_in
+from flowactor._support.source_search import source_file, written_in
+from flowactor.workflow.declarations import declared_as
 from flowactor.workflow.definition import WorkflowDefinition, imported_definitions
 from flowactor.workflow.steps.call_data import data_digest, inputs_of
 
