@@ -106,7 +106,7 @@ def serving(command, port, folder):
 
 
 @contextmanager
-def postgres_server():
+def postgres_server(max_connections=100):
     """Start a server, and yield its port."""
     with tempfile.TemporaryDirectory(prefix="flowactor-postgres-") as folder:
         options = without_root(folder)
@@ -118,6 +118,7 @@ def postgres_server():
             settings.write(
                 f"listen_addresses = '{HOST}'\nport = {port}\nunix_socket_directories = ''\n"
                 "fsync = off\nfull_page_writes = off\nshared_buffers = 16MB\n"
+                f"max_connections = {max_connections}\n"
             )
         run_postgres_program("pg_ctl", "start", "--wait", "-D", data, "-l", log, **options)
         try:
