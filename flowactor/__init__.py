@@ -92,6 +92,7 @@ if TYPE_CHECKING:
     from flowactor.protocol.calls import FailedMessage
     from flowactor.protocol.problems import Problem
     from flowactor.script import run
+    from flowactor.steps.attempts.stop_reasons import StepStop, stop_reason
     from flowactor.worker import Worker
     from flowactor.workflow import (
         FAIL_ON_ERROR,
@@ -249,6 +250,7 @@ __all__ = [
     "StepFailed",
     "StepInfo",
     "StepOutcomeUnknown",
+    "StepStop",
     "StepTimedOut",
     "StorageError",
     "Stream",
@@ -323,6 +325,7 @@ __all__ = [
     "step",
     "step_client",
     "step_info",
+    "stop_reason",
     "supervise",
     "sync",
     "time_ns",

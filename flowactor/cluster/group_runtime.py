@@ -5,6 +5,7 @@ from typing import Final
 
 from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.attempts.flight_recorder import FlightRecorder
+from flowactor.cluster.attempts.overstays import Overstays
 from flowactor.cluster.attempts.steps import StepRunner
 from flowactor.cluster.attempts.suspect_reports import SuspectReports
 from flowactor.cluster.group.actor import ExecutionGroup
@@ -36,6 +37,7 @@ from flowactor.observability.events import Observer
 from flowactor.observability.tracing import SpanRecorder
 from flowactor.ports import Clock
 from flowactor.protocol.peers import Peers
+from flowactor.protocol.validation import Serve
 from flowactor.steps import StepExecutor
 from flowactor.workflow import App
 
@@ -100,7 +102,7 @@ class GroupRuntime:
         self.variables: Final = _start_variables(replica)
         self._spans: Final = RunSpans(group, node, incarnation, clock, spans)
         runner = StepRunner(group, observer, steps, calls, self._spans, serve, step_client, workers)
-        self._runner: Final = _connected(runner, replica, app, code, cluster)
+        self._runner: Final = _connected(runner, replica, app, code, cluster, serve)
         self._news: Final = OldEventFilter(group, node, incarnation, observer)
         shared = (runner, calls, clock, self._news, code, receivers)
         make = _actor_factory(group, app, node, incarnation, *shared)
@@ -237,11 +239,13 @@ def _connected(
     app: App,
     code: UserCode,
     cluster: Callable[[], tuple[str, str]],
+    serve: Serve,
 ) -> StepRunner:
     """Give a new runner what it needs to know about its node, and return it."""
     runner.cluster = cluster
     runner.run_by_size = LargeSealing(replica, code).run
     runner.housekeeping = app.housekeeping_types
+    runner.overstays = Overstays(replica, serve, replica.group.clock.now_ns)
     return runner
 
 

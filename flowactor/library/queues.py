@@ -30,6 +30,11 @@ serves any number of keys, and a key that is not used leaves nothing behind.
 share of the rate, but still counts for its key. When it joins again, it is ahead of all runs of its
 key and priority that have never been admitted.
 
+**Overstays.** The thread of an attempt that has timed out may keep running. The attempt then
+reports ``overstays`` before it leaves, and its slot is *kept* until ``end_overstay`` arrives, from
+the node or as a reminder. The queue does this, because the step's run may have ended by then. Only
+the step's own retry may use the slot, so a thread that hangs does not delay that retry.
+
 **Deadlocks.** A run that starts a child in its own queue can deadlock. Two seconds after any
 change, the queue looks for parents whose children are still waiting and cannot get any other run's
 slot, and treats them as deadlocked.
@@ -140,6 +145,9 @@ class QueueActor:
         expected, due_times: the runs that are delayed, or wait for one (``due_order``).
         deferred_until_ns: the latest due time of a run that was deferred, or 0 if the reminder
             ``look_for_missing`` is not set.
+        overstays: for each step, the attempts whose threads are running after a timeout. A negated
+            number is an attempt whose thread has ended before the queue heard of its overstay.
+        kept: the key of each step that has left, but still has its slot for such a thread.
     """
 
     shard: str
@@ -175,6 +183,8 @@ class QueueActor:
     expected: Map[str, Expected] = field(default_factory=Map)
     due_times: Map[Position, str] = field(default_factory=Map)
     deferred_until_ns: int = 0
+    overstays: Map[str, list[int]] = field(default_factory=Map)
+    kept: Map[str, str] = field(default_factory=Map)
 
     # -- settings ---------------------------------------------------------------------------------
 
@@ -373,6 +383,12 @@ class QueueActor:
                 self._line_up(own_key, change=-1)
                 if what == "joined":
                     self._add((key, -priority, number), workflow_id, run_id, ticket)
+            elif what == "joined" and self.kept and self._may_reuse_slot(run_id):
+                self._line_up(self.kept.pop(run_id), change=-1)
+                await self._let_begin(key, workflow_id, run_id, ticket)
+            elif what == "overstays":
+                # Here ``ticket`` is the longest stay in nanoseconds, and ``priority`` the attempt.
+                self._begin_overstay(run_id, priority, ticket)
             elif what == "joined" and self._need_not_wait(key):
                 await self._let_begin(key, workflow_id, run_id, ticket)
             elif what == "joined":
@@ -395,7 +411,8 @@ class QueueActor:
                     del self.running[run_id]
                     if self.parents:
                         self.parents.pop(run_id, None)
-                    self._line_up(admitted_key, change=-1)
+                    if not (self.overstays and self._keep_slot(run_id, admitted_key)):
+                        self._line_up(admitted_key, change=-1)
             elif waiting := self.places.get(run_id):
                 self._remove(waiting)
                 waiting_key, _, _ = waiting  # it has left before its admission
@@ -458,7 +475,7 @@ class QueueActor:
             return
         # A shortcut for the common case: there is no rate, and only runs without a key can begin.
         if queue.concurrency and queue.rate is None and len(self.turns) == 1:
-            room = self._share(queue, queue.concurrency) - len(self.running)
+            room = self._share(queue, queue.concurrency) - self._slots_taken()
             if 0 < room <= AT_ONCE_MAX:
                 _, keyless_turn = self.keys.get("", (0, None))
                 if keyless_turn:
@@ -521,7 +538,10 @@ class QueueActor:
 
     def _is_full(self, queue: Queue) -> bool:
         limit = queue.concurrency
-        return limit is not None and len(self.running) >= self._share(queue, limit)
+        return limit is not None and self._slots_taken() >= self._share(queue, limit)
+
+    def _slots_taken(self) -> int:
+        return len(self.running) + len(self.kept)
 
     def _rate_seconds(self, queue: Queue) -> float:
         """The seconds until the queue's rate allows another run. The result is negative if a run
@@ -635,6 +655,51 @@ class QueueActor:
         else:
             self.keys.pop(key, None)
 
+    # -- threads that keep running after a timeout ------------------------------------------------
+
+    def _begin_overstay(self, run_id: str, attempt: int, stay_ns: int) -> None:
+        attempts = self.overstays.get(run_id, [])
+        if run_id in self.running and -attempt not in attempts:
+            self.overstays[run_id] = [*attempts, attempt]
+            after, name = stay_ns / 1e9, _reminder_key(f"{run_id} {attempt}")
+            remind(self.end_overstay, run_id, attempt, after=after, key=name)
+
+    def _keep_slot(self, run_id: str, key: str) -> bool:
+        """A step leaves. Return True if its slot stays taken. One slot covers all its threads."""
+        attempts = [attempt for attempt in self.overstays.pop(run_id, []) if attempt > 0]
+        if not attempts:
+            return False
+        self.overstays[run_id] = attempts
+        if run_id in self.kept:  # this attempt has had another slot
+            return False
+        self.kept[run_id] = key
+        return True
+
+    def _may_reuse_slot(self, run_id: str) -> bool:
+        """True if the step has kept its slot, and no pause or rate holds its retry back."""
+        key = self.kept.get(run_id)
+        if key is None or self.queue is None or self.pause_note is not None:
+            return False
+        return not self._is_throttled(key) and self._rate_seconds(self.queue) < 0
+
+    @signal
+    async def end_overstay(self, run_id: str, attempt: int) -> None:
+        """The thread of this attempt has ended, or has had its ``cancel_timeout``."""
+        name = _reminder_key(f"{run_id} {attempt}")
+        remind(self.end_overstay, run_id, attempt, after=None, key=name)
+        attempts = self.overstays.pop(run_id, [])
+        if attempt in attempts:
+            attempts = [each for each in attempts if each != attempt]
+        elif run_id in self.running:  # the node was faster than the messages of the run
+            attempts = [*attempts, -attempt]
+        if attempts:
+            self.overstays[run_id] = attempts
+        if run_id in self.kept and max(attempts, default=0) <= 0:
+            if run_id not in self.running:
+                self.overstays.pop(run_id, None)
+            self._line_up(self.kept.pop(run_id), change=-1)
+            await self.admit()
+
     # -- the order of delayed runs ----------------------------------------------------------------
 
     def _in_due_order(self, news: list[News], heard_ns: int) -> list[News]:
@@ -722,9 +787,7 @@ class QueueActor:
         order = DueOrder(self.expected, self.due_times)
         ready = list(islice(order.take_ready(scope), max(limit, 0)))
         if len(ready) >= limit:
-            # Not every queue key is valid as the key of a reminder.
-            name = blake2b(scope.encode(), digest_size=12).hexdigest()
-            remind(self.join_deferred, scope, after=0, key=name)
+            remind(self.join_deferred, scope, after=0, key=_reminder_key(scope))
         return ready
 
     # -- the limits of a key ----------------------------------------------------------------------
@@ -860,6 +923,11 @@ class QueueActor:
                 break
             stuck = remaining
         return {run_id: places[0] for run_id, places in stuck.items()}
+
+
+def _reminder_key(text: str) -> str:
+    """Not every queue key or id is valid as the key of a reminder."""
+    return blake2b(text.encode(), digest_size=12).hexdigest()
 
 
 def _window(key: str, rate: Rate) -> Window:

@@ -18,6 +18,7 @@ from flowactor.levels import (
     ATTEMPT_REASONS,
     ENDLESS_LOOPS_FAIL,
     KEPT_TASKS,
+    OVERSTAYS,
     PARKED_RUNS_RECOVER,
     RECORDED_READINGS,
     SIGNALS_BEFORE_THE_END,
@@ -109,7 +110,11 @@ class ReturnSlot:
 @record(53)
 @frozen
 class FailAttempt:
-    """An attempt of a step failed. The machine decides between a retry and a permanent failure."""
+    """An attempt of a step failed. The machine decides between a retry and a permanent failure.
+
+    With ``overstay_ns``, the body is still running after a timeout, and keeps its queue slot for
+    at most so long.
+    """
 
     run_id: RunId
     epoch: int
@@ -117,6 +122,7 @@ class FailAttempt:
     attempt: int
     failure: Failure
     reason: Reason = since(ATTEMPT_REASONS, default=Reason.RAISED)
+    overstay_ns: int = since(OVERSTAYS, default=0)
 
 
 @record(54)

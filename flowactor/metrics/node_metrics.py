@@ -306,6 +306,7 @@ class NodeMetrics:
         if overload := overload_of(slots):
             resource, waiting_steps = overload
             overloads[resource,] = waiting_steps
+        overloads["processes",] = sum(steps for steps, _ in slots.process_waits())
         if self.admission is not None:
             refused = self.admission.refused.items()
             readings["flowactor_requests_refused_total"] = {(why,): n for why, n in refused}

@@ -86,6 +86,10 @@ class MeasuredSteps:
         """Enter the app's lifespan in the inner executor. This is not measured."""
         await self._inner.open_resources(lifespan, resources, tasks)
 
+    def asks_at_gate(self, call: StepCall) -> bool:
+        """See ``StepExecutor``."""
+        return self._inner.asks_at_gate(call)
+
     async def run(
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:

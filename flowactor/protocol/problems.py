@@ -29,7 +29,7 @@ from flowactor.protocol.group_health import (
 )
 from flowactor.protocol.key_views import KeysView, NodeKeys
 from flowactor.protocol.views import ClusterView, NodeView
-from flowactor.protocol.worker_views import Overload, WorkersView
+from flowactor.protocol.worker_views import Overload, ProcessWait, WorkersView
 
 _OUTBOX_DELAY_MS_MAX: Final = 60_000
 _RESOURCES: Final = {"cpu": "CPU time", "connections": "a database connection", "slots": "a slot"}
@@ -56,8 +56,9 @@ class Problem:
     Attributes:
         kind: what is wrong.
         name: the number of the group or node, or the name of the schedule, queue, actor type,
-            workflow type, label, key, zone or outbox. It is empty for parked runs, for full disks,
-            for the clock, and for problems of whole key files.
+            workflow type, label, key, zone or outbox. A problem of a pool of processes has a name
+            such as "node 1" or "worker mail". It is empty for parked runs, for full disks, for the
+            clock, and for problems of whole key files.
         count: the number of parked, failing or waiting runs, waiting steps, failed messages or
             refused rows. Otherwise it is 1.
         summary: what is wrong, as a sentence.
@@ -91,6 +92,8 @@ class Problem:
         "code_missing",
         "declaration_ignored",
         "clock_ahead",
+        "process_setup",
+        "processes_busy",
     ]
     name: str
     count: int
@@ -117,6 +120,7 @@ def problems_of(view: ClusterView) -> tuple[Problem, ...]:
         *of_workers,
         *_of_outboxes(view),
         *map(_of_overload, () if view.workers is None else view.workers.overloads),
+        *map(_of_process_wait, () if view.workers is None else view.workers.process_waits),
     )
 
 
@@ -236,6 +240,21 @@ def _of_overload(overload: Overload) -> Problem:
     steps = "1 step is" if overload.steps == 1 else f"{overload.steps} steps are"
     summary = f"node {overload.node} is overloaded: {steps} waiting for {resource}"
     return Problem("node_overloaded", str(overload.node), overload.steps, summary, advice)
+
+
+def _of_process_wait(wait: ProcessWait) -> Problem:
+    steps = "1 step or task is" if wait.steps == 1 else f"{wait.steps} steps or tasks are"
+    summary = f"{steps} waiting for a process on {wait.host}, because"
+    if not wait.error:
+        advice = "Raise --processes, or keep the concurrency of the slow queues below it."
+        summary = f"{summary} other queues occupy all processes"
+        return Problem("processes_busy", wait.host, wait.steps, summary, advice)
+    advice = (
+        f"See the log of {wait.host}. New processes keep trying, so the work continues once you"
+        " have fixed the cause. No attempt is used up."
+    )
+    summary = f"{summary} new ones cannot be set up: {wait.error}"
+    return Problem("process_setup", wait.host, wait.steps, summary, advice)
 
 
 def _of_outboxes(view: ClusterView) -> Iterator[Problem]:

@@ -28,9 +28,11 @@ from flowactor.levels import (
     DECLARED_FUNCTIONS,
     FAIR_PROCESSES,
     KEPT_BODIES,
+    PROCESS_WAITS,
     SAGAS_AWAIT_STEPS,
     SEALED_ROWS,
     STEP_MODULES,
+    STOP_REASONS,
 )
 from flowactor.machine.failures import Failure, Frame
 
@@ -163,12 +165,14 @@ class Beat:
         keys: the idempotency keys of the bodies and results that the worker holds.
         is_draining: the worker takes no more offers.
         unclaimed: what the worker would keep beyond its lease, unless the answer refuses it.
+        process_waits: from Python workers, the ``steps`` and ``error`` of each ``ProcessWait``.
     """
 
     count: int
     keys: tuple[str, ...] = ()
     is_draining: bool = False
     unclaimed: tuple[Unclaimed, ...] = since(KEPT_BODIES, default=())
+    process_waits: tuple[tuple[int, str], ...] = since(PROCESS_WAITS, default=())
 
 
 @record(1289)
@@ -282,6 +286,7 @@ class Begin:
             for a step with ``in_process``.
         cancel_timeout_ms: for Python workers; see ``StepCall`` and ``TasksEnding``.
         row_keys, lost_commits: for Python workers; see ``StepInfo``.
+        has_deadline_first: for Python workers; see ``StopNote``.
         asks_at_gate: for Python workers. Send ``AtGate`` before you call the body.
     """
 
@@ -321,6 +326,7 @@ class Begin:
     lost_commits: int = since(ATTEMPT_REASONS, default=0)
     asks_at_gate: bool = since(ATTEMPT_REASONS, default=False)
     identity: str = since(DECLARED_FUNCTIONS, default="")
+    has_deadline_first: bool = since(STOP_REASONS, default=False)
 
 
 @record(1302)
@@ -337,11 +343,13 @@ class Nothing:
 @frozen
 class Stop:
     """The node no longer waits for this attempt. With ``cancel``, the body must end. Otherwise it
-    may continue for a lease, so that the next owner of its run can adopt it.
+    may continue for a lease, so that the next owner of its run can adopt it. ``is_timeout``
+    tells Python workers that the attempt has exceeded a time limit.
     """
 
     number: int
     cancel: bool
+    is_timeout: bool = since(STOP_REASONS, default=False)
 
 
 @record(2591)

@@ -128,9 +128,8 @@ class IsolatedSteps:
         return self._collector.begin(job, self._runner_for(job))
 
     def asks_at_gate(self, call: StepCall) -> bool:
-        """True if the runner of this call would respect ``Job.gate``."""
-        is_in_pool = call.in_process and call.on not in self._executors
-        return is_in_pool and self._processes.asks_at_gate
+        """See ``StepExecutor``. Only the pool of processes does."""
+        return call.in_process and call.on not in self._executors
 
     def is_on_executor(self, call: StepCall) -> bool:
         """True if the body runs on one of the app's executors."""
@@ -165,11 +164,6 @@ class IsolatedSteps:
         self._watch.stir()
         job.call = with_own_connections(call)
         return self._loops[call.loop or self._default_loop]()
-
-
-def asks_at_gate(executor: StepExecutor, call: StepCall) -> bool:
-    """True if the body may wait long for its runner, which would then ask at ``Job.gate``."""
-    return isinstance(executor, IsolatedSteps) and executor.asks_at_gate(call)
 
 
 @contextmanager

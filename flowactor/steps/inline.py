@@ -99,6 +99,10 @@ class InlineSteps:
         """See ``StepExecutor``."""
         return BegunJob(Job(call, info, None, ended), self._runner)
 
+    def asks_at_gate(self, call: StepCall) -> bool:  # noqa: ARG002
+        """See ``StepExecutor``."""
+        return False
+
 
 class _ThisLoop:
     """The ``BodyRunner`` that gives each job a task in the current event loop."""

@@ -241,7 +241,7 @@ def _cancel(job: Job, runner: BodyRunner) -> None:
     """Prevent the body from beginning, or tell it to end."""
     if job.outcome.done:
         return
-    job.info.stop.note(Reason.CANCELLED)
+    job.info.stop.note_cancellation()
     taker = job.give_up()
     if taker is not None and runner.cancels:
         runner.cancel(job, taker)

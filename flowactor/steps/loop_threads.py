@@ -175,7 +175,9 @@ def scope_of(job: Job) -> trio.CancelScope:
     """
     scope = job.running = trio.CancelScope()
     if job.seconds is not None:
-        scope.deadline = trio.current_time() + job.seconds
+        now = trio.lowlevel.current_clock().current_time
+        deadline = scope.deadline = now() + job.seconds
+        job.info.stop.is_overdue = lambda: now() >= deadline
     return scope
 
 

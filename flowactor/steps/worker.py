@@ -34,9 +34,11 @@ from flowactor._support.decimal_settings import STANDARD_SETTINGS, current_setti
 from flowactor._support.fork_safety import FORKS
 from flowactor._support.garbage import GrowthCollector, share_one_arena
 from flowactor._support.lazy_classes import frozen
+from flowactor.codec.truncation import shortened
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError, Unavailable, WorkflowMisuse
+from flowactor.limits import BRIEF_FAILURE_BYTES_MAX
 from flowactor.machine.failures import Failure
 from flowactor.steps.attempts.stop_evidence import STOP_CHECK
 from flowactor.steps.connection_users import add_user
@@ -72,6 +74,7 @@ from flowactor.workflow import (
     step_context,
 )
 from flowactor.workflow.steps.attempt_tasks import AttemptTasks
+from flowactor.workflow.steps.calls import StopNote
 
 WORKER_SETUP: Final = "FLOWACTOR_WORKER_SETUP"
 """An environment variable: ``MODULE:FUNCTION`` that each worker process calls at its start."""
@@ -156,7 +159,9 @@ class WorkerJob:
             call.function.__module__,
             call.function.__qualname__,
             call.arguments,
-            evolve(info, reporter=None, client=None, checkpoints=None, tasks=tasks),
+            evolve(
+                info, reporter=None, client=None, checkpoints=None, tasks=tasks, stop=StopNote()
+            ),
             None if info.reporter is None else info.reporter.last_details,
             current_levels(),
             call.run_level,
@@ -287,7 +292,8 @@ def _setting_up() -> Iterator[None]:
     try:
         yield
     except BaseException as error:  # users' modules may raise anything
-        summary = " ".join("".join(traceback.format_exception_only(error)).split())
+        words = "".join(traceback.format_exception_only(error)).split()
+        summary = shortened(" ".join(words), BRIEF_FAILURE_BYTES_MAX)
         final = None
         lacks_guard = HAS_STARTED_HOST.is_set() or isinstance(error, WorkflowMisuse)  # ``fa.run``
         # Any other module that lacks a step may be in the middle of a deploy.

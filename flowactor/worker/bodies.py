@@ -62,12 +62,12 @@ from flowactor.steps import StepExecutor, TakenSlots
 from flowactor.steps.attempts.endings import ended_by, stopped
 from flowactor.steps.attempts.gate import StartGate
 from flowactor.steps.attempts.old_reports import without_reason
-from flowactor.steps.executor import asks_at_gate
 from flowactor.steps.leftovers import has_leftovers, wait_for_leftovers
 from flowactor.worker.reports import BodyReports
 from flowactor.worker.results import KeptResults
 from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.steps.attempt_tasks import AttemptTasks
+from flowactor.workflow.steps.calls import StopNote
 from flowactor.workflow.steps.checkpoints import Checkpoints
 
 _RESULT_WAIT_SECONDS: Final = 60.0
@@ -116,6 +116,7 @@ class WorkerBody:
         ended_at: when the body got its outcome.
         is_stopped: the worker has cancelled the body, because it is stopping.
         is_out_of_time: an owner has cancelled the body, because it has exceeded a time limit.
+        stop: tells the body why it is cancelled.
     """
 
     def __init__(self, begin: Begin, reports: "Callable[[WorkerBody], BodyReports]") -> None:
@@ -127,6 +128,7 @@ class WorkerBody:
         self.watchers: Final[list[tuple[Claimant, int]]] = []
         self.patient_claims: Final[list[tuple[Claimant, int]]] = []
         self.scope: Final = trio.CancelScope()
+        self.stop: Final = StopNote(self._why_stopped)
         self.reports: Final = reports(self)
         self.outcome: bytes | Failure | OutOfTime | None = None
         self.is_delivered = self.is_awaited = self.is_stopped = self.is_out_of_time = False
@@ -134,6 +136,13 @@ class WorkerBody:
         self.is_in_thread = False
         self.released_by: Claimant | None = None
         self.claimed_until = self.ended_at = -math.inf
+
+    def _why_stopped(self) -> Reason:
+        """An owner that cancels the body notes its own reason."""
+        if self.is_out_of_time:
+            return Reason.TIMED_OUT
+        # The end of the whole worker cancels the body through an outer scope.
+        return Reason.OWNER_LOST if self.is_cancelled and not self.is_stopped else Reason.STOPPED
 
     @property
     def is_cancelled(self) -> bool:
@@ -309,6 +318,7 @@ class Bodies:
             del claimant.claims[number], body.claims[claimant, number]
         body.claimed_until = max(body.claimed_until, lease_end(claimant, self._lease))
         if cancel and all(other <= attempt for other in body.claims.values()):
+            body.stop.note(Reason.CANCELLED)
             body.scope.cancel()
         elif not body.claims and is_adoptable(body):
             # Keep it running, so that another owner can adopt it.
@@ -334,6 +344,12 @@ class Bodies:
         if body is not None and not body.claims:
             body.scope.deadline = body.claimed_until
         self._results.refuse(key)
+
+    def note_timeout(self, claimant: Claimant, number: int) -> None:
+        """The ``stop`` that follows is due to a time limit."""
+        body = claimant.claims.get(number)
+        if body is not None and body.claims[claimant, number] == max(body.claims.values()):
+            body.stop.note(Reason.TIMED_OUT)
 
     def time_out(self, claimant: Claimant, number: int) -> None:
         """Cancel a body, but keep the claim. An outdated owner is ignored, as in ``stop``."""
@@ -390,10 +406,11 @@ class Bodies:
         reports = body.reports
         outcome: bytes | Failure | OutOfTime | None = None
         call = self._calls[begin.step](begin)
-        info = self._info(begin, call, reports)
+        info = self._info(begin, call, body)
         body.is_in_thread = call.is_plain and not call.in_process
         if begin.task or info.is_at_most_once:
             body.awaited_name = f"{begin.task or begin.step} ({begin.workflow_id})"
+        body.stop.has_deadline_first = begin.has_deadline_first
         reports.prepare(is_plain=call.is_plain, is_slow=call.in_process)
         self._observer(StepStarted(run_id, info.name, begin.attempt))
         has_ended = trio.Event()
@@ -449,7 +466,7 @@ class Bodies:
             for claimant, number in body.claims:
                 claimant.send(AtGate(number))
 
-        if asks_at_gate(self._executor, call):
+        if self._executor.asks_at_gate(call):
             gate.asked.then(tell_owner)
             return
         tell_owner()
@@ -459,7 +476,7 @@ class Bodies:
             ended()
             raise
 
-    def _info(self, begin: Begin, call: StepCall, reports: BodyReports) -> StepInfo:
+    def _info(self, begin: Begin, call: StepCall, body: WorkerBody) -> StepInfo:
         trace = TraceContext.parse(begin.trace) if begin.trace else None
         has_reasons = begin.level >= ATTEMPT_REASONS
         knows_rule = has_reasons or call.in_process
@@ -473,7 +490,8 @@ class Bodies:
             level=begin.level,
             workflow_type=begin.workflow_type,
             original_run_id=RunId(begin.original_run_id),
-            reporter=reports,
+            reporter=body.reports,
+            stop=body.stop,
             is_last_attempt=begin.is_last_attempt,
             task=begin.task,
             row_keys=begin.row_keys,

@@ -285,6 +285,7 @@ RULES: Final = (
     "backoff_frees_the_slot",
     "schedule_follows_deploys",
     "every_attempt_is_admitted",
+    "running_body_keeps_its_slot",
     "cleanup_is_awaited",
     "time_starts_once",
     "overlap_follows_policy",

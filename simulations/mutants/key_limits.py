@@ -14,6 +14,7 @@ from simulations import swarm
 from simulations.key_limits import with_key_limits
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
+from simulations.overstays import with_overstays
 from simulations.scenarios import a_poison_job_in_a_queue, tasks_in_backoff
 
 KEY_LIMITS: Final = Workload(
@@ -75,6 +76,19 @@ def parked_run_keeps_its_slots(original: Original, live: Any, run: Any) -> None:
 )
 def paused_attempt_keeps_its_slot(original: Original, live: Any, operation: Any) -> None:
     """An attempt that cannot begin, because its run is paused, blocks its queue."""
+
+
+def _overstaying(seed: int) -> Scenario:
+    scenario = swarm.draw(seed)
+    return with_overstays(scenario if seed % 2 else evolve(scenario, faults=(), changes=()))
+
+
+OVERSTAYS: Final = Workload(_overstaying)
+
+
+@mutant(QueuedSteps.overstay, rule="running_body_keeps_its_slot", workload=OVERSTAYS)
+def timeout_frees_the_slot(original: Original, queued: QueuedSteps, *_: Any) -> None:
+    """The next step of a key begins beside a body that has timed out."""
 
 
 POISONED: Final = scripted(a_poison_job_in_a_queue.STORY)

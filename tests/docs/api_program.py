@@ -15,6 +15,8 @@ import flowactor as fa
 @fa.step(retry=fa.RetryPolicy(initial_interval=0.01, maximum_attempts=3), start_to_close=10)
 async def charge(order: str) -> str:
     assert fa.in_step()
+    stop: fa.StepStop | None = fa.stop_reason()
+    assert stop is None
     info: fa.StepInfo = fa.step_info()
     return f"{order} is paid" if info.idempotency_key else ""
 

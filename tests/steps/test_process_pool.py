@@ -310,6 +310,25 @@ async def test_a_node_sends_no_at_most_once_step_ahead(node_of, tmp_path_factory
     assert (folder / "log").read_text().split() == ["warm", "wait", "ahead", "once"]
 
 
+@pytest.mark.long
+async def test_a_start_is_recorded_only_when_a_process_is_free(node_of, tmp_path_factory):
+    """Until then, a crash would not leave the outcome of an at-most-once step unknown."""
+    folder = tmp_path_factory.mktemp("steps")
+    async with node_of(fa.App([act_once]), embedded=True, processes=1) as node:
+        first = await node.client.start(act_once.run, str(folder), "wait")
+        await eventually((folder / "log").exists)
+        second = await node.client.start(act_once.run, str(folder), "next")
+        await eventually(node.steps._inner._processes._order.waiting)
+        machine = node.group.machine
+        assert [
+            machine.progress.has_started(run.run_id, step)
+            for run in (first, second)
+            for step in machine.runs[run.run_id].steps.values()
+        ] == [True, False]
+        (folder / "wait").touch()
+        assert await second.result() == await first.result()
+
+
 def test_lines_share_processes_first_and_then_time():
     """A slow queue gets one turn for as many short attempts as take the same time."""
     order = ProcessOrder()

@@ -6,11 +6,12 @@ import signal
 import pytest
 import trio
 
+import flowactor as fa
 from flowactor.steps.processes import pool as process_pool
 from flowactor.steps.processes import setups
 from flowactor.steps.processes.setups import Code, FailedSetups
 from tests.steps.pools import eventually
-from tests.steps.troubled import act_later
+from tests.steps.troubled import act_far, act_later, act_soon
 
 pytestmark = pytest.mark.processes
 
@@ -138,6 +139,39 @@ async def test_a_chosen_size_is_a_hard_limit(pool_of, monkeypatch):
         await trio.sleep(0.1)
         assert pool.steps.slots.process_waits() == [(1, "")]
         assert len(pool.steps._processes._links) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("host", ["node 1", "worker w"])
+async def test_status_reports_a_failing_setup(node_of, trouble, host):
+    """The step has a single attempt, which it still has when the trouble is over."""
+    trouble.write_text("raises")
+    step = act_later if host == "node 1" else act_far
+    async with (
+        node_of(fa.App([act_later, act_far]), embedded=True) as node,
+        fa.Worker(fa.App([act_far]), node.address, name="w", drain=0),
+    ):
+        run = await node.client.start(step.run, str(trouble.parent), "a")
+        with trio.fail_after(60):
+            problems = []
+            while not problems:
+                await trio.sleep(0.1)
+                status = await node.client.status()
+                problems = [each for each in status.problems if each.kind != "no_worker"]
+        [problem] = problems
+        assert (problem.kind, problem.name, problem.count) == ("process_setup", host, 1)
+        assert "no module named brand_new" in problem.summary
+        trouble.write_text("")
+        assert await run.result() == importers(trouble)[-1]
+
+
+@pytest.mark.long
+async def test_a_deadline_ends_the_wait_for_a_process(node_of, trouble):
+    """``schedule_to_close`` counts every wait."""
+    trouble.write_text("hangs")
+    async with node_of(fa.App([act_soon]), embedded=True) as node:
+        with trio.fail_after(20), pytest.raises(fa.WorkflowFailed, match="schedule_to_close"):
+            await node.client.execute(act_soon.run, str(trouble.parent), "a")
 
 
 def test_the_pause_after_a_failed_setup_doubles():

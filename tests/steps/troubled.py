@@ -21,12 +21,12 @@ if multiprocessing.current_process().name == "flowactor worker":
             time.sleep(600)
 
 
-@fa.step(process=True, retry=fa.FAIL_ON_ERROR)
+@fa.step(process=True, retry=fa.RetryPolicy(maximum_attempts=1))
 def act_later(folder: str, name: str, padding: str = "") -> int:
     return act.function(folder, name, padding)
 
 
-@fa.step(process=True, on="far", retry=fa.FAIL_ON_ERROR)
+@fa.step(process=True, on="far", retry=fa.RetryPolicy(maximum_attempts=1))
 def act_far(folder: str, name: str) -> int:
     return act.function(folder, name)
 

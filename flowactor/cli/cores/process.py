@@ -35,7 +35,6 @@ from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import only_error
 from flowactor.cli.wrapping_tools import wrapping_tool
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.limits import LOOK_SECONDS
 from flowactor.machine.owners.waits import Occasion, wait_for
@@ -225,17 +224,12 @@ class Supervised:
             StorageError: its directory cannot be read.
         """
         core = self._core
-
-        def share(total: int) -> int:
-            quotient, remainder = divmod(total, core.count)
-            return quotient + 1 if core.index < remainder else quotient
-
         own = evolve(
             whole,
             core=core,
             listen=shifted(self._listen, core.index),
-            idle_runs=share(whole.idle_runs),
-            processes=max(1, share(whole.processes or usable_cpus())),
+            idle_runs=core.share(whole.idle_runs),
+            processes=whole.processes and max(1, core.share(whole.processes)),
             on_event=self._on_event,
         )
         if not core.index:

@@ -29,7 +29,13 @@ from flowactor.protocol.key_views import DescribeKeys, KeysView, NodeKeys
 from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.protocol.peers import Peers
 from flowactor.protocol.requests import Answer, Request
-from flowactor.protocol.worker_views import DescribeWorkers, Overload, WorkersView, joined
+from flowactor.protocol.worker_views import (
+    DescribeWorkers,
+    Overload,
+    ProcessWait,
+    WorkersView,
+    joined,
+)
 from flowactor.steps import Slots
 from flowactor.steps.backlog import overload_of
 
@@ -112,7 +118,9 @@ class Inspector:
         if isinstance(body, DescribeWorkers):
             overload = overload_of(self._slots)
             overloads = () if overload is None else (Overload(self._node, *overload),)
-            return evolve(self._workers.view(self._node), overloads=overloads)
+            view = self._workers.view(self._node)
+            own = (ProcessWait(f"node {self._node}", *each) for each in self._slots.process_waits())
+            return evolve(view, overloads=overloads, process_waits=(*own, *view.process_waits))
         if isinstance(body, ReadLogs):
             return RunLogs(self._logs.of(body.run_id, body.workflow_type))
         sizes = (0, 0, 0)

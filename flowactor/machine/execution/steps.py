@@ -150,6 +150,10 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
     recorded = _for_history(step, failure) if live.level >= BRIEF_FAILURES else failure
     step.last_failure = failure
     live.failing.enter(run, step)
+    if operation.overstay_ns and step.command.place is not None:
+        live.queued_steps.overstay(run, key, step.attempt, operation.overstay_ns)
+    elif operation.overstay_ns:
+        live.queued.overstay(run, step.attempt, operation.overstay_ns)
     if (place := step.command.place) is not None:
         if reported.retry_after_ns is not None:
             # The step has asked for a delay, which also applies to other work with its queue key.

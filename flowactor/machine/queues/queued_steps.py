@@ -107,6 +107,11 @@ class QueuedSteps:
             # This event carries the delay in its field ``ticket``.
             self._tell(run, queued, TellQueue("throttled", delay_ns, key))
 
+    def overstay(self, run: RunState, step: StepKey, attempt: int, stay_ns: int) -> None:
+        """Ask the queue to keep the slot for a body that is still running after its timeout."""
+        if (queued := self.of(run, step)) and queued.status == "running":
+            self._tell(run, queued, TellQueue("overstays", stay_ns, priority=attempt))
+
     def leave(self, run: RunState, step: StepKey) -> None:
         """Give up the step's slot, or its place among the waiting steps. The queue gets different
         events for the two, because only an attempt that was running counts towards its rate limit.

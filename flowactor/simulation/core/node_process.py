@@ -25,6 +25,7 @@ import trio
 
 from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.attempts.flight_recorder import FlightRecorder
+from flowactor.cluster.attempts.overstays import Overstays
 from flowactor.cluster.attempts.steps import StepRunner
 from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
 from flowactor.cluster.group.callbacks import GroupCallbacks
@@ -204,7 +205,11 @@ class NodeProcess:
         steps = InlineSteps(self.step_tasks.start_soon, default_loop=context.app.loop)
         cls = StepRunner if context.bodies.has_fast_path else SlowPathRunner
         pool = None if context.pools is None else context.pools.start(self.node, self.code)
-        return cls(self.group, self._observe, steps, self._calls, client=self._client, workers=pool)
+        runner = cls(
+            self.group, self._observe, steps, self._calls, client=self._client, workers=pool
+        )
+        runner.overstays = Overstays(self.step_tasks, self.serve, self.group.clock.now_ns)
+        return runner
 
     def _client(self) -> object:
         return self._step_requests.client

@@ -25,7 +25,8 @@ attempt has not begun: its time limit is not running, and the node can take it b
 - the process is about to be killed, has died, or is recycled;
 - the node begins to drain.
 
-An at-most-once attempt is never sent ahead.
+An attempt that must not be repeated is never sent ahead. It passes its gate (``attempts.gate``)
+once a process has loaded its code and is reserved for it.
 
 While a process has attempts ahead, the node reads its reports only when about half of that work is
 done. Their outcomes then share wake-ups and log entries. The process itself holds nothing back, so
@@ -96,7 +97,6 @@ class WorkerProcesses:
     """
 
     cancels = True
-    asks_at_gate = False
 
     def __init__(
         self,
@@ -287,11 +287,16 @@ class WorkerProcesses:
             self._take_back_if_slow(link, now)
         self._links = [link for link in self._links if link.is_needed]
         if self._is_stopping():
-            self._withdraw_tasks()
+            self._withdraw_unbegun()
         self._employ_free_processes(now)
         for link in self._links:
             if link.held is not None and link.loading is None and link.is_usable:
-                link.add(link.held)
+                # The start of an attempt that must not be repeated is recorded only now.
+                gate = link.held.item.gate
+                if gate is None or gate.opened.done:
+                    link.add(link.held)
+                else:
+                    gate.ask(self.wake)
         quick = [x for x in self._links if x.entries and now < x.since + _SHORT_SECONDS]
         self._send_ahead(quick)
         for link in self._links:
@@ -323,10 +328,10 @@ class WorkerProcesses:
             if all(code_of(each.item) != link.loading for each in self._unsent_entries()):
                 link.discard()
 
-    def _withdraw_tasks(self) -> None:
-        """Give back the tasks that have not begun, so that the drain does not wait for them."""
+    def _withdraw_unbegun(self) -> None:
+        """Give back the attempts that have not begun, if the drain would wait long for them."""
         for link in self._links:
-            if any(entry and entry.item.info.task for entry in (*link.entries, link.held)):
+            if any(entry and withdrawal(entry.item.info) for entry in (*link.entries, link.held)):
                 link.take_back()
         for entry in self._order.waiting():
             job = entry.item

@@ -297,11 +297,16 @@ class Scenario:
         self._stop("worker")
 
     def move(self):
-        self.client.cluster.configure(slots_per_move=256)
+        self.client.cluster.configure(slots_per_move=512)
         self._plan_event()
         self.client.cluster.split(1)
+        until(self.is_moving, "the move had begun")
         self.release_later()
         until(lambda: not self.client.cluster.view().moves, "the move had ended")
+
+    def is_moving(self):
+        view = self.client.cluster.view()
+        return view.moves or sum(bool(group.slots) for group in view.placements) > 1
 
     def remove(self):
         self._plan_event()

@@ -13,9 +13,11 @@ from pathlib import Path
 
 RUNNERS = ("thread", "async", "process")
 PLACES = ("node", "worker")
-REPEATABLE = ("step", "task", "once_task")
-KINDS = (*REPEATABLE, "single_step", "single_task", "single_once", "at_most_once", "unique_task")
-"""``single`` is ``maximum_attempts=1``, and ``unique_task`` is a task with ``at_most_once``."""
+REPEATABLE = ("step", "task", "once_task", "single_once")
+KINDS = (*REPEATABLE, "single_step", "single_task", "at_most_once", "unique_task")
+"""``single`` is ``maximum_attempts=1``, and ``unique_task`` is a task with ``at_most_once``.
+Work with ``once`` may be repeated even with a single attempt, because it commits only once.
+"""
 WITH_ONCE = ("once_task", "single_once")
 SHORT_SECONDS = 4
 """Work that ends this soon after a planned event is well within the shortest wait, 7 seconds."""

@@ -92,7 +92,7 @@ class _Shard:
         now_ns: the actor's time in that activation.
         is_reviewed: turns off the check of the order between different keys. It is set once a key
             may be waiting for a reason that ``_admit`` does not model: a limit of its own, its
-            rate, a ``RetryAfter``, or a change of ``per_key``.
+            rate, a ``RetryAfter``, a change of ``per_key``, or a slot that is kept.
         starting: the key of each run or attempt that was admitted under the present settings, and
             has not begun. The ticket of a run is 0 here.
         begun_ns: for the latest runs, the last time that the actor saw before they began. It is
@@ -101,6 +101,8 @@ class _Shard:
             read.
         suspended_until_ns: key -> the end of the suspensions that the actor has surely read.
         expected: the key and the due time of each delayed run that has not joined.
+        overstayers: the steps that have had a body running after its timeout. Their retries may
+            use the slot that was kept for that body, and so overtake others.
         latest_child: for each parent, the number of the message that started its latest child.
     """
 
@@ -119,6 +121,7 @@ class _Shard:
     suspensions: list[tuple[str, int]] = Factory(list)
     suspended_until_ns: dict[str, int] = Factory(dict)
     expected: dict[str, tuple[str, int]] = Factory(dict)
+    overstayers: set[str] = Factory(set)
 
     def limit(self, key: str, name: str) -> Any:
         """The ``per_key`` or the ``rate_per_key`` of a key."""
@@ -244,6 +247,9 @@ class AdmissionsChecker:
                 self._began((run_id, 0))  # a run that is admitted again has no activation
             elif what == "aside":
                 _step_aside(shard, run_id)
+            elif what == "overstays":
+                shard.overstayers.add(run_id)
+                shard.is_reviewed = True
             elif what == "throttled":
                 shard.suspensions.append((details[0], now_ns + ticket))
             elif what in ("left", "withdrew"):
@@ -326,7 +332,7 @@ def _admit(shard: _Shard, ticket: _Ticket) -> str:
     slots = Counter(other.key for other in shard.admitted.values())
     for other in shard.waiting.values():
         may_be_unread = other.number > max(shard.known, run.number)
-        if other.has_left or may_be_unread:
+        if other.has_left or may_be_unread or ticket[0] in shard.overstayers:
             continue
         if other.may_be_deferred and (other.key != run.key or other.due_ns >= run.due_ns):
             continue
