@@ -97,10 +97,16 @@ def single_attempt_is_repeated(original: Original, rule: RetryRule, reason: Reas
 
 @mutant(decision.decide, rule="unbegun_attempts_are_free", workload=AT_MOST_ONCE)
 def unbegun_attempt_fails(
-    original: Original, rule: RetryRule, attempt: int, reason: Reason, *rest: Any
+    original: Original,
+    rule: RetryRule,
+    attempt: int,
+    reason: Reason,
+    failure: Any,
+    lost_commits: int = 0,
 ) -> Any:
     """An attempt whose body was never called is treated like an error of the body."""
-    return original(rule, attempt, Reason.RAISED if reason is Reason.NOT_BEGUN else reason, *rest)
+    wrong = Reason.RAISED if reason is Reason.NOT_BEGUN else reason
+    return original(rule, attempt, wrong, failure, lost_commits)
 
 
 @mutant(decision._counts, rule="lost_commits_are_bounded", workload=AT_MOST_ONCE)

@@ -368,19 +368,21 @@ def unfrozen_slots_change_their_group(
 
 
 @mutant(reconciler._requests_to_finish, rule="planned_handover", workload=LONG_STEPS)
-def voter_is_removed_at_once(original: Original, *_: Any) -> list[Any]:
+def voter_is_removed_at_once(original: Original, topology: Any, local: Any, step: Any) -> list[Any]:
     """The leader removes a running voter without asking it to finish its steps."""
     return []
 
 
 @mutant(Departure._continue_waiting, rule="planned_handover", workload=LONG_STEPS)
-def voter_leaves_at_once(original: Original, *_: Any) -> bool:
+def voter_leaves_at_once(
+    original: Original, departure: Departure, wait: Any, waited_seconds: float
+) -> bool:
     """A node that is being removed gives up its runs without waiting for their steps."""
     return False
 
 
 @mutant(stopped_bodies.note_stopped_body, rule="planned_handover", workload=TIMEOUTS)
-def balanced_after_a_timeout(original: Original, *_: Any) -> None:
+def balanced_after_a_timeout(original: Original, live: Any, run: Any) -> None:
     """Balancing moves a run although the body of its last attempt may still be running."""
 
 

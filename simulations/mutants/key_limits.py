@@ -87,7 +87,7 @@ OVERSTAYS: Final = Workload(_overstaying)
 
 
 @mutant(QueuedSteps.overstay, rule="running_body_keeps_its_slot", workload=OVERSTAYS)
-def timeout_frees_the_slot(original: Original, queued: QueuedSteps, *_: Any) -> None:
+def timeout_frees_the_slot(original: Original, queued: QueuedSteps, *_: Any, **__: Any) -> None:
     """The next step of a key begins beside a body that has timed out."""
 
 

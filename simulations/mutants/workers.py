@@ -75,7 +75,9 @@ def worker_adopts_a_body_that_streamed(original: Original, body: WorkerBody) -> 
 @mutant(
     StepProgress.await_adoption, rule="single_attempt", workload=Workload(_show_loses_its_owner)
 )
-def lost_single_attempt_starts_again(original: Original, *arguments: Any) -> None:
+def lost_single_attempt_starts_again(
+    original: Original, runner: Any, run_id: Any, step: Any
+) -> None:
     """A new owner starts the body of a single attempt again if it cannot adopt it."""
 
 
