@@ -78,15 +78,20 @@ def inputs_of(function: object, args: tuple[Any, ...]) -> tuple[tuple[Any, ...],
 
 def named_inputs(function: object, args: tuple[Any, ...]) -> dict[str, Any]:
     """The inputs of a call, by the names of their parameters or captured variables. The object of
-    a method is ``self``, and the arguments that no named parameter takes are ``args``.
+    a method, or a callable object, is ``self``. The arguments that no named parameter takes are
+    ``args``.
     """
     if isinstance(function, partial):
         return named_inputs(function.func, (*function.args, *args)) | function.keywords
     if inspect.ismethod(function):
         names = _parameters_of(function.__func__)[1:]
         return {"self": function.__self__} | _by_name(names, args)
-    if not inspect.isfunction(function):
+    if inspect.isclass(function) or inspect.isbuiltin(function):
         return _by_name((), args)
+    if not inspect.isfunction(function):
+        if wrapped := getattr(function, "__wrapped__", None):  # as for Django's sync_to_async
+            return named_inputs(wrapped, args)
+        return {"self": function} | _by_name(_parameters_of(type(function).__call__)[1:], args)
     code = function.__code__
     inputs = dict(function.__kwdefaults__ or {})
     own_names = code.co_varnames[: code.co_argcount]
@@ -99,8 +104,10 @@ def named_inputs(function: object, args: tuple[Any, ...]) -> dict[str, Any]:
 
 def _parameters_of(function: Any) -> tuple[str, ...]:
     """The names of the positional parameters, which a decorator does not hide."""
-    code = getattr(inspect.unwrap(function), "__code__", None)
-    return () if code is None else code.co_varnames[: code.co_argcount]
+    inner = inspect.unwrap(function)
+    code = getattr(inner, "__code__", None)
+    first = 1 if inspect.ismethod(inner) else 0
+    return () if code is None else code.co_varnames[first : code.co_argcount]
 
 
 def _by_name(names: tuple[str, ...], args: tuple[Any, ...]) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
-from functools import partial
+from functools import partial, update_wrapper, wraps
 from types import SimpleNamespace
 from uuid import UUID
 
@@ -279,3 +279,55 @@ def test_older_workers_get_notes_that_they_can_read():
     checkpoint = positions.with_note(b"\x01", origin)
     assert positions.origin_in(positions.for_level(checkpoint, 13)) == origin
     assert positions._note_in(positions.for_level(checkpoint, 12)) == [3, b"digest", b"data"]
+
+
+@dataclass
+class Greeter:
+    name: str
+
+    def __call__(self, sent_at: int = 0) -> str:
+        return self.name
+
+
+class InThread:
+    """Wraps a function in an object, as Django's ``sync_to_async`` does."""
+
+    def __init__(self, function):
+        update_wrapper(self, function)
+        self.function = function
+
+    async def __call__(self, *args):
+        return await asyncio.to_thread(self.function, *args)
+
+
+def decorated(function):
+    return wraps(function)(lambda *args: function(*args))  # noqa: PLW0108
+
+
+@pytest.mark.parametrize(
+    "greeter_of",
+    [
+        Greeter,
+        lambda name: InThread(lambda sent_at: name),
+        lambda name: InThread(Greeter(name).__call__),
+        lambda name: decorated(Greeter(name).__call__),
+    ],
+)
+def test_the_data_of_a_callable_object_is_compared(greeter_of):
+    """Bob does not get Ann's result, and ``may_differ`` finds the parameters behind a wrapper."""
+
+    def greet(name, sent_at):
+        async def body():
+            return await fa.compute("greet", greeter_of(name), sent_at, may_differ=["sent_at"])
+
+        return asyncio.run(body())
+
+    with step_attempt() as first:
+        greet("ann", 1)
+    with step_attempt(attempt=2, checkpoints=first.checkpoints):
+        assert greet("ann", 2) == "ann"
+    with (
+        pytest.raises(fa.DeterminismViolation, match="has other arguments"),
+        step_attempt(attempt=2, checkpoints=first.checkpoints),
+    ):
+        greet("bob", 1)
