@@ -7,17 +7,14 @@ can tell.
 
 There are two cases without doubt. A parent that has ended because of the child's failure still
 needs that work. And a parent that has abandoned the child, and ended before it, never saw the
-failure. Any other parent may have reacted to it.
+failure. Any other parent may have reacted to it, or may still do so, because code can await a child
+that it has abandoned.
 
 The retry is therefore refused until its caller confirms it with ``despite_parent``. That answers
 only this question. Asking before the fork exists needs no replicated rule, and leaves nothing to
 clean up if the answer is no.
-
-An actor or an open parent that has abandoned the child has declared that it only hands out work.
-Programs retry such children unattended, so their retry only logs a warning.
 """
 
-import logging
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -47,24 +44,15 @@ def to_confirm(error: InvalidInput) -> str:
 
 
 class _Children(NamedTuple):
-    """The workflow ids of some children of a run.
+    """The workflow ids of some children of a run that has ended.
 
     Attributes:
-        needed: the run has ended, and its retry would wait for them.
-        abandoned: they were started with ``on_parent_close="abandon"``.
-        left_running: they were abandoned, and the run has not seen them end.
+        needed: its retry would wait for them.
+        left_running: it has abandoned them, and has not seen them end.
     """
 
     needed: set[str]
-    abandoned: set[str]
     left_running: set[str]
-
-
-class _Doubt(NamedTuple):
-    """Why a retry may repeat work, and whether it asks because of that."""
-
-    reason: str
-    asks: bool = True
 
 
 class Parents:
@@ -81,22 +69,19 @@ class Parents:
         self._reading: Final = trio.Lock()
 
     async def check(self, run: RunView) -> None:
-        """Refuse or warn if an ancestor has continued without this run, which is to be retried.
+        """Refuse if an ancestor has continued without this run, which is to be retried.
 
         Raises:
             InvalidInput: an ancestor may have.
         """
         if not (doubt := await self._continued_without(run)):
             return
-        problem = (
-            f"{run.workflow_id!r} worked for a parent, and {doubt.reason}. If that run has done the"
-            " work in another way, a retry does it a second time"
+        raise InvalidInput(
+            f"{run.workflow_id!r} worked for a parent, and {doubt}. If that run has done the work"
+            f" in another way, a retry does it a second time{_ADVICE}"
         )
-        if doubt.asks:
-            raise InvalidInput(problem + _ADVICE)
-        logging.getLogger("flowactor").warning("%s", problem)
 
-    async def _continued_without(self, run: RunView) -> _Doubt | None:
+    async def _continued_without(self, run: RunView) -> str | None:
         """Say which ancestor may have continued without a run, if any."""
         seen = set[str]()
         while child := await self._relatives.original_child(run, seen):
@@ -108,15 +93,14 @@ class Parents:
             except Forbidden:
                 parent = None
             if parent is None:
-                return _Doubt(f"{parent_id!r} cannot be read, but may have completed without it")
-            children = await self._children_of(parent)
+                return f"{parent_id!r} cannot be read, but may have completed without it"
             if parent.status.is_open or parent.version == ACTOR_VERSION:
-                asks = child.workflow_id not in children.abandoned
-                return _Doubt(f"{parent_id!r} may have continued without it", asks)
+                return f"{parent_id!r} may have continued without it"
+            children = await self._children_of(parent)
             is_completed = parent.status is RunStatus.COMPLETED
             if child.workflow_id not in children.needed | children.left_running:
                 verb = "has completed" if is_completed else "may have continued"
-                return _Doubt(f"{parent_id!r} {verb} without it")
+                return f"{parent_id!r} {verb} without it"
             if is_completed:
                 break
             run = parent  # its own parent may have reacted to its failure
@@ -130,14 +114,7 @@ class Parents:
             return self._children[parent.run_id]
 
     async def _read_children(self, parent: RunView) -> _Children:
-        children = _Children(set(), set(), set())
-        if parent.version == ACTOR_VERSION:  # it has no history, but lists its recent children
-            children.abandoned.update(
-                child.workflow_id
-                for child in parent.family.children
-                if child.on_parent_close == ParentClose.ABANDON.value
-            )
-            return children
+        children = _Children(set(), set())
         try:
             history = await read_history(
                 self._sender, parent.workflow_id, parent.run_id, opened=True
@@ -148,11 +125,8 @@ class Parents:
         for effect in work.every:
             match effect.command:
                 case Send(message=StartChild(on_parent_close=ParentClose.ABANDON)) as start:
-                    children.abandoned.add(start.target)
                     if start.key not in work.replies:
                         children.left_running.add(start.target)
-        if parent.status.is_open:
-            return children
         with suppress(InvalidInput):  # the parent cannot be retried, so it needs no child
             starts = restarted_children(
                 with_cause_if_failed(history, self._repair), "new", NO_ANCESTORS

@@ -38,8 +38,6 @@ async def warehouse(name: str) -> None:
 async def order(name: str, how: str) -> None:
     if how.startswith("abandons"):
         await fa.start_child(shipment, "post", id=name, on_parent_close="abandon")
-        if how.endswith("stays open"):
-            await fa.sleep(3600)
         return
     if how == "continued":
         await fa.sleep(3600)
@@ -55,6 +53,8 @@ async def order(name: str, how: str) -> None:
     with suppress(fa.WorkflowFailed):
         if how == "nests":
             await fa.execute_child(warehouse, name)
+        elif how.startswith("awaits an abandoned child"):
+            await fa.execute_child(shipment, "post", id=name, on_parent_close="abandon")
         elif how.startswith("keeps a handle"):
             await (await fa.start_child(shipment, "post", id=name)).result()
         else:
@@ -81,7 +81,10 @@ class Dispatcher:
 
     @fa.signal
     async def hand_out(self, name: str) -> None:
-        await fa.start_child(shipment, "post", id=name, on_parent_close="abandon")
+        try:
+            await fa.execute_child(shipment, "post", id=name, on_parent_close="abandon")
+        except fa.WorkflowFailed:
+            await ship("courier")
 
 
 APP = fa.App([order, warehouse, shipment, Dispatcher])
@@ -94,6 +97,8 @@ FALLBACKS = [
     "continues as new",
     "fails later",
     "is an actor",
+    "abandons as an actor",
+    "awaits an abandoned child, and stays open",
 ]
 
 
@@ -156,19 +161,6 @@ async def test_work_that_is_still_wanted_needs_no_question(tmp_path, autojump_cl
         await (await child.fork(keys="keep", matching="strict")).result()
     assert parcels == ["post"]
     assert "second time" not in caplog.text
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("how", ["abandons, and stays open", "abandons as an actor"])
-async def test_work_that_was_handed_out_only_warns(tmp_path, autojump_clock, caplog, how):
-    """A program that retries such children unattended keeps working."""
-    async with cluster(tmp_path, APP, 1) as nodes:
-        await failed_child(nodes.client(1), how)
-        failed = nodes.client(1).select(id_prefix="parcel", unresolved=True)
-        assert await failed.fork(keys="keep", matching="strict") == 1
-        await trio.sleep(3)
-    assert parcels == ["post"]
-    assert "may have continued without it" in caplog.text
 
 
 @pytest.mark.long
