@@ -269,6 +269,19 @@ class Forked:
         return self.run_id == self.origin_run_id
 
 
+@record(2853)
+@frozen
+class KeptCheckpoint:
+    """A checkpoint that a redelivery inherits. Its fields are as in ``history.Checkpoint``. Since
+    level 13.
+    """
+
+    step: StepKey
+    key: str
+    value: Payload
+    arguments: Payload
+
+
 @record(2852)
 @frozen
 class FailedDelivery:
@@ -277,10 +290,18 @@ class FailedDelivery:
     Attributes:
         plan: as for a retry. Both its run ids are the actor's.
         seed: the identity of the message's first delivery, from which its random values derive.
+        argument_digests: for the unfinished steps that this delivery has called, the digests of
+            the arguments to which their checkpoints belong.
+        refused: the steps whose only attempt has raised a final error. The plan lists them as
+            unknown, and the state machine removes the ones that have no checkpoints.
+        checkpoints: what the unfinished steps have recorded. The state machine adds them.
     """
 
     plan: Forked
     seed: NotPayload = b""
+    argument_digests: tuple[tuple[StepKey, Payload], ...] = ()
+    refused: tuple[StepKey, ...] = ()
+    checkpoints: tuple[KeptCheckpoint, ...] = ()
 
 
 class Subject(enum.Enum):

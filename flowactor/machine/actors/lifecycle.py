@@ -61,6 +61,7 @@ from flowactor.limits import (
     REMINDERS_AT_ONCE_MAX,
 )
 from flowactor.machine.actors.failed_messages import FailedMessages
+from flowactor.machine.actors.kept_checkpoints import inherit_checkpoints, with_checkpoints
 from flowactor.machine.actors.reminders import Reminders
 from flowactor.machine.actors.rows import PAST_ALL, REMINDER, ActorRows, reminder_key
 from flowactor.machine.actors.state import ACTORS, ActorState
@@ -345,7 +346,7 @@ class KeyedActors:
                 if current is not None and current.number == end.number:
                     event = current.event
                 if event is not None:  # otherwise the activation is stale, and will be refused
-                    failed.append((event, end))
+                    failed.append((event, with_checkpoints(self._live, run, end)))
         return failed
 
     def advanced(self, advance: Advance, row: int) -> None:
@@ -361,6 +362,7 @@ class KeyedActors:
         for before, command in pairwise((None, *advance.commands)):
             if isinstance(command, BeginMessage):
                 state = evolve(state, current=command, current_row=row)
+                inherit_checkpoints(self._live, run, command)
             elif isinstance(command, EndMessage):
                 # The error of an update is in its answer, which directly precedes its end.
                 failure = (before if isinstance(before, AnswerUpdate) else command).failure

@@ -2,7 +2,7 @@
 
 Each checkpoint is a row of its run's history, so it is exported, moved, truncated and deleted with
 that history. The rows of one step form a chain, and this table holds the end of the chain for as
-long as the step is pending.
+long as the step is pending. Since level 13, an actor keeps it until its message has ended.
 
 A checkpoint travels in the attempt's next ``ReportProgress``, and the call returns once that report
 is applied. Only the current attempt's reports are accepted, so a deposed owner stops at its next
@@ -13,6 +13,7 @@ deletion.
 is one operation, so it can inherit less than the 16 MiB that a step may record.
 """
 
+from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Final
 
@@ -81,6 +82,15 @@ class StepCheckpoints:
         assert data is not None, "the history is truncated only when no step is pending"
         checkpoint: Checkpoint = records.decode(data)
         return checkpoint
+
+    def chain(self, run_id: RunId, step: StepKey) -> Iterator[Checkpoint]:
+        """The checkpoints of a step, newest first."""
+        last = self._last.get(run_id, _key(step))
+        row = last.row if last else 0
+        while row:
+            checkpoint = self.read(run_id, row)
+            yield checkpoint
+            row = checkpoint.previous
 
     def added(self, run_id: RunId, checkpoint: Checkpoint, row: int) -> None:
         """Note that ``checkpoint`` was written to this history row."""

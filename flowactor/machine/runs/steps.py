@@ -18,10 +18,12 @@ from typing import Any, Final
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.record_layouts import record
-from flowactor.identity import RunId, StepKey
+from flowactor.identity import ACTOR_VERSION, RunId, StepKey
+from flowactor.levels import RETRIED_MESSAGES
 from flowactor.machine.execution.timers import DueKind, DueQueue
 from flowactor.machine.interaction.checkpoints import StepCheckpoints
 from flowactor.machine.interaction.heartbeats import StepProgress
+from flowactor.machine.level import Level
 from flowactor.machine.queues.queued_steps import QueuedSteps, name_in_queue
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
@@ -88,7 +90,9 @@ class PendingSteps:
         queued: QueuedSteps,
         failing: FailingSteps,
         run_records: RunRecords,
+        level: Level,
     ) -> None:
+        self._level: Final = level
         self._released: Final = run_records.table(RELEASED)
         self._failing: Final = failing
         self._queued: Final = queued
@@ -178,7 +182,9 @@ class PendingSteps:
         """Remove a step, if it exists."""
         if step := run.steps.pop(key, None):
             self._progress.drop(run.run_id, key)
-            self._checkpoints.drop(run.run_id, key)
+            # An actor keeps them until its message ends, because the message may fail.
+            if run.version != ACTOR_VERSION or self._level.number < RETRIED_MESSAGES:
+                self._checkpoints.drop(run.run_id, key)
             self._had_row.setdefault((run.run_id, key), True)
             if step.last_failure is not None:
                 self._failing.drop(run, step)

@@ -5,13 +5,14 @@ redelivery must run the handler from its beginning. That makes it a retry whose 
 start: it gets the result of the charge, and repeats the shipping with its idempotency key.
 
 An actor's history is trimmed, so the plan is made when the message fails, and is stored with it.
+The state machine adds the checkpoints (``machine.actors.kept_checkpoints``).
 
 A retry keeps the failures that its origin has handled. A redelivery keeps nothing, and would make
 those calls again, so it asks first. It also asks before it restarts a child that has failed, and
 before it repeats an at-most-once step. A retry would be refused in these two cases.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from attrs import evolve
@@ -19,10 +20,20 @@ from attrs import evolve
 from flowactor.codec import records
 from flowactor.identity import RunId, StepKey
 from flowactor.limits import REDELIVERY_BYTES_MAX
+from flowactor.machine.actors.kept_checkpoints import renumbered_key
 from flowactor.machine.commands import FailRun, ScheduleStep
-from flowactor.machine.events import Caution, Forked, Guards, KeptKey, UnknownCall, UnknownCalls
+from flowactor.machine.events import (
+    Caution,
+    FailedDelivery,
+    Forked,
+    Guards,
+    KeptKey,
+    UnknownCall,
+    UnknownCalls,
+)
 from flowactor.machine.forks.failed_calls import failed_calls
 from flowactor.machine.history import HistoryRecord
+from flowactor.machine.interaction.checkpoints import digest_of_arguments
 from flowactor.workflow.engine.replay import Activated
 from flowactor.workflow.forks.cautions import about, cautions_at
 from flowactor.workflow.forks.effects import ForkPoint
@@ -46,7 +57,9 @@ class _Delivery(NamedTuple):
         return self.history
 
 
-def plan_redelivery(run_id: RunId, history: Sequence[Activated]) -> Forked | None:
+def plan_redelivery(
+    run_id: RunId, history: Sequence[Activated], seed: bytes
+) -> FailedDelivery | None:
     """Return what the next delivery must know, or None if this one has left nothing to consider.
 
     ``history`` looks like a failed run's: it begins with ``RunStarted``, and ends with ``FailRun``.
@@ -60,7 +73,9 @@ def plan_redelivery(run_id: RunId, history: Sequence[Activated]) -> Forked | Non
         for send in children
     }
     earlier = work.checked_calls(_START, (), joins)
-    calls = _with_doubts(unknown.for_fork(_START, may_ask=True), work)
+    not_refused = work.completed | {each.key for each in unknown.calls}
+    refused = tuple(x.key for x in work.effects if x.is_step and x.key not in not_refused)
+    calls = _with_doubts(_unknown_calls(unknown, refused), work)
     cautions = (*cautions_at(work, unknown, _START), *_own_cautions(work, unknown))
     if not (earlier or calls or cautions):
         return None
@@ -73,8 +88,30 @@ def plan_redelivery(run_id: RunId, history: Sequence[Activated]) -> Forked | Non
         guards=Guards(tuple(dict.fromkeys(cautions))),
     )
     if len(records.encode(plan)) > REDELIVERY_BYTES_MAX:
-        return evolve(plain, guards=Guards((_TOO_LARGE,)))
-    return plan
+        return FailedDelivery(evolve(plain, guards=Guards((_TOO_LARGE,))), seed)
+    return FailedDelivery(plan, seed, _argument_digests(plan, history), refused)
+
+
+def _unknown_calls(unknown: UnknownOutcomes, refused: Collection[StepKey]) -> UnknownCalls | None:
+    """Include the ``refused`` steps, because they have had effects if they have checkpoints."""
+    calls = unknown.for_fork(_START, may_ask=True, agents=frozenset(refused))
+    # A refused step that the state machine removes must still count as a call of the origin.
+    if calls and refused and (others := unknown.for_fork(_START, may_ask=True)):
+        return evolve(calls, known=others.known)
+    return calls
+
+
+def _argument_digests(
+    plan: Forked, history: Sequence[Activated]
+) -> tuple[tuple[StepKey, bytes], ...]:
+    """See ``FailedDelivery``. The state machine cannot compute them from encrypted arguments."""
+    unfinished = {call.key for call in plan.earlier if call.outcome is None}
+    return tuple(
+        (command.step, digest_of_arguments(command))
+        for activated in history
+        for command in activated.commands
+        if isinstance(command, ScheduleStep) and command.step in unfinished
+    )
 
 
 def _with_doubts(unknown: UnknownCalls | None, work: RunWork) -> UnknownCalls | None:
@@ -111,11 +148,10 @@ def _own_cautions(work: RunWork, unknown: UnknownOutcomes) -> Iterator[Caution]:
 
 
 def renumbered(plan: Forked, number: int) -> Forked:
-    """Adapt a plan to the delivery with this number, with which the paths of its tasks begin."""
+    """Adapt a plan to the delivery with this number."""
 
     def key(old: StepKey) -> StepKey:
-        path, name, occurrence = old
-        return (number, *path[1:]), name, occurrence
+        return renumbered_key(old, number)
 
     def kept(old: KeptKey) -> KeptKey:
         return evolve(old, step=key(old.step))

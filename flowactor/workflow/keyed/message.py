@@ -136,7 +136,8 @@ class MessageInterpreter(Interpreter):
             and definition.name not in BUILT_IN_TYPES
         )
         if self.earlier:
-            self.earlier = evolve(self.earlier, plan=renumbered(self.earlier.plan, message.number))
+            plan = renumbered(self.earlier.plan, message.number)
+            self.earlier = FailedDelivery(plan, self.earlier.seed)
             self._given += (self.earlier.plan,)
             self._guard(self.earlier.plan)
 
@@ -173,9 +174,8 @@ class MessageInterpreter(Interpreter):
         if not (self._past or scheduler.commands):
             return self.earlier  # it has made none
         self._note_activation((*scheduler.marks, *scheduler.commands, super()._last_command()))
-        plan = plan_redelivery(self.info.run_id, self._past)
         assert scheduler.cause is not None, "every message of this level has one"
-        return FailedDelivery(plan, scheduler.cause.identity) if plan else None
+        return plan_redelivery(self.info.run_id, self._past, scheduler.cause.identity)
 
     def _start(self, event: RunStarted) -> None:
         # The number is in the keys of all steps, so that no two messages share them.

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.limits import LEVEL
+from flowactor.limits import LEVEL, REDELIVERY_BYTES_MAX
 from flowactor.machine.actors import failed_messages
 from tests.cluster.harness import cluster
 
@@ -29,6 +29,19 @@ def _step(name, **options):
 
 charge, ship, refund, pack = map(_step, ("charge", "ship", "refund", "pack"))
 wire = _step("wire", at_most_once=True)
+
+
+def pay(customer: str, size: int) -> str:
+    CALLS.append(("pay", customer, "", ""))
+    return "x" * size
+
+
+@fa.step(retry=ONCE)
+async def pay_all(cents: int, size: int = 1) -> None:
+    for customer in ("ann", "bob", "cid"):
+        if customer in BROKEN:
+            raise BROKEN[customer](customer)
+        await fa.compute("pay", pay, customer, size)
 
 
 @fa.workflow
@@ -56,6 +69,18 @@ class Cart:
                 await ship(await charge(str(fa.uuid4())))
             case "total":
                 await charge(self.cents)
+            case "checkpoints":
+                if "handler" in BROKEN:
+                    raise BROKEN["handler"]
+                await pay_all(self.cents)
+            case "large checkpoints":
+                await pay_all(450, REDELIVERY_BYTES_MAX)
+            case "undone checkpoints":
+                try:
+                    await pay_all(450)
+                except TimeoutError:
+                    await refund(450)
+                    raise
             case "once":
                 await wire(1)
             case "saga":
@@ -122,6 +147,56 @@ async def test_finished_calls_are_reused_and_keys_are_kept(tmp_path, autojump_cl
         assert await cart.update(Cart.add, 0) == 1
     assert names() == ["charge", "ship", "ship", "ship"]
     assert len(keys_of("ship")) == 1
+
+
+def paid():
+    return [value for name, value, *_ in CALLS if name == "pay"]
+
+
+@pytest.mark.parametrize("error", [TimeoutError, fa.NonRetryableError])
+async def test_checkpoints_are_inherited(tmp_path, autojump_clock, error):
+    """They outlast a trimmed history, and a delivery that fails before it reaches their step."""
+    async with failed_cart(tmp_path, "checkpoints", bob=error) as cart:
+        for broken in ("handler", "cid"):
+            for _ in range(150):
+                await cart.update(Cart.add, 0)
+            BROKEN[broken] = error
+            assert await redelivered(cart) == ""
+            BROKEN.clear()
+        assert await redelivered(cart) == ""
+        assert await cart.update(Cart.add, 0) == 1
+    assert paid() == ["ann", "bob", "cid"]
+
+
+@pytest.mark.parametrize(
+    ("shape", "cents", "error", "question", "answer"),
+    [
+        ("checkpoints", 50, TimeoutError, "pay_all(450", "rerun"),
+        ("checkpoints", 50, fa.NonRetryableError, "pay_all(450", "rerun"),
+        ("undone checkpoints", 0, TimeoutError, "may have undone it", "rerun"),
+        ("large checkpoints", 0, TimeoutError, "too large to keep", "reuse"),
+    ],
+)
+async def test_a_step_starts_over_only_after_a_question(
+    shape, cents, error, question, answer, tmp_path, autojump_clock
+):
+    """Its checkpoints are for other arguments, have been undone, or could not be kept."""
+    async with failed_cart(tmp_path, shape, bob=error) as cart:
+        await cart.update(Cart.add, cents)
+        assert question in await redelivered(cart)
+        assert paid() == ["ann"]
+        assert await cart.decide(answer)
+        assert await cart.update(Cart.add, 0) == 1
+    assert paid() == ["ann", "ann", "bob", "cid"]
+
+
+async def test_a_refused_step_may_get_other_arguments(tmp_path, autojump_clock):
+    """Without checkpoints, it has had no effect."""
+    async with failed_cart(tmp_path, "total", charge=fa.NonRetryableError) as cart:
+        await cart.update(Cart.add, 50)
+        assert await redelivered(cart) == ""
+    assert [value for _, value, *_ in CALLS] == [450, 500]
+    assert len({key for key, _ in keys_of("charge")}) == 2
 
 
 async def test_a_compensated_call_is_repeated_with_a_new_key(tmp_path, autojump_clock):
