@@ -1,4 +1,9 @@
-"""Tells code that repeats a function, such as a saga, whether it called an at-most-once step."""
+"""Connects steps with the code that calls a function again if it fails, such as a saga.
+
+That code learns whether the function has called an at-most-once step. And inside the function, a
+step with ``maximum_attempts=1`` is repeated after an interruption. Otherwise its unknown outcome
+would lead to a new call, whose new idempotency key would let the effect happen twice.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -25,3 +30,8 @@ def note_call(name: str) -> None:
     """Note that workflow code calls this at-most-once step."""
     for names in _LISTENERS.get():
         names.append(name)
+
+
+def is_in_repeated_function() -> bool:
+    """True inside a block of ``noting_at_most_once``."""
+    return bool(_LISTENERS.get())

@@ -1,5 +1,6 @@
 """Attempts end with a reason, which decides what follows and appears in the history."""
 
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -39,7 +40,18 @@ mark_transactional(in_transaction)
 single = fa.step(name="single", retry=SINGLE)(hang_once)
 excused = fa.step(name="excused", retry=fa.FAIL_ON_ERROR)(say_why)
 excused_once = fa.step(name="excused_once", at_most_once=True)(say_why)
+
+
+async def compensate() -> str:
+    with suppress(ValueError):
+        async with fa.saga() as saga:
+            saga.on_failure(single)
+            raise ValueError("sold out")
+    return "done"
+
+
 HANGING = {
+    "compensation": compensate,
     "single": single,
     "fail on error": single.options(retry=fa.FAIL_ON_ERROR),
     "two attempts": single.options(retry=fa.RetryPolicy(maximum_attempts=2)),
@@ -94,17 +106,19 @@ async def restarted(nodes):
         ("two attempts", "done", 2),
         ("once", "done", 2),
         ("flows.retry", "done", 2),
+        ("compensation", "done", 2),
     ],
 )
 async def test_a_crash_repeats_all_but_a_single_attempt(
     tmp_path, autojump_clock, kind, result, calls
 ):
-    """In either case, the history says what has become of the attempt."""
+    """A repetition has the same key, and the history says what has become of the attempt."""
     async with cluster(tmp_path, APP, 1) as nodes:
         await nodes.client(1).start(hanging, kind, id="run")
         await nodes.until(lambda: OUTSIDE.count("body"))
         run = await restarted(nodes)
         assert (await run.result(), OUTSIDE.count("body")) == (result, calls)
+        assert len(OUTSIDE.keys("body")) == 1
         assert await reasons(run) == ["owner_lost"]
 
 
