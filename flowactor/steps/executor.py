@@ -128,8 +128,8 @@ class IsolatedSteps:
         return self._collector.begin(job, self._runner_for(job))
 
     def asks_at_gate(self, call: StepCall) -> bool:
-        """See ``StepExecutor``. Only the pool of processes does."""
-        return call.in_process and call.on not in self._executors
+        """See ``StepExecutor``. Only processes and threads do."""
+        return call.is_plain and call.on not in self._executors
 
     def is_on_executor(self, call: StepCall) -> bool:
         """True if the body runs on one of the app's executors."""

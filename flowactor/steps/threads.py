@@ -3,6 +3,9 @@
 ``begin`` hands a job to the pacer, which delays it while too many threads compete for the GIL. The
 pacer calls ``_launch`` to start the thread, and ``_live`` runs the step there. The outcome returns
 to the node's event loop through ``back``, a thread-safe queue of calls.
+
+A large fan-out waits for the pacer for a long time. So a step that must not be repeated asks at its
+gate only when its thread has started, and a crash spares the steps that were still waiting.
 """
 
 import asyncio
@@ -14,6 +17,7 @@ from typing import Final
 
 import trio
 
+from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.concurrency.gil import PACER, EngineLoop, Enrolled, PacedBody
 from flowactor.machine.attempts.reasons import Reason
@@ -29,6 +33,9 @@ from flowactor.steps.task_modules import import_task, needs_import
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import step_context
 from flowactor.workflow.engine.errors.tracebacks import stopped_at
+
+_GATE_WAIT_SECONDS: Final = 1.0
+"""How long a thread keeps its permit while the start of its step is being recorded."""
 
 
 class WorkerThreads:
@@ -85,10 +92,10 @@ class WorkerThreads:
             if is_draining and (failure := withdrawal(job.info)):
                 if job.take(self):
                     self._back.put(job.settle, failure)
-            # The start of an at-most-once step is in the log, so no other node could run it.
+            # The start of an at-most-once step may be in the log, so no other node could run it.
             elif is_draining and not job.info.is_at_most_once:
                 self._back.put(job.withdraw)
-            elif job.take(self):
+            elif self._pass_gate(job) and job.take(self):
                 SHARED_LOOP.set(partial(_loop_for, job, self._shared_loop))
                 self._back.put(job.settle, _perform(job, paced))
         except BaseException as error:  # noqa: BLE001  # nothing else would settle the job
@@ -98,6 +105,23 @@ class WorkerThreads:
                 PACER.end(paced)
             finally:
                 PACER.deliver_soon(self._back.flush)
+
+    def _pass_gate(self, job: Job) -> bool:
+        """In the worker thread: wait until the job may begin. Return False if that takes too long,
+        as in a group without a majority. The job then gets another thread once its gate is open.
+        """
+        gate = job.gate
+        if gate is None or gate.opened.done or job.is_given_up:
+            return True
+        opened = TimedQueue[None]()
+        self._back.put(gate.ask, partial(opened.put, None))
+        self._back.flush()
+        try:
+            opened.get(_GATE_WAIT_SECONDS)
+        except Empty:
+            self._back.put(gate.ask, partial(self.begin, job))
+            return False
+        return True
 
 
 def _perform(job: Job, paced: PacedBody) -> Outcome | None:

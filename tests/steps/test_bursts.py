@@ -10,7 +10,7 @@ import trio
 import flowactor as fa
 from flowactor.concurrency.gil import PACER
 from flowactor.limits import PERMITS_MAX
-from flowactor.steps import backlog
+from flowactor.steps import backlog, threads
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
@@ -78,7 +78,14 @@ def spin(number: int, seconds: float) -> int:
     return 1
 
 
-STEPS = {"meet": meet, "remote": remote, "limited": limited, "spin": spin}
+STEPS = {
+    "meet": meet,
+    "remote": remote,
+    "limited": limited,
+    "spin": spin,
+    "single": meet.options(retry=fa.RetryPolicy(maximum_attempts=1)),
+    "at most once": fa.step(name="meet_once", at_most_once=True)(meet_and_compute),
+}
 
 
 @fa.workflow
@@ -163,6 +170,28 @@ async def test_a_draining_node_does_not_start_its_backlog(node_of, crowd_of, no_
     assert not crowd.calls
     async with node_of(app, embedded=False) as node:
         assert len(await node.client.get_handle("burst").result()) == 50
+    assert crowd.calls == Counter(range(50))
+
+
+@pytest.mark.parametrize("step", ["single", "at most once"])
+async def test_steps_that_wait_for_a_thread_have_not_begun(node_of, crowd_of, no_permits, step):
+    """So their outcome is not unknown when their node ends, although they cannot be repeated."""
+    crowd = crowd_of(1)
+    async with node_of(app, embedded=False, drain=0) as node:
+        await node.client.start(fan_out, step, 20, 0, id="burst")
+        await until_steps_wait(20)
+    no_permits()
+    async with node_of(app, embedded=False) as node:
+        assert await node.client.get_handle("burst").result() == [1] * 20
+    assert crowd.calls == Counter(range(20))
+
+
+async def test_a_slow_record_of_the_start_frees_the_thread(node_of, crowd_of, monkeypatch):
+    """The step gets another thread afterwards, and still runs once."""
+    monkeypatch.setattr(threads, "_GATE_WAIT_SECONDS", 0)
+    crowd = crowd_of(1)
+    async with node_of(app, embedded=False) as node:
+        assert await node.client.execute(fan_out, "single", 50, 0) == [1] * 50
     assert crowd.calls == Counter(range(50))
 
 

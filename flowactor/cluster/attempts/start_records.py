@@ -1,10 +1,10 @@
 """Starts a body that must not be repeated only after the log has recorded that it starts.
 
 The record is the first report of the attempt, an empty ``ReportProgress``. It is proposed when the
-attempt has its slots, and its process if it needs one (``steps.attempts.gate``). So a step that was
-still waiting survives a change of its owner. An owner that has lost the run cannot commit the
-record, and therefore never starts the body. Once the record is committed, only the actor that
-proposed it may start the body, and only once.
+attempt has its slots, and its thread or process if it needs one (``steps.attempts.gate``). So a
+step that was still waiting survives a change of its owner. An owner that has lost the run cannot
+commit the record, and therefore never starts the body. Once the record is committed, only the actor
+that proposed it may start the body, and only once.
 
 A step that can have several attempts has such a record for each of them.
 

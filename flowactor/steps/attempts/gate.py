@@ -1,8 +1,8 @@
 """Holds back the body of an attempt that must not be repeated, until the log has its start.
 
-An attempt may wait for minutes for a process, and then for that process to import its code. If its
-start were recorded before that, a crash would leave its outcome unknown although nothing has
-happened. So the runner asks at the gate when nothing remains but to call the body.
+An attempt may wait for minutes for a thread, or for a process and its imports. If its start were
+recorded before that, a crash would leave its outcome unknown although nothing has happened. So the
+runner asks at the gate when nothing remains but to call the body.
 """
 
 from collections.abc import Callable
@@ -27,7 +27,7 @@ class StartGate:
 
     def ask(self, go: Callable[[], None]) -> None:
         """Have ``go`` called once the body may begin. If the runner asks again, because it has lost
-        the process that was waiting, only the latest ``go`` is called.
+        the process or thread that was waiting, only the latest ``go`` is called.
         """
         self._go = go
         if self.opened.done:
