@@ -35,7 +35,7 @@ class Complaints:
         @fa.step(retry=ONCE, may_change=may_change)
         async def handle(name: str, detail: int) -> None:
             name = name or fa.current_context()["name"]
-            await fa.compute(checkpoint, draft, name)
+            await fa.compute(checkpoint, draft, name, may_differ=["self"])
             self.credits.setdefault(fa.step_info().original_key, name)
             if name in self.failing:
                 raise self.error(name)

@@ -81,6 +81,7 @@ async def test_a_new_cluster_declares_nothing_before_its_level_has_risen(
 async def test_declarations_keep_no_old_key_needed(nodes, autojump_clock):
     """That includes a schedule which no app has any more, and needs no restart."""
     async with nodes(app=app_with("dropped", "kept", every=86_400), ring=K1) as c:
+        await trio.sleep(5)  # until the group has both declarations
         await restart(c, app_with("kept", every=86_400, release=1))
         assert keys_in_force(c) == ["k1", "k1"]
         give(c, K2)

@@ -218,6 +218,24 @@ async def test_a_step_does_not_run_without_its_progress(nodes, autojump_clock, w
 
 
 @pytest.mark.long
+async def test_a_question_about_a_checkpoint_shows_no_values(nodes, tmp_path, autojump_clock):
+    """The question quotes the checkpoint, so it is encrypted and only operators see it."""
+
+    @fa.step(retry=fa.RetryPolicy(maximum_attempts=2))
+    async def changing(text: str) -> str:
+        await fa.compute("copy", str, text * fa.step_info().attempt)
+        raise ConnectionError
+
+    async with nodes(app=fa.App([changing]), ring=K1) as c:
+        run = await c.client(1).start(changing.run, SECRET)
+        await parked(run)
+        assert SECRET in repr(await run.describe())
+        seen = client_with(Role.READER, c.node(1)).get_handle(run.id)
+        assert SECRET not in repr([await seen.describe(), await seen.history()])
+    assert files_with_secret(tmp_path) == []
+
+
+@pytest.mark.long
 async def test_a_node_with_the_key_takes_over(nodes, autojump_clock):
     """A run whose owner lacks a key moves to the one node that has it."""
     async with nodes(3, app=APP, ring=K1) as c:

@@ -24,8 +24,8 @@ def _compute(text: str) -> str:
 @fa.step(retry=fa.RetryPolicy(maximum_attempts=2, initial_interval=5))
 async def resume(text: str) -> list[str | None]:
     """Its first attempt leaves a heartbeat and a checkpoint, and fails."""
-    before = fa.last_heartbeat(str)
     computed = await fa.compute("copy", _compute, text)
+    before = fa.last_heartbeat(str)
     fa.heartbeat(text)
     NOTES.send(text)
     if before is None or OUTAGE:

@@ -77,10 +77,14 @@ async def interleaved(turns: int) -> int:
     return sum(map(len, chats))
 
 
+def recorded_already(count):
+    raise AssertionError(f"the checkpoint with {count} lines was not reused")
+
+
 @fa.step(retry=fa.RetryPolicy(initial_interval=0.01, maximum_attempts=2))
 async def checkpoints(turns: int) -> int:
     for turn in range(turns):
-        make = lines if fa.step_info().attempt == 1 else list
+        make = lines if fa.step_info().attempt == 1 else recorded_already
         assert await fa.compute("chat", make, turn + 1) == lines(turn + 1)
     if fa.step_info().attempt == 1:
         raise ConnectionError
