@@ -25,6 +25,7 @@ from flowactor.cluster.service.task_statistics import count_open_tasks
 from flowactor.extending import as_job
 from flowactor.identity import TASK_TYPE, slot_of
 from flowactor.levels import DORMANT_TASK_TOTALS
+from flowactor.machine.migration import busy_slots
 from flowactor.observability.events import AttemptFailed, RunFailed
 from flowactor.web.task_rows import short_ids
 from flowactor.web.visit import Site
@@ -89,8 +90,11 @@ async def for_all_queues(action):
 
 
 @pytest.mark.parametrize(("seed", "kept"), [(0, None), (1, None), (1, 3)])
-async def test_every_task_is_counted_under_its_name(tmp_path, autojump_clock, clock, seed, kept):
+async def test_every_task_is_counted_under_its_name(
+    tmp_path, autojump_clock, clock, monkeypatch, seed, kept
+):
     """Also if it waited since before the period, is dormant, or has moved to another group."""
+    monkeypatch.setattr(busy_slots, "LONG_WAIT_NS", 5_000_000_000)  # the tasks never finish
     random = Random(seed)
     jobs = [
         (random.choice([*SECONDS]), random.choice(QUEUES).name, random.choice(FATES))
