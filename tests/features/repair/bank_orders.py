@@ -337,4 +337,5 @@ class Shop:
         return self.purchases > 0
 
 
-APP = fa.App([purchase, payment, Account, Shop])
+STEPS_OF_SCRIPTS = [charge, charge_and_book, prepare, release, ship, void]
+APP = fa.App([purchase, payment, Account, Shop, *STEPS_OF_SCRIPTS])

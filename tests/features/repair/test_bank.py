@@ -1,18 +1,21 @@
 """Generated orders fail and are retried, and the ledger of a bank judges the result.
 
 Each retry goes through a random entrance, without options. A purchase may also be an actor's
-message, which is redelivered. The operator follows the advice of each refusal, and answers a
-question by looking into the ledger. To run many seeds and print the share of retries that ask:
+message, which is redelivered, or a script, which is executed again. The operator follows the advice
+of each refusal, and answers a question by looking into the ledger. To run many seeds and print the
+share of retries that ask:
 
     python -m tests.features.repair.test_bank 0 1000
 """
 
+import itertools
 import logging
 import re
 import sys
 import tempfile
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -42,12 +45,24 @@ from tests.features.repair.bank_orders import (
     orders_of,
     purchase,
 )
+from tests.features.repair.bank_scripts import (
+    SCRIPT_GUARDS,
+    SCRIPT_PAYERS,
+    answer_to,
+    execute,
+    script,
+)
 from tests.features.repair.entrances import ENTRANCES
 
 ROUNDS = 4
+SCRIPT_PERIOD = 5
+"""One in so many seeds is a script."""
 
 
-def generated(rng):
+def generated(rng, *, is_script=False):
+    if is_script:
+        guard, payer = rng.choice(list(SCRIPT_GUARDS)), rng.choice(list(SCRIPT_PAYERS))
+        return Program(guard, payer, orders=3 if rng.random() < 0.25 else 1, host="script")
     guard, is_parallel = rng.choice(list(GUARDS)), rng.random() < 0.5
     payer = rng.choice(["step", "step", *PAYERS])
     has_deadline = rng.random() < 0.25
@@ -184,12 +199,41 @@ class Operator:
             assert BANK.paid(order) or order not in BANK.shipped, f"{order} was shipped unpaid"
 
 
-async def repair(client, seed, counts):
-    rng = Random(seed)
-    program, name = generated(rng), f"order-{seed}"
+async def repair_script(client, folder, name, program, counts):
+    """Execute a script until it succeeds, or no answer to its question is right."""
+    main, orders = partial(script, name, program), orders_of(name, program)
+    operator = Operator(client, name, program, counts)
+    BANK.trouble = 0.85
+    error = await execute(client, folder, main, "")
+    for later_rounds in reversed(range(ROUNDS)):
+        if not isinstance(error, fa.WorkflowFailed):
+            break
+        BANK.trouble = 0.6 if later_rounds > 1 else 0
+        error = await execute(client, folder, main, "")
+        has_asked = isinstance(error, fa.DeterminismViolation)
+        is_plain = program.guard == "none" and program.orders == 1
+        assert not (is_plain and has_asked), "a plain retry has asked"
+        counts.update(["entrance: script", "retries"])
+        counts["retries that ask"] += has_asked
+        counts["plain retries"] += is_plain
+        for questions in itertools.count():
+            operator.check_ledger()
+            if not isinstance(error, fa.DeterminismViolation):
+                break
+            assert questions < 20, "the questions do not end"
+            counts["questions of scripts"] += 1
+            if not (choice := answer_to(str(error), orders)):
+                break
+            error = await execute(client, folder, main, choice)
+    operator.check_ledger()
+    assert isinstance(error, fa.DeterminismViolation | None), f"the script ends with {error!r}"
+    assert error or [BANK.paid(order) for order in orders] == [1] * program.orders
+    counts["scripts that wait" if error else "completed"] += 1
+
+
+async def repair(client, name, program, rng, counts):
     edit = rng.choice(list(EDITS)) if program.payer == "step" and rng.random() < 0.4 else ""
     operator = Operator(client, name, program, counts)
-    BANK.reset(rng)
     BANK.trouble = 0.85
     await operator.start()
     status = await operator.quiet(operator.id)
@@ -227,10 +271,20 @@ async def campaign(folder, seeds):
     counts = Counter()
     async with cluster(folder, APP, 1, seconds=1_000_000) as nodes:
         for seed in seeds:
+            rng, name = Random(seed), f"order-{seed}"
+            program = generated(rng, is_script=seed % SCRIPT_PERIOD == 0)
+            counts.update(
+                [f"{kind}: {getattr(program, kind)}" for kind in ("host", "guard", "payer")]
+            )
+            BANK.reset(rng)
             try:
-                await repair(nodes.client(1), seed, counts)
+                if program.host == "script":
+                    (folder / name).mkdir()
+                    await repair_script(nodes.client(1), folder / name, name, program, counts)
+                else:
+                    await repair(nodes.client(1), name, program, rng, counts)
             except AssertionError as error:
-                where = f"seed {seed}: {generated(Random(seed))}, edit {BANK.edit!r}"
+                where = f"seed {seed}: {program}, edit {BANK.edit!r}"
                 counts[f"WRONG: {error}; {where}"] += 1
                 await terminate_open_runs(nodes.client(1))
     return counts
@@ -242,6 +296,8 @@ async def test_each_order_is_paid_once_or_waits(tmp_path, autojump_clock):
     counts = await campaign(tmp_path, range(50))
     assert [label for label in counts if label.startswith("WRONG")] == []
     assert counts["completed"] >= 30, counts
+    for kind in ("entrance: script", "entrance: redelivery", "payer: checkpoint", "guard: refund"):
+        assert counts[kind], kind
 
 
 if __name__ == "__main__":
