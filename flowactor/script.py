@@ -40,7 +40,7 @@ from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 from threading import Event
-from typing import Any, Final, Literal, TypeVar, TypeVarTuple, Unpack, cast, get_args, overload
+from typing import Any, Final, Literal, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 from attrs import evolve, frozen
 
@@ -59,7 +59,7 @@ from flowactor.errors import (
     StorageRefused,
     WorkflowMisuse,
 )
-from flowactor.machine.forks.decisions import doubtful_call
+from flowactor.machine.forks.decisions import doubtful_call, is_confirmation, offers_reuse
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests.control import Choice
 from flowactor.node_config import NodeConfig
@@ -72,10 +72,12 @@ from flowactor.script_journal.awaited_runs import (
     Start,
     deliver,
     forget,
+    is_awaited,
     is_delivered,
     short_digest,
 )
 from flowactor.script_journal.entries import FinishedCall
+from flowactor.script_journal.failed_runs import FailedRun, advice_to_discard, retry
 from flowactor.script_journal.journal import ScriptJournal, journal_in
 from flowactor.script_journal.other_runs import OtherRuns
 from flowactor.script_journal.retries import VARIABLE, parse_variable
@@ -189,6 +191,7 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     continues where it stopped. Once a call has returned the result or raised the run's error, the
     next one starts a new run. But if a script is cut short, its next execution with the same
     command line gets the outcomes of the calls that had finished, so that it does not repeat them.
+    If a script repeats a failed call, that run is retried with its idempotency keys.
     Interrupted runs of other calls are not executed.
 
     The call starts a node, blocks until the run ends, and stops the node. In async code, use
@@ -213,7 +216,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
             which a run can end, see ``WorkflowHandle.result``.
         DeterminismViolation: the unfinished run cannot continue, usually because the code has
             changed. The run is kept, and continues when you restore the code. Or the call needs
-            a decision, because it may repeat finished work or get an outdated outcome.
+            a decision, because it may repeat finished work or get an outdated outcome, or because
+            an interrupted run holds the slot that it needs in a queue.
         ConfigurationError: the data directory is encrypted, and ``keys`` is missing.
         InvalidInput: ``workflow`` is not a workflow, or does not accept the arguments.
         KeyMissing: the run is encrypted with a key that is not in ``keys``. The run is kept.
@@ -253,14 +257,14 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     journal = journal_in(directory, definition.cls.__module__)
     script_call = _ScriptCall(app, config, request, if_running, journal)
     start = partial(_start, request)
+    # A single step can declare whether to run again after a failed call is repaired.
+    declared = getattr(workflow, "after_repair", None)
     try:
         with _noting_interruption(journal):
             if id is None:
-                # A single step can declare whether to run again after a failed call is repaired.
-                declared = getattr(workflow, "after_repair", None)
                 ended = script_call.run_or_continue(start, definition.run, declared)
             else:
-                ended = script_call.run_once(start, id)
+                ended = script_call.run_once(start, id, declared)
             return outcome(ended, request.result_type)
     except KeyboardInterrupt as interrupt:
         interrupt.add_note("The workflow's progress is saved. Run it again to continue.")
@@ -301,8 +305,10 @@ class _ScriptCall:
     if_running: str
     journal: ScriptJournal | None
 
-    def run_once(self, start: Start, workflow_id: str) -> Ended:
+    def run_once(self, start: Start, workflow_id: str, declared: AfterRepair | None) -> Ended:
         """Get the outcome of the run with this id, which is started if necessary."""
+        if self.journal is not None:
+            self.journal.begin_with_id(self._sealer(), declared)
         policy = self.if_running if self.if_running == "replace" else None
         with self._node() as (client, may_execute):
             begin = partial(start, client, id=workflow_id, if_running=policy)
@@ -319,8 +325,7 @@ class _ScriptCall:
                 finished = self._finish(client, may_execute, start, workflow_id)
                 deliver(client, workflow_id, finished.ended.run_id)
                 return finished.ended
-        keys = None if self.config.keys is None else Keys(read_ring(self.config.keys))
-        sealer = Sealer(keys, compress=self.config.compress, token_hex=SystemEntropy().token_hex)
+        sealer = self._sealer()
         reuses = self.if_running != "replace"
         begun = journal.begin(self.request, signature, sealer, reuses=reuses, declared=declared)
         stored = begun.finished
@@ -328,17 +333,22 @@ class _ScriptCall:
         if stored is None or not journal.is_delivered(stored):
             with self._node() as (client, may_execute):
                 if stored is None:
+                    own_id, failed = begun.match.workflow_id, begun.match.failed
                     workflow_id = self._awaited(client, start).claim(
-                        self._choice, journal.command, begun.match.workflow_id, begun.foreign_ids
+                        self._choice, journal.command, own_id, begun.foreign_ids, failed
                     )
                     journal.claimed(begun, workflow_id)
-                    stored = self._finish(client, may_execute, start, workflow_id)
+                    stored = self._finish(client, may_execute, start, workflow_id, failed)
                     # Store the outcome before the delivery, or a crash in between would repeat the
                     # run.
                     journal.finished(begun, stored)
                 deliver(client, stored.workflow_id, stored.ended.run_id)
                 journal.delivered(stored.ended.run_id)
         return stored.ended
+
+    def _sealer(self) -> Sealer:
+        keys = None if self.config.keys is None else Keys(read_ring(self.config.keys))
+        return Sealer(keys, compress=self.config.compress, token_hex=SystemEntropy().token_hex)
 
     @property
     def _choice(self) -> str:
@@ -351,15 +361,25 @@ class _ScriptCall:
         return AwaitedRuns(client, start, self.request, self.config.keys, replaces)
 
     def _finish(
-        self, client: sync.Client, may_execute: Event, start: Start, workflow_id: str
+        self,
+        client: sync.Client,
+        may_execute: Event,
+        start: Start,
+        workflow_id: str,
+        failed: FailedRun | None = None,
     ) -> FinishedCall:
-        """Continue the last run with this id, or start a new one if its outcome was delivered.
+        """Continue the last run with this id. If its outcome was delivered, retry the ``failed``
+        run, or else start a new one.
 
         A run can end without its caller, just before a crash. Starting it again would repeat its
         steps, so a variable records the last delivered run.
         """
 
         def begin() -> sync.WorkflowHandle[Any]:
+            if failed and not is_awaited(client, workflow_id):
+                fork = retry(client, failed, workflow_id, self.request.version)
+                if fork is not None:
+                    return fork
             # With "attach", this returns the last run even if it has ended.
             policy = self.if_running
             handle = start(client, id=workflow_id, if_running=policy, if_closed=policy)
@@ -482,27 +502,41 @@ def _wait(
             continue
         awaited = list(_awaited_by(client, handle.id))
         others.resume_needed(awaited)
+        others.check_slots(awaited)
         for view in (each for each in awaited if each.status is RunStatus.PARKED):
             has_asked = bool(doubtful_call(view.reason))
             was_parked = view.run_id in others.were_parked
             if view.run_id in resumed or (has_asked and not was_parked):
-                raise _parking_error(view, directory)
+                raise _parking_error(view, handle.id, directory)
             resumed.add(view.run_id)
             parked = client.get_handle(view.workflow_id, view.run_id)
             decision, _, scope = choice.partition("-")
-            if has_asked and decision in get_args(Choice):
+            if has_asked and decision in _answers_to(view.reason):
                 parked.decide(cast("Choice", decision), remaining=bool(scope))
             else:
                 parked.resume()
 
 
-def _parking_error(view: RunView, directory: Path) -> KeyMissing | DeterminismViolation:
+def _answers_to(question: str) -> tuple[Choice, ...]:
+    """The choices that a parked run accepts."""
+    if is_confirmation(question):
+        return ("reuse",)
+    return ("reuse", "rerun") if offers_reuse(question) else ("rerun",)
+
+
+def _parking_error(
+    view: RunView, call_id: str, directory: Path
+) -> KeyMissing | DeterminismViolation:
     message = f"run {view.workflow_id!r} cannot continue: {view.reason}"
     if key_id := missing_key_of(view.reason):
         return KeyMissing(message, key_id)
-    advice = "If you have changed the code since the run started, restore it to finish the run"
     if doubtful_call(view.reason):
-        advice = f"To answer, execute the script again with {VARIABLE}=reuse or {VARIABLE}=rerun"
+        answers = " or ".join(f"{VARIABLE}={choice}" for choice in _answers_to(view.reason))
+        return DeterminismViolation(
+            f"{message}\nTo answer, execute the script again with {answers}."
+            f" {advice_to_discard(call_id)}"
+        )
+    advice = "If you have changed the code since the run started, restore it to finish the run"
     return DeterminismViolation(
         f'{message}\n{advice}. To start over instead, pass if_running="replace" to fa.run once, or'
         f" delete {directory}"

@@ -12,7 +12,9 @@ execution ends.
 - ``polling``: recognizes loops that may need new outcomes.
 - ``exit_code``: tells the next execution how this one has ended.
 - ``awaited_runs``: chooses the workflow id of a call, and records its delivery.
+- ``failed_runs``: retries the run of a failed call.
 - ``other_runs``: pauses the runs of other interrupted calls.
+- ``queue_slots``: notices that such a run blocks the current call in a queue.
 - ``process``: whether this process is a script, and whether a signal has interrupted it.
 
 An *execution* is one invocation of the script. A call is identified by the number of its execution

@@ -22,6 +22,7 @@ from flowactor import sync
 from flowactor.client import Call
 from flowactor.codec.payloads.context_envelope import context_of, without_context
 from flowactor.errors import AlreadyExists, DeterminismViolation, NotFound, UnsealError
+from flowactor.script_journal.failed_runs import FailedRun
 from flowactor.script_journal.matching import differing_names
 from flowactor.script_journal.old_ids import default_ids
 from flowactor.script_journal.retries import VARIABLE
@@ -58,6 +59,7 @@ class AwaitedRuns:
         command: str = "",
         own_id: str = "",
         foreign_ids: frozenset[str] = frozenset(),
+        failed: FailedRun | None = None,
     ) -> str:
         """Return the id of the interrupted run that the call continues, or list a new id.
 
@@ -66,34 +68,60 @@ class AwaitedRuns:
             command: a digest of the script's command line.
             own_id: the interrupted run that the script's journal has matched with the call.
             foreign_ids: the runs that belong to other calls in the journal.
+            failed: the run that the call retries.
 
         Raises:
             DeterminismViolation: an interrupted run has the same input, but another context or
                 command line.
         """
         awaited = _awaited_ids(self.client)
-        if own_id in awaited:
+        if own_id in awaited and (failed is None or is_awaited(self.client, own_id)):
             return own_id
         variable = self.client.variable(_CALLERS, dict[str, dict[str, str]])
         callers = {x: each for x, each in (variable.read().value or {}).items() if x in awaited}
         caller = {**context_of(self.request.arguments), _COMMAND: command}
-        new_id = self._default_id()
-        prefix = new_id.rpartition("-")[0]
-        similar = (x for x in awaited if x.rpartition("-")[0] == prefix)
-        taken = {x for x in similar if _is_awaited(self.client, x)}
-        equal = [x for x in sorted(taken - foreign_ids) if x == new_id or self._has_same_input(x)]
-        differences = {x: differing_names(callers.get(x, caller), caller) for x in equal}
-        nearest = min(equal, key=lambda x: len(differences[x]), default="")
-        if nearest and self._continues(nearest, differences[nearest], choice):
-            workflow_id = nearest
+        if failed is None:
+            others = {x: callers.get(x, caller) for x in awaited}
+            workflow_id = self._id_for(caller, others, foreign_ids, choice)
         else:
-            workflow_id = new_id
-            while workflow_id in taken | foreign_ids:
-                workflow_id = f"{prefix}-{short_digest(workflow_id.encode())}"
+            workflow_id = self._id_of_retry(failed)
         if workflow_id not in awaited:
             self.client.variable(_AWAITED, list[str]).set([*awaited, workflow_id])
         variable.set(callers | {workflow_id: caller})
         return workflow_id
+
+    def _id_for(
+        self,
+        caller: dict[str, str],
+        awaited: dict[str, dict[str, str]],
+        foreign_ids: frozenset[str],
+        choice: str,
+    ) -> str:
+        """The id of an interrupted run with the same input, or else a free id. ``awaited`` has the
+        caller of each awaited id.
+        """
+        new_id = self._default_id()
+        prefix = new_id.rpartition("-")[0]
+        similar = (x for x in awaited if x.rpartition("-")[0] == prefix)
+        taken = {x for x in similar if is_awaited(self.client, x)}
+        equal = [x for x in sorted(taken - foreign_ids) if x == new_id or self._has_same_input(x)]
+        differences = {x: differing_names(awaited[x], caller) for x in equal}
+        nearest = min(equal, key=lambda x: len(differences[x]), default="")
+        if nearest and self._continues(nearest, differences[nearest], choice):
+            return nearest
+        while new_id in taken | foreign_ids:
+            new_id = f"{prefix}-{short_digest(new_id.encode())}"
+        return new_id
+
+    def _id_of_retry(self, failed: FailedRun) -> str:
+        """A retry takes over the failed run's id, unless another call has used that id since."""
+        with suppress(NotFound):
+            latest = self.client.get_handle(failed.workflow_id).describe()
+            origin = latest.repair.forked_from
+            if failed.run_id not in (latest.run_id, origin and origin.run_id):
+                prefix = failed.workflow_id.rpartition("-")[0]
+                return f"{prefix}-{short_digest(failed.run_id.encode())}"
+        return failed.workflow_id
 
     def _continues(self, workflow_id: str, names: tuple[str, ...], choice: str) -> bool:
         """True if the call takes over a run whose caller differed in these names."""
@@ -172,10 +200,10 @@ def _awaited_ids(client: sync.Client) -> list[str]:
     listed = client.variable(_AWAITED, list[str]).read().value
     if listed is not None:
         return listed
-    return [workflow_id for workflow_id in default_ids(client) if _is_awaited(client, workflow_id)]
+    return [workflow_id for workflow_id in default_ids(client) if is_awaited(client, workflow_id)]
 
 
-def _is_awaited(client: sync.Client, workflow_id: str) -> bool:
+def is_awaited(client: sync.Client, workflow_id: str) -> bool:
     """True if a run has this id, and its outcome has not been delivered."""
     try:
         run_id = client.get_handle(workflow_id).describe().run_id

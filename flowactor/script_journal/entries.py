@@ -167,6 +167,10 @@ class Concern(enum.Enum):
     """It is unknown whether the last execution has finished the job."""
     POLLING = 4
     """The call was part of a loop that only repeated the same calls."""
+    CLEANUP = 5
+    """The script has reacted to an error with a call, which may have been a refund."""
+    COMMAND = 6
+    """The earlier call had another command line, which may or may not select other work."""
 
 
 @record(2801)
@@ -227,6 +231,38 @@ class ExecutionEnded:
     has_failed_call: bool
 
 
+@record(2805)
+@frozen
+class CallRetries:
+    """This call retries a failed run, instead of starting a new one."""
+
+    execution: int
+    number: int
+    workflow_id: str
+    run_id: RunId
+
+
+@record(2806)
+@frozen
+class CleanupBegun:
+    """While handling an error, the script makes a call that may undo its calls so far.
+
+    Attributes:
+        command: a digest of the command line.
+    """
+
+    command: Payload
+
+
+@record(2807)
+@frozen
+class CallDeclared:
+    """This call runs a step that declares ``after_repair``, so it undoes nothing."""
+
+    execution: int
+    number: int
+
+
 Entry = (
     CallBegun
     | CallMatched
@@ -243,6 +279,9 @@ Entry = (
     | ConcernRaised
     | ConcernAnswered
     | ExecutionEnded
+    | CallRetries
+    | CleanupBegun
+    | CallDeclared
 )
 
 

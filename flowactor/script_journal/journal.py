@@ -22,7 +22,7 @@ next execution. While a question is open, the journal must not be deleted.
   followed by an exit code other than 0. It always keeps other jobs' outcomes.
 - Entries with arguments or results pass through ``sealed``.
 - Outcomes are discarded by appending ``CallsReusable(..., are_reusable=False)``. The next execution
-  runs those calls again. Until then, even a failure is reused.
+  runs those calls again, or retries their failed runs. Until then, even a failure is reused.
 
 See ``tests/processes/test_script_journal.py``.
 """
@@ -36,9 +36,9 @@ import traceback
 from functools import cache
 from pathlib import Path
 from threading import Lock
-from typing import Final
+from typing import Final, NoReturn
 
-from attrs import define
+from attrs import define, evolve
 
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.codec import records
@@ -47,15 +47,17 @@ from flowactor.errors import DeterminismViolation, KeyMissing
 from flowactor.identity import RunId
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.values.sealed_records import opened, sealed
-from flowactor.protocol.requests import Ended
-from flowactor.script_journal.concerns import question_about
+from flowactor.script_journal.concerns import CAUTION, question_about, question_about_arguments
 from flowactor.script_journal.entries import (
     CallBegun,
     CallClaimed,
+    CallDeclared,
     CallDelivered,
     CallDoubted,
     CallMatched,
+    CallRetries,
     CallsReusable,
+    CleanupBegun,
     Concern,
     ConcernAnswered,
     ConcernRaised,
@@ -69,6 +71,7 @@ from flowactor.script_journal.entries import (
     OutcomesSuspected,
 )
 from flowactor.script_journal.exit_code import record_exit_code, recorded_exit_code
+from flowactor.script_journal.failed_runs import FailedRun, RecentFailure, is_discarded
 from flowactor.script_journal.matching import CallMatch, JournaledCalls
 from flowactor.script_journal.old_journals import missing_times, with_claims
 from flowactor.script_journal.polling import Loop
@@ -82,11 +85,6 @@ _LOGGER: Final = logging.getLogger("flowactor")
 _RESUMED: Final = (
     "an earlier execution of this script was interrupted, so fa.run returns the outcomes of the"
     " runs that had finished. To repeat them instead, delete {path}"
-)
-_DONE_ELSEWHERE: Final = (
-    "fa.run starts {name}, although an interrupted execution has finished it with the same input,"
-    " because the command line differs. Pass id= to run it only once. If you will not"
-    " resume that execution, delete {path}"
 )
 _END: Final = 0
 """Takes the place of a call's number in a question about the end of the script."""
@@ -103,8 +101,9 @@ class JournaledCall:
     Attributes:
         match: what earlier executions have left for it.
         finished: its stored outcome, if it has one.
-        foreign_ids: the ids of interrupted runs that it must not continue.
+        foreign_ids: the ids that belong to other calls, whose runs were interrupted or have failed.
         is_handling: the script is handling an error.
+        is_declared: it runs a step that declares ``after_repair``.
         is_recorded: its beginning is in the file.
     """
 
@@ -116,6 +115,7 @@ class JournaledCall:
     finished: FinishedCall | None
     foreign_ids: frozenset[str]
     is_handling: bool
+    is_declared: bool
     is_recorded: bool = False
 
 
@@ -150,6 +150,9 @@ class ScriptJournal:
         self._earlier = JournaledCalls((), self._command)
         self._loops: Final[dict[tuple[object, ...], Loop]] = {}  # by workflow name and stack
         self._failed: Final[set[RunId]] = set()  # the runs, new or reused, that did not complete
+        # Set, and sealed, once this execution has made a call after an error.
+        self._caution: ConcernRaised | None = None
+        self._failures: Final[list[RecentFailure]] = []  # the calls not tried again so far
         # The runs of earlier executions whose stored outcomes were matched with calls.
         self._taken: Final[list[RunId]] = []
         self._warnings: Final[set[str]] = set()
@@ -188,15 +191,33 @@ class ScriptJournal:
             match = self._match(
                 call, signature, sealer, stack, declared, reuses=reuses, is_handling=is_handling
             )
+            failure = self._take_failure(call, signature)
+            if reuses and match.is_new:
+                match = self._new_match(match, call, signature, sealer, failure)
+            if not reuses or _starts_over(match):
+                match = evolve(match, failed=None)
+            if is_handling and not (declared or failure or (reuses and match.finished)):
+                self._note_cleanup(sealer)
+            elif self._failed:
+                self._caution = sealed(self._about_cleanup, sealer)
             loop, entries = self._calling_loop(call, signature, stack)
             # Only a retry after a failure records which earlier call it has matched.
             if match.earlier:
                 execution = self._earlier.execution
                 entries.append(CallMatched(execution, self._calls, match.earlier, match.is_chosen))
             finished = match.finished if reuses else None
-            foreign_ids = self._earlier.foreign_ids(call)
+            failed_ids = (each.run.workflow_id for each in self._failures)
+            foreign_ids = self._earlier.foreign_ids(call).union(failed_ids)
             begun = JournaledCall(
-                call, sealer, self._calls, loop, match, finished, foreign_ids, is_handling
+                call,
+                sealer,
+                self._calls,
+                loop,
+                match,
+                finished,
+                foreign_ids,
+                is_handling,
+                is_declared=declared is not None,
             )
             # Reaching the last call of an interrupted job makes this execution its successor.
             entries += (JobContinued(job, self._earlier.execution) for job in match.continued)
@@ -207,13 +228,21 @@ class ScriptJournal:
             if finished:
                 self._reused += 1
                 loop.reused(finished.ended.run_id)
-                self._count(finished.ended)
+                self._count(call, finished)
             else:
                 entries += self._beginning(begun)
             self._append(*entries)
-            if reuses:
-                self._report(begun)
+            if finished:
+                self._warn(_RESUMED)
             return begun
+
+    def begin_with_id(self, sealer: Sealer, declared: AfterRepair | None) -> None:
+        """Note a call that has its own id. It is not stored, but it may undo the stored calls."""
+        with self._mutex:
+            if self._question:
+                raise DeterminismViolation(self._question)
+            if sys.exception() is not None and declared is None:
+                self._note_cleanup(sealer)
 
     def _match(
         self,
@@ -251,21 +280,70 @@ class ScriptJournal:
             # No call has failed, or the user has turned the checks off. So equal calls are simply
             # matched in order.
             match = earlier.take(call, signature)
+        if match.is_changed and choice.startswith("rerun"):
+            match = evolve(match, workflow_id="", failed=None, concern=None)
         if match.question:
             doubted = CallDoubted(earlier.execution, self._calls, match.earlier or ())
-            self._ask(match.question, doubted)
-        elif match.concern and reuses:
-            self._ask(question_about(call.name, match.concern), sealed(match.concern, sealer))
+            self._stop(match.question, doubted)
+        if match.is_changed and not choice:
+            doubted = CallDoubted(earlier.execution, self._calls, offered=())
+            self._stop(question_about_arguments(call.name), doubted)
+        if match.concern and reuses and not _starts_over(match):
+            self._stop(question_about(call.name, match.concern), sealed(match.concern, sealer))
+        return match
+
+    def _take_failure(self, call: Call, signature: Signature) -> RecentFailure | None:
+        """The failed call of this execution that the script is trying again, if any."""
+        for index, failure in enumerate(self._failures):
+            if failure.is_repeated_by(call, signature):
+                return self._failures.pop(index)
+        return None
+
+    def _new_match(
+        self,
+        match: CallMatch,
+        call: Call,
+        signature: Signature,
+        sealer: Sealer,
+        failure: RecentFailure | None,
+    ) -> CallMatch:
+        """Decide about a call that no earlier execution with this command line has made."""
+        if failure is None:
+            concern = self._earlier.made_elsewhere(call, signature)
+        elif failure.may_be_undone:
+            concern = self._about_cleanup
         else:
-            return match
+            return evolve(match, failed=failure.run)
+        if concern:
+            self._stop(question_about(call.name, concern), sealed(concern, sealer))
+        return match
+
+    @property
+    def _about_cleanup(self) -> ConcernRaised:
+        return ConcernRaised(self._command, Concern.CLEANUP, self._earlier.execution, ())
+
+    def _note_cleanup(self, sealer: Sealer) -> None:
+        """Record that the call that begins now may undo the calls so far."""
+        for failure in self._failures:
+            failure.may_be_undone = True
+        self._caution = sealed(self._about_cleanup, sealer)
+        self._append(sealed(CleanupBegun(self._command), sealer))
+
+    def _stop(self, question: str, entry: CallDoubted | ConcernRaised) -> NoReturn:
+        """Raise a question about the latest call. It is logged too, in case the script hides it."""
+        self._ask(question, entry)
         _LOGGER.error("%s", self._question)
         raise DeterminismViolation(self._question)
 
     def _ask(self, question: str, entry: CallDoubted | ConcernRaised) -> None:
         """Record a question for the next execution, which also tries the failed runs again."""
+        entries: list[Entry] = [CallsReusable(tuple(sorted(self._failed)), are_reusable=False)]
+        if isinstance(entry, CallDoubted) and self._caution:
+            # A separate question about cleanup would come first, and use up the answer.
+            question += f"\n{CAUTION}"
+            entries.append(self._caution)
         self._question = f"{question}\nTo start over instead, delete {self._path}"
-        discard_failed = CallsReusable(tuple(sorted(self._failed)), are_reusable=False)
-        self._append(discard_failed, entry)
+        self._append(*entries, entry)
 
     def claimed(self, begun: JournaledCall, workflow_id: str) -> None:
         """Record the workflow id of a call, before its run is started."""
@@ -279,7 +357,7 @@ class ScriptJournal:
     def finished(self, begun: JournaledCall, call: FinishedCall) -> None:
         """Record the outcome of a call. Call ``delivered`` once the node knows about it."""
         with self._mutex:
-            self._count(call.ended)
+            self._count(begun.call, call)
             if call.ended.status is RunStatus.COMPLETED:
                 self._earlier.has_advanced()
             if begun.is_recorded:
@@ -316,8 +394,8 @@ class ScriptJournal:
         if self.is_in_call or isinstance(error, KeyboardInterrupt) or _signals().is_stopping():
             return
         earlier = self._earlier
-        has_outcomes = bool(self._completed) or earlier.has_unused_outcomes
-        # If the outcomes stay, the next execution repeats only the failed runs.
+        has_outcomes = bool(self._completed) or self.has_failed_call or earlier.has_unused_outcomes
+        # If the outcomes stay, the next execution retries only the failed runs.
         discard_failed = CallsReusable(tuple(sorted(self._failed)), are_reusable=False)
         if error and has_outcomes:
             self._append(discard_failed)
@@ -372,7 +450,7 @@ class ScriptJournal:
         return loop, entries
 
     def _beginning(self, begun: JournaledCall) -> list[Entry]:
-        """Return the call's ``CallBegun`` entry if it is due, and mark the call as recorded.
+        """Return the call's first entries if they are due, and mark the call as recorded.
 
         The file can only be created once the node has created its directory. So if ``begin`` had no
         file yet, ``claimed`` tries again.
@@ -390,25 +468,26 @@ class ScriptJournal:
             begun.is_handling,
             begun.match.is_rerun,
         )
-        return [sealed(entry, begun.sealer)]
+        entries: list[Entry] = [sealed(entry, begun.sealer)]
+        if begun.match.failed:
+            entries.append(CallRetries(entry.execution, entry.number, *begun.match.failed))
+        if begun.is_declared:
+            entries.append(CallDeclared(entry.execution, entry.number))
+        return entries
 
-    def _count(self, ended: Ended) -> None:
+    def _count(self, call: Call, finished: FinishedCall) -> None:
+        ended = finished.ended
         if ended.status is RunStatus.COMPLETED:
             self._completed.append(ended.run_id)
         else:
             self.has_failed_call = True
             self._failed.add(ended.run_id)
+            self._failures.append(
+                RecentFailure(call, FailedRun(finished.workflow_id, ended.run_id))
+            )
 
-    def _report(self, begun: JournaledCall) -> None:
-        match = begun.match
-        name = begun.call.name
-        if match.finished:
-            self._warn(_RESUMED)
-        if match.is_done_elsewhere:
-            self._warn(_DONE_ELSEWHERE, name=name)
-
-    def _warn(self, template: str, **fields: str) -> None:
-        message = template.format(path=self._path, **fields)
+    def _warn(self, template: str) -> None:
+        message = template.format(path=self._path)
         if message not in self._warnings:
             self._warnings.add(message)
             _LOGGER.warning("%s", message)
@@ -450,10 +529,16 @@ class ScriptJournal:
                 _finish_job(file, last)
             elif code is None or not last.has_failed_call:
                 added.append(OutcomesSuspected(last.outcomes, Concern.UNKNOWN_END))
-        has_asked = isinstance(last, ConcernRaised) and last.command == self._command
-        if has_asked and self._choice.startswith(("reuse", "rerun")):
-            added.append(ConcernAnswered(self._choice.startswith("reuse"), self._clock.now_ns()))
-            self._choice, self.is_answered = "", True  # it answers no other question
+        if self._choice.startswith(("reuse", "rerun")):
+            now_ns = self._clock.now_ns()
+            match entries[-2:]:
+                case [*_, ConcernRaised(self._command)]:
+                    added.append(ConcernAnswered(self._choice.startswith("reuse"), now_ns))
+                    self._choice, self.is_answered = "", True  # it answers no other question
+                case [ConcernRaised(self._command), CallDoubted()]:
+                    added.append(ConcernAnswered(reuses=True, at_ns=now_ns))
+                case _:
+                    pass
         if added:
             file.append(*added)
         elif not isinstance(last, ExecutionEnded):
@@ -463,6 +548,13 @@ class ScriptJournal:
     def _append(self, *entries: Entry) -> None:
         if self._file is not None and entries:
             self._file.append(*entries)
+
+
+def _starts_over(match: CallMatch) -> bool:
+    """True if the user has discarded the failed run of a call, or its retry."""
+    if match.failed is None:
+        return False
+    return is_discarded(match.failed.workflow_id) or is_discarded(match.workflow_id)
 
 
 def _finish_job(file: JournalFile, ended: ExecutionEnded) -> None:

@@ -16,7 +16,7 @@ whereas ``ScriptRetry`` identifies it by its index in ``JournaledCalls._order``.
 **What a change must preserve.**
 
 - Every match goes through ``_taken``, so no stored outcome is handed out twice.
-- A call never gets an outcome that was stored with another command line.
+- A call gets an outcome that was stored with another command line only if the user has said so.
 - ``_order`` never changes, because ``ScriptRetry`` refers to its positions. Positions differ
   between executions, so only ``_EarlierCall.begun`` may be written to the journal.
 
@@ -44,11 +44,14 @@ from flowactor.machine.replies import RunStatus
 from flowactor.script_journal.entries import (
     CallBegun,
     CallClaimed,
+    CallDeclared,
     CallDelivered,
     CallDoubted,
     CallMatched,
+    CallRetries,
     CallsPolling,
     CallsReusable,
+    CleanupBegun,
     Concern,
     ConcernAnswered,
     ConcernRaised,
@@ -60,6 +63,7 @@ from flowactor.script_journal.entries import (
     OutcomesStored,
     OutcomesSuspected,
 )
+from flowactor.script_journal.failed_runs import FailedRun
 from flowactor.script_journal.retries import (
     BY_ARGUMENTS,
     CallProgress,
@@ -100,6 +104,10 @@ class _EarlierCall:
         is_repeated: a retry ran it because an earlier attempt had failed.
         is_chosen: the user has decided to reuse it.
         is_rerun: a decision or declaration made it run, although it may repeat finished work.
+        origin: the failed run that it retries.
+        may_be_undone: the script has reacted to an error with a later call.
+        is_harmless: it has undone nothing, according to its step or the user.
+        other_commands: the command lines that the user has declared to be other work.
     """
 
     execution: int
@@ -120,16 +128,47 @@ class _EarlierCall:
     stored_ns: int = 0
     suspicion: Concern | None = None
     answers: dict[frozenset[str], bool] = Factory(dict)
+    origin: FailedRun | None = None
+    may_be_undone: bool = False
+    is_harmless: bool = False
+    other_commands: set[bytes] = Factory(set)
+
+    def add(self, entry: CallRetries | CallDeclared) -> None:
+        """Apply an entry that follows the call's beginning."""
+        if isinstance(entry, CallRetries):
+            self.origin = FailedRun(entry.workflow_id, entry.run_id)
+        else:
+            self.is_harmless = True
 
     def concern(self, names: tuple[str, ...], now_ns: int) -> Concern | None:
         """Why to ask before a call whose context differs in ``names`` takes over this call."""
         if names and not any(x.issuperset(names) for x, reuses in self.answers.items() if reuses):
             return Concern.CONTEXT
-        if self.outcome is None:
+        if self.may_be_undone and (self.outcome or self.failed_run or self.open_id):
+            return Concern.CLEANUP
+        if self.outcome is None and not self.has_failed:
             return None
         if now_ns - self.stored_ns > FRESH_HOURS * 3600 * NANOSECONDS:
             return Concern.AGE
+        if self.has_failed:
+            return None
         return self.suspicion or (Concern.POLLING if self.is_polling else None)
+
+    @property
+    def failed_run(self) -> FailedRun | None:
+        """The run to retry: its own, or else the run whose retry it has not finished."""
+        if self.finished is None:
+            return self.origin
+        run = FailedRun(self.finished.workflow_id, self.finished.ended.run_id)
+        return run if self.has_failed else None
+
+    @property
+    def was_refused(self) -> bool:
+        """True if it has failed with a non-retryable error, which is a definite answer."""
+        if self.finished is None or self.finished.ended.status is not RunStatus.FAILED:
+            return False
+        failure = self.finished.ended.failure
+        return failure is None or not failure.retryable
 
     @property
     def has_failed(self) -> bool:
@@ -199,9 +238,10 @@ class CallMatch:
     Attributes:
         finished: the outcome that the call gets.
         workflow_id: otherwise, the id of the interrupted run that it continues.
+        failed: the run that it retries, unless it continues that retry.
+        is_changed: the call that has failed with that run had other arguments.
         continued: the jobs whose last call this is.
         concern: set if the call must not take over the earlier call without a decision.
-        is_done_elsewhere: it had finished only with another command line.
         earlier: in a retry, the execution and the number of the call that it has matched.
         is_chosen: the user has decided to reuse that call.
         question: set if the call must not run without a decision. ``earlier`` is then offered.
@@ -210,13 +250,19 @@ class CallMatch:
 
     finished: FinishedCall | None = None
     workflow_id: str = ""
+    failed: FailedRun | None = None
+    is_changed: bool = False
     continued: tuple[int, ...] = ()
     concern: ConcernRaised | None = None
-    is_done_elsewhere: bool = False
     earlier: tuple[int, int] | None = None
     is_chosen: bool = False
     question: str = ""
     is_rerun: bool = False
+
+    @property
+    def is_new(self) -> bool:
+        """True if the call would start a new run."""
+        return not (self.finished or self.workflow_id or self.failed)
 
 
 def differing_names(one: Mapping[str, str], other: Mapping[str, str]) -> tuple[str, ...]:
@@ -268,6 +314,10 @@ class JournaledCalls:
         # Outside a retry, or if the user wants matching by arguments alone, these are [] and None.
         self._order: Final = self._in_order(own) if is_retry and choice != BY_ARGUMENTS else []
         self._retry: Final = self._as_retry() if self._order else None
+        for position in self._retry.reactions() if self._retry else ():
+            if not self._order[position].is_harmless:
+                for each in self._order[:position]:
+                    each.may_be_undone = True
 
     def _in_order(self, calls: list[_EarlierCall]) -> list[_EarlierCall]:
         """Return the calls in the order in which this execution is expected to make them.
@@ -426,8 +476,12 @@ class JournaledCalls:
         # ``EQUAL`` takes over the earlier call's work, and ``CHOSEN`` does so by the user's
         # decision.
         if likeness is Likeness.CHANGED:
-            # The new call runs in place of the earlier call, without its outcome or its run.
-            match = evolve(match, finished=None, workflow_id="", concern=None)
+            # The new call runs in place of the earlier call, without its outcome or its run. But a
+            # failed call may have had its effect, so the user chooses whether to retry its run.
+            if match.failed and not journaled.was_refused:
+                match = evolve(match, is_changed=True)
+            else:
+                match = evolve(match, finished=None, workflow_id="", failed=None, concern=None)
         return evolve(
             match,
             earlier=journaled.begun,
@@ -447,18 +501,26 @@ class JournaledCalls:
         """Find the earlier call that this one repeats. Each is found only once."""
         given, context = without_context(call.arguments), context_of(call.arguments)
         self._note_stable_names(context)
-        same_workflow = [each for each in self._left if each.name == call.name]
-        same_command = [each for each in same_workflow if each.command == self._command]
+        same_command = [x for x in self._left if (x.name, x.command) == (call.name, self._command)]
         same_context = [each for each in same_command if each.context == context]
         matched = self._first(same_context, given, signature)
         if not matched:
             similar = self._equal_despite_context(same_command, given, context, signature)
             matched = self._first(similar, given, signature)
-        if not matched:
-            others = [x for x in same_workflow if x.outcome and x.command != self._command]
-            done = _with_input(others, given, signature)
-            return CallMatch(is_done_elsewhere=any(done))
-        return self._taken(matched, context)
+        return self._taken(matched, context) if matched else CallMatch()
+
+    def made_elsewhere(self, call: Call, signature: Signature) -> ConcernRaised | None:
+        """The question to ask if a job with another command line has made this call."""
+        others = [
+            each
+            for each in self._left
+            if each.name == call.name
+            and (each.outcome or each.failed_run)
+            and self._command not in (each.command, *each.other_commands)
+        ]
+        for each in _with_input(others, without_context(call.arguments), signature):
+            return ConcernRaised(self._command, Concern.COMMAND, each.execution, ())
+        return None
 
     def _taken(self, found: list[_EarlierCall], context: Mapping[str, str]) -> CallMatch:
         """Mark these calls as matched, and return the outcome to reuse or the run to continue.
@@ -470,12 +532,14 @@ class JournaledCalls:
             self._used_jobs.add(self._jobs[each.execution])
         continued = tuple(job for job, last in self._last.items() if last in found)
         self.continued.extend(continued)
-        earlier = next((each for each in reversed(found) if each.open_id), found[0])
+        unfinished = (each for each in reversed(found) if each.open_id or each.failed_run)
+        earlier = next(unfinished, found[0])
         names = differing_names(earlier.context, context)
         concern = earlier.concern(names, self._now_ns)
         return CallMatch(
             finished=earlier.outcome,
             workflow_id=earlier.open_id,
+            failed=earlier.failed_run,
             continued=continued,
             concern=concern and ConcernRaised(self._command, concern, earlier.execution, names),
         )
@@ -536,13 +600,9 @@ class JournaledCalls:
         matches: list[CallMatched] = []
         for entry in entries:
             match entry:
-                case CallBegun(execution, number, command, name, arguments):
-                    given, context = without_context(arguments), context_of(arguments)
-                    calls.append(_EarlierCall(execution, command, name, given, context))
-                    numbered[execution, number] = begun = calls[-1]
-                    begun.begun = begun.made = execution, number
-                    begun.is_handling = entry.is_handling
-                    begun.is_rerun = entry.is_rerun
+                case CallBegun(execution, number):
+                    calls.append(_call_from(entry))
+                    numbered[execution, number] = calls[-1]
                     self._add_execution(execution)
                 case CallMatched():
                     matches.append(entry)
@@ -556,6 +616,11 @@ class JournaledCalls:
                 case FinishedCall(_, _, workflow_id, ended):
                     claims.pop(workflow_id).finished = entry
                     self.undelivered.add(ended.run_id)
+                case CallRetries() | CallDeclared():
+                    numbered[entry.execution, entry.number].add(entry)
+                case CleanupBegun(command):
+                    for each in calls:
+                        each.may_be_undone |= each.command == command
                 case CallDelivered():
                     self.undelivered.discard(entry.run_id)
                 case CallsReusable() | CallsPolling() | OutcomesStored() | OutcomesSuspected():
@@ -563,7 +628,7 @@ class JournaledCalls:
                 case ConcernRaised():
                     raised = entry
                 case ConcernAnswered():
-                    assert raised is not None, "an answer directly follows its question"
+                    assert raised is not None, "an answer follows its question"
                     self._apply_answer(raised, entry, calls, marks)
                 case ExecutionEnded():
                     pass
@@ -578,7 +643,7 @@ class JournaledCalls:
         marks.apply(calls)
         if self.doubted and self.doubted.execution != self.execution - 1:
             self.doubted = None  # only the very next execution can answer a question
-        replaced = self._follow_matches(matches, numbered)
+        replaced = self._follow_matches(matches, numbered) | _retried_calls(calls)
         return [each for each in calls if each not in replaced]
 
     def _apply_answer(
@@ -598,6 +663,15 @@ class JournaledCalls:
         elif raised.concern is Concern.POLLING:
             polls = [run_id for run_id in run_ids if marks.polling.get(run_id)]
             (marks.polling if answer.reuses else marks.reusable).update(dict.fromkeys(polls, False))
+        elif raised.concern is Concern.COMMAND:
+            for call in job:
+                if answer.reuses:
+                    call.command = raised.command
+                else:
+                    call.other_commands.add(raised.command)
+        elif raised.concern is Concern.CLEANUP and answer.reuses:
+            for call in (each for each in calls if each.command == raised.command):
+                call.may_be_undone, call.is_harmless = False, True
         elif answer.reuses:
             marks.stored_ns |= dict.fromkeys(run_ids, answer.at_ns)
             marks.suspicions |= dict.fromkeys(run_ids)
@@ -634,6 +708,27 @@ class JournaledCalls:
     def _add_execution(self, number: int) -> None:
         self._jobs.setdefault(number, number)
         self.execution = max(self.execution, number + 1)
+
+
+def _call_from(entry: CallBegun) -> _EarlierCall:
+    place = entry.execution, entry.number
+    return _EarlierCall(
+        entry.execution,
+        entry.command,
+        entry.name,
+        without_context(entry.arguments),
+        context_of(entry.arguments),
+        begun=place,
+        made=place,
+        is_handling=entry.is_handling,
+        is_rerun=entry.is_rerun,
+    )
+
+
+def _retried_calls(calls: list[_EarlierCall]) -> set[_EarlierCall]:
+    """The failed calls whose runs a later call has retried. That call takes their place."""
+    origins = {each.origin for each in calls if each.origin}
+    return {each for each in calls if each.has_failed and each.failed_run in origins}
 
 
 def _step_key(name: str) -> StepKey:

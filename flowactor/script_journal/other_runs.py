@@ -5,7 +5,9 @@ open and not paused when a call is interrupted belongs to that call: its childre
 it has woken, and the runs that its steps have started. A variable names the call in progress, and
 the note of a pause names the call that will end it.
 
-A paused run is also resumed if the current call waits for it, or sends a message to it.
+A paused run is also resumed if the current call waits for it, or sends a message to it. It keeps
+its slot in a queue, which may protect work that is half done. So a call that needs that slot stops,
+and the user finishes or discards the paused run.
 """
 
 import logging
@@ -15,11 +17,12 @@ from contextlib import suppress
 from typing import Any, Final
 
 from flowactor import sync
-from flowactor.errors import AlreadyClosed, NotFound
-from flowactor.identity import ACTOR_VERSION
+from flowactor.errors import AlreadyClosed, DeterminismViolation, NotFound
+from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.machine.replies import RunStatus
 from flowactor.protocol.run_views import RunView
 from flowactor.script_journal.old_ids import callers_of
+from flowactor.script_journal.queue_slots import blocking_run
 
 DISCARD_VARIABLE: Final = "FLOWACTOR_DISCARD"
 _LOGGER: Final = logging.getLogger("flowactor")
@@ -43,6 +46,7 @@ class OtherRuns:
         self._current: Final = client.variable(_CURRENT, str)
         self._paused: Final[dict[str, list[RunView]]] = {}  # by the id of their call
         self._inboxes: Final[dict[str, int]] = {}  # the number of messages of each paused actor
+        self._blocker = ""  # the run that had a slot which this call needed at the last check
         self.were_parked: Final[set[str]] = set()
 
     def set_aside(self) -> str:
@@ -91,6 +95,22 @@ class OtherRuns:
             if self._inbox_of(actor) != count:
                 del self._inboxes[actor]
                 self._client.get_handle(actor).resume()
+
+    def check_slots(self, awaited: list[RunView]) -> None:
+        """Raise ``DeterminismViolation`` if only a paused run could free the slot for which this
+        call waits. Two checks in a row must agree, because a slot may just be changing hands.
+        """
+        callers = {run.run_id: caller for caller, runs in self._paused.items() for run in runs}
+        before = self._blocker
+        self._blocker = blocking_run(self._client, awaited, callers) if callers else ""
+        if before and before == self._blocker:
+            caller = callers[RunId(before)]
+            raise DeterminismViolation(
+                f"run {self._own_id!r} cannot continue, because the interrupted run {caller!r} is"
+                " paused, and holds a slot that it needs in a queue. To finish the interrupted run,"
+                " call fa.run with its arguments again. To discard it, run the script once with"
+                f" {DISCARD_VARIABLE}={shlex.quote(caller)}"
+            )
 
     def finish(self) -> None:
         """The call has its outcome. The children that it leaves open continue in the next call."""

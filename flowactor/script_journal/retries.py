@@ -29,7 +29,7 @@ another path, and ``Matching`` judges each call.
 
 import ast
 import linecache
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from typing import Final
@@ -48,7 +48,7 @@ from flowactor.workflow.engine.retries.call_matching import (
     TaskCursor,
 )
 from flowactor.workflow.engine.retries.call_roles import MadeCall, roles_of
-from flowactor.workflow.engine.retries.item_values import values_of
+from flowactor.workflow.engine.retries.item_values import values_of, values_of_payload
 from flowactor.workflow.engine.retries.retry_questions import explanation, shown_call, shown_calls
 
 VARIABLE: Final = "FLOWACTOR_RETRY"
@@ -273,6 +273,23 @@ class ScriptRetry:
             )
         lines = explanation(new, doubt, self._matching, self._cursor, parameters)
         return "\n".join((f"{text}.", *lines))
+
+    def reactions(self) -> Iterator[int]:
+        """The numbers of the closing calls whose values all come from one earlier call of another
+        workflow. A script can note an error in its ``except`` block, and refund later.
+        """
+        closing = [call for call in self._calls if call.role is CallRole.CLOSING]
+        if not closing:
+            return
+        given = [
+            values_of(call).union(values_of_payload(call.outcome.result) if call.outcome else ())
+            for call in self._calls
+        ]
+        for call in closing:
+            values = values_of(call)
+            sources = (each for each in self._calls[: call.number] if each.kind != call.kind)
+            if values and any(values <= given[each.number] for each in sources):
+                yield call.number
 
     def question_about_end(self) -> str:
         """Empty unless the script has repeated a failed call, and then left out finished work.

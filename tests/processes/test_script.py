@@ -191,6 +191,33 @@ def test_an_interrupted_run_can_be_discarded(caplog, monkeypatch):
     assert fa.run(delegate, "child", Order(item="typo")).item == "typo"
 
 
+ONE_AT_A_TIME = fa.Queue("one", concurrency=1)
+ONE_FOR_EACH_KEY = fa.Queue("keyed", per_key=1)
+TWO_AT_A_TIME = fa.Queue("two", concurrency=2)
+
+
+@pytest.mark.parametrize("queue", [ONE_AT_A_TIME, ONE_FOR_EACH_KEY])
+def test_a_call_does_not_wait_for_the_slot_of_a_paused_run(monkeypatch, queue):
+    """The slot may protect work that is half done, so the user finishes or discards that run."""
+    INTERRUPT.add("typo")
+    with pytest.raises(KeyboardInterrupt):
+        fa.run(process, Order(item="typo"), queue=queue, key="ann")
+    with pytest.raises(fa.DeterminismViolation, match="holds a slot") as question:
+        fa.run(process, Order(item="right"), queue=queue, key="ann")
+    monkeypatch.setenv(*str(question.value).split()[-1].split("="))
+    fa.run(process, Order(item="right"), queue=queue, key="ann")
+    assert CALLS == ["typo", "right"]
+
+
+def test_a_free_slot_is_used_beside_a_paused_run():
+    """Nothing blocks the call, so it asks nothing."""
+    INTERRUPT.add("typo")
+    with pytest.raises(KeyboardInterrupt):
+        fa.run(process, Order(item="typo"), queue=TWO_AT_A_TIME)
+    fa.run(process, Order(item="right"), 0.7, queue=TWO_AT_A_TIME)
+    assert CALLS == ["typo", "right"]
+
+
 def test_a_replaced_run_executes_nothing_more():
     """Its pending step does not start between the start of the node and the replacement."""
     INTERRUPT.add("a")

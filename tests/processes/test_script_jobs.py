@@ -153,6 +153,18 @@ def test_a_job_survives_other_executions_with_the_same_command_line(execute, tmp
     assert not (tmp_path / "journal").exists()
 
 
+@pytest.mark.parametrize(
+    ("choice", "paid", "then"), [("reuse", "c", "a b c"), ("rerun", "a b c", "c")]
+)
+def test_another_command_line_is_asked_about(execute, caplog, choice, paid, then):
+    """It may only add ``--verbose``, or it may select another account."""
+    execute("a b !")
+    assert execute("x a b c", "--verbose") == f"x {ASKS}"
+    assert "with another command line" in caplog.text
+    assert execute("x a b c", "--verbose", choice=choice) == paid
+    assert execute("a b c") == then
+
+
 def test_a_job_whose_list_shrinks_is_finished_too(execute):
     """It only reads the pending rows, so nobody asks for the stored outcomes."""
     execute("a b ?c")
@@ -205,7 +217,7 @@ def test_a_tenant_never_gets_the_outcome_of_another(execute, caplog, first, seco
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(40))
-def test_interleaved_jobs_pay_each_row_once(execute, seed):
+def test_interleaved_jobs_pay_each_row_once(execute, caplog, seed):
     """Three command lines have overlapping lists with equal rows, and are killed anywhere."""
     rng = random.Random(seed)
     lists = {name: rng.choices("abcdef", k=8) for name in "xyz"}
@@ -221,7 +233,8 @@ def test_interleaved_jobs_pay_each_row_once(execute, seed):
         if rows != ["!"]:
             made = execute(" ".join(rows), name).split()
             while ASKS in made[-1:]:  # equal rows at the end look like polling
-                made[-1:] = execute(" ".join(rows), name, choice="reuse").split()
+                choice = "rerun" if "another command line" in caplog.text else "reuse"
+                made[-1:] = execute(" ".join(rows), name, choice=choice).split()
             paid[name] += made
     for name, rows in lists.items():
         assert paid[name] == rows

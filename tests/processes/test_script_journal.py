@@ -120,9 +120,11 @@ if errors:
 
 
 def test_equal_calls_stay_with_their_items(tmp_path):
-    """The repaired item draws a new number, and the later ones keep theirs."""
+    """After two answers, the repaired item has a new number, and the later ones keep theirs."""
     script = Script(tmp_path, BILLING.format(0))
-    assert (script(FAIL), script()) == ("abc", "z")
+    assert (script(FAIL), script("1")) == ("abc", "z")
+    assert "needs a decision about next_number()" in script.errors
+    assert (script("1", FLOWACTOR_RETRY="rerun"), script(FLOWACTOR_RETRY="rerun")) == ("", "")
     numbers = (tmp_path / "numbers").read_text().split()
     assert len(set(numbers)) == len(numbers) == 4
 
@@ -131,6 +133,9 @@ def test_a_doubtful_call_ends_the_script_until_it_is_decided(tmp_path):
     """The script catches the error, but makes no further call. An early answer does not count."""
     script = Script(tmp_path, BILLING.format("len(errors)"))
     assert (script(FAIL), script("1", FLOWACTOR_RETRY="rerun")) == ("abc", "z")
+    for call in ("next_number()", "invoice('z'"):
+        assert f"needs a decision about {call}" in script.errors
+        assert script("1", FLOWACTOR_RETRY="rerun") == ""
     assert "needs a decision about invoice('b'" in script.errors
     assert script("1", FLOWACTOR_RETRY="yes") == ""
     assert "FLOWACTOR_RETRY is 'yes', but it must be one of" in script.errors
@@ -248,10 +253,11 @@ def test_a_run_of_another_command_line_is_continued_only_after_a_question(tmp_pa
 
 
 def test_another_command_line_is_another_job(tmp_path):
-    """It neither takes nor deletes the outcomes of the interrupted one."""
+    """After that answer, it neither takes nor deletes the outcomes of the interrupted one."""
     script = Script(tmp_path, "for to in sys.argv[1]: fa.run(welcome, Mail(to=to))\nexec(END)")
-    assert (script(KILL, "ab"), script("", "ax")) == ("ab", "ax")
-    assert "the command line differs" in script.errors
+    assert (script(KILL, "ab"), script("1", "ax")) == ("ab", "")
+    assert "with another command line has made the same call" in script.errors
+    assert script("", "ax", FLOWACTOR_RETRY="rerun") == "ax"
     assert script("", "ab") == ""
     assert not list(tmp_path.glob(".flowactor/scripts/*/*.journal"))
 
@@ -285,4 +291,6 @@ except KeyboardInterrupt:
     {LOOP.format("b")}
 """
     script = Script(tmp_path, code)
-    assert (script("signal.raise_signal(signal.SIGINT)"), script()) == ("ab", "")
+    assert (script("signal.raise_signal(signal.SIGINT)"), script("1")) == ("ab", "")
+    assert "may have undone" in script.errors
+    assert script(FLOWACTOR_RETRY="reuse") == ""

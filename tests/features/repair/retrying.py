@@ -1,4 +1,4 @@
-"""Waits for retries, and executes scripts with a real journal but without a process or a node."""
+"""Waits for retries, and executes scripts with a real journal but without a process."""
 
 import os
 import sys
@@ -52,7 +52,37 @@ def without_a_process():
         yield Path(folder)
 
 
+def execute_with_a_node(folder, script, app=None, **variables):
+    """Execute ``script(run)`` like a main program, and return its error. ``run`` is ``fa.run``."""
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in variables.items():
+            patch.setenv(name, value)
+        journal = journals.ScriptJournal(folder / "journal", [])
+        patch.setattr("flowactor.script.journal_in", lambda *_: journal)
+        patch.setattr(journals, "_signals", lambda: SimpleNamespace(is_stopping=lambda: False))
+        patch.delattr(sys, "last_exc", raising=False)
+        patch.setattr(sys, "last_value", None, raising=False)
+        try:
+            script(partial(fa.run, data=folder / "data", app=app))
+        except Exception as error:  # noqa: BLE001  # any error ends a script
+            sys.last_value = error
+        try:
+            journal.close()
+        except fa.DeterminismViolation as question:
+            sys.last_value = question
+        if journal._file:
+            journal._file.close()
+        return sys.last_value
+
+
 def execute_script(path, script, choice=""):
+    """Like ``_execute_once``, for a script whose calls undo nothing."""
+    end = _execute_once(path, script, choice)
+    is_about_cleanup = isinstance(end, fa.DeterminismViolation) and "may have undone" in str(end)
+    return _execute_once(path, script, "reuse") if is_about_cleanup else end
+
+
+def _execute_once(path, script, choice):
     """Return the result or the error of ``await script(call)``. ``call`` is like ``fa.run``."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv(VARIABLE, choice)
