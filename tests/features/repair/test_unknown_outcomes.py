@@ -100,6 +100,20 @@ async def test_retries_that_need_no_question(tmp_path, autojump_clock, program, 
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 6, 8])
+async def test_the_cancelled_branch_of_another_order_needs_no_question(
+    tmp_path, autojump_clock, seed
+):
+    """The first order ships while the key of a later order's reservation is still unused."""
+    BANK.rng = Random(seed)
+    async with cluster(tmp_path, APP, 1) as nodes:
+        run = await failed_purchase(nodes.client(1), Program(is_parallel=True, orders=3))
+        assert await settled(await run.fork()) is COMPLETED
+    assert BANK.most_paid == dict.fromkeys(BANK.shipped, 1)
+    assert len(BANK.shipped) == 3
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["voided", "refund never registered", "in an actor", "renamed"])
 async def test_later_retries_remember_questions_and_answers(tmp_path, autojump_clock, name):
     """The first retry is terminated at its question, and the second one loses its answers too."""

@@ -15,7 +15,7 @@ So every call that the fork executes passes this check, whatever those modules h
     is anything else                                               runs
 
 There is one exception, for batches. Once the retry has repeated ``pay("bob")``, it runs
-``send_payslip("bob")`` although the key of ``pay("cid")`` is still unclaimed.
+``send_payslip("bob")`` although the key of ``pay("cid")`` is still unclaimed (``other_items``).
 
 An operator answers "reuse" to keep the key, or "rerun" for a new one. The key is only offered for
 equal arguments (``kept_arguments``). As for other questions, the activation is discarded and the
@@ -25,8 +25,7 @@ it. ``workflow.forks.unknown_outcomes`` lists the unknown calls.
 ``tests/features/repair/test_bank.py`` judges the result by the ledger of a bank.
 """
 
-from collections.abc import Iterator, Sequence
-from functools import cached_property
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 from attrs import evolve
@@ -41,12 +40,13 @@ from flowactor.machine.messages.kinds import SendUpdate, payload_of
 from flowactor.workflow.engine.findings import Finding
 from flowactor.workflow.engine.retries.cautions import acts
 from flowactor.workflow.engine.retries.earlier_calls import UndecidedCall
-from flowactor.workflow.engine.retries.item_values import Values, values_of, values_of_payload
+from flowactor.workflow.engine.retries.item_values import values_of, values_of_payload
 from flowactor.workflow.engine.retries.kept_arguments import (
     KeptArguments,
     arguments_for,
     difference_from,
 )
+from flowactor.workflow.engine.retries.other_items import OtherItems
 from flowactor.workflow.engine.retries.retry_questions import shown_call
 from flowactor.workflow.engine.signatures import Signature
 
@@ -105,9 +105,13 @@ class KeptKeys:
 
     The interpreter calls ``begin`` before each activation, and ``check`` after it. In between, it
     passes each new call through ``step`` or ``message``, except in a replay.
+
+    Args:
+        copied: the steps that the code awaits at the fork point. The fork repeats them although its
+            code does not call them again, as happens to a failed branch of ``gather``.
     """
 
-    def __init__(self, forked: Forked) -> None:
+    def __init__(self, forked: Forked, copied: Iterable[EarlierCall]) -> None:
         unknown = forked.unknown
         self._run_id: Final = forked.run_id
         self._arguments: Final = KeptArguments(forked)
@@ -119,9 +123,10 @@ class KeptKeys:
         self._is_guarded: Final = forked.guards is not None
         # A retry that succeeds does not repeat the failed run's cleanup, so those keys stay unused.
         self._cleanup: Final = {x.step for x in forked.guards.cautions} if forked.guards else set()
-        # By kind, the fork's latest call of a step or a message that has unknown calls.
-        self._repairs: Final[dict[tuple[str, bool], EarlierCall]] = {}
-        self._kinds: Final = {as_earlier(call).kind for call in self._unaccounted.values()}
+        unknown_calls = [as_earlier(call) for call in self._unaccounted.values()]
+        self._items: Final = OtherItems(unknown_calls, forked.earlier)
+        self._repairs: Final = {call.kind: call for call in copied}  # the latest call of each kind
+        self._kinds: Final = {call.kind for call in unknown_calls} | self._repairs.keys()
         checkpointed = forked.checkpointed.calls if forked.checkpointed else ()
         self._checkpointed: Final = {call.step for call in checkpointed}
         self._decisions: dict[str, CallDecided] = {}  # of this activation, by the call's name
@@ -236,20 +241,13 @@ class KeptKeys:
         if not self._is_guarded or has_matched or is_built_in or not acts(command):
             return None
         values = values_of(call)
-        repaired = {kind for kind, repair in self._repairs.items() if values <= values_of(repair)}
-        for number in self._unaccounted:
-            kind, own_values = self._described[number]
-            # A call whose arguments did not fit into the fork has no values that could differ.
-            is_other_item = kind in repaired and own_values and not values <= own_values
-            if not is_other_item and kind[0] not in self._cleanup:
+        latest = ((kind, values_of(repair)) for kind, repair in self._repairs.items())
+        sources = [(kind, given) for kind, given in latest if values <= given]
+        for number, unknown in self._unaccounted.items():
+            is_other_item = any(self._items.differ(number, values, *each) for each in sources)
+            if not is_other_item and unknown.kept.step[1] not in self._cleanup:
                 return _Suspicion(number, None)
         return None
-
-    @cached_property
-    def _described(self) -> dict[int, tuple[tuple[str, bool], Values]]:
-        """The kind and the values of each unknown call that was unaccounted at the first use."""
-        calls = {number: as_earlier(each) for number, each in self._unaccounted.items()}
-        return {number: (call.kind, values_of(call)) for number, call in calls.items()}
 
     def _similar_to(self, call: EarlierCall) -> Iterator[int]:
         """The unknown calls with the same name. For a new name, the calls with its values."""
