@@ -232,7 +232,7 @@ def test_export_chooses_among_all(run, options, ids):
 @pytest.mark.processes
 def test_all_runs_are_more_than_a_page(run, monkeypatch):
     """With several pages, each run is still exported once."""
-    monkeypatch.setattr("flowactor.cli.commands.export.PAGE_ITEMS_MAX", 1)
+    monkeypatch.setattr("flowactor.client.selection._PAGE_RUNS", 1)
     found = list(read_histories(run("export", "--all").stdout_bytes.splitlines()))
     assert sorted(history.info.workflow_id for history in found) == ["a/1", "b", "open"]
 

@@ -11,11 +11,11 @@ import trio
 
 from flowactor.codec import records
 from flowactor.errors import Unavailable
-from flowactor.limits import CONNECT_TIMEOUT_SECONDS, FRAME_BYTES_MAX, HELLO_BYTES_MAX
+from flowactor.limits import CONNECT_TIMEOUT_SECONDS, FRAME_BYTES_MAX, HELLO_BYTES_MAX, LEVEL
 from flowactor.ports import Connection
 from flowactor.transport import websocket_frames as framing
 from flowactor.transport.addresses import parse_address
-from flowactor.transport.hello import PEER, Hello, HelloReply, greet
+from flowactor.transport.hello import PEER, Hello, HelloReply, greet, with_facts
 from flowactor.transport.websocket import WebSocketTransport
 from tests.processes.flows import Concat
 
@@ -176,7 +176,7 @@ async def test_garbage_of_a_greeted_client(victim, words):
     reason.
     """
     connection = await WebSocketTransport().dial(victim.address)
-    await greet(connection, Hello())
+    await greet(connection, with_facts(Hello(), level=LEVEL))
     await connection.send(words)
     told = await reason_told(connection)
     assert "closed by the other side: " in told

@@ -189,8 +189,6 @@ class StepsChecker:
         if book.retries > book.failures:
             raise CheckFailed("I22", f"step {name} of run {run_id} is retried without a failure")
         attempts_max = book.rule.attempts_max if book.rule is not None else 0  # 0 means no limit
-        if last_failure is not None and last_failure.error_type.endswith(".CheckpointMismatch"):
-            book.attempts[max(book.attempts)] = DEFERRED  # it stopped to ask a question
         uncounted = sum(outcome in (NOT_BEGUN, DEFERRED) for outcome in book.attempts.values())
         if attempts_max and book.retries >= attempts_max + uncounted:
             raise CheckFailed(
