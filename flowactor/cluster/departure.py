@@ -72,7 +72,9 @@ class Departure:
             map(group.machine.may_be_executing, group.machine.owned_by(self._node))
         ):
             return True
-        kept = self._runtime.kept_runs() if waited_seconds < wait.long_seconds else ()
+        if waited_seconds >= wait.long_seconds:
+            return False
+        kept = self._runtime.kept_runs(max(0, waited_seconds - wait.step_seconds))
         if kept and self._is_proposal_due():
             hand_over_others(group, self._node, self._runtime.incarnation, kept)
         return bool(kept)

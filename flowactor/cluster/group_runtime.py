@@ -138,10 +138,12 @@ class GroupRuntime:
         self.service: Final = GroupService(context)
         self._connect(replica.callbacks, others)
 
-    def kept_runs(self) -> set[RunId]:
-        """The runs that stay with this node during the long wait of a handover."""
+    def kept_runs(self, overdue_seconds: float = 0.0) -> set[RunId]:
+        """The runs that stay with this node during the long wait of a handover, when the time of
+        ordinary steps has been over for ``overdue_seconds``.
+        """
         awaited = (run.run_id for run in self.run_actors.awaited_runs() if not run.is_adoptable)
-        return {*awaited, *self._runner.saga_bodies.awaited_runs()}
+        return {*awaited, *self._runner.saga_bodies.awaited_runs(overdue_seconds)}
 
     def learn_secret(self, secret: str) -> None:
         """Take the cluster's secret from the topology, and continue the runs that wait for it."""

@@ -237,6 +237,18 @@ class ReleaseRun:
     epoch: int
 
 
+@record(2793)
+@frozen
+class DelayMove:
+    """The owner needs up to ``wait_ns`` more for the run's attempts, before its slot is frozen for
+    a move. ``ReleaseRun`` ends the delay. Since level 13.
+    """
+
+    run_id: RunId
+    epoch: int
+    wait_ns: int
+
+
 @record(2103)
 @frozen
 class ReportDisk:

@@ -96,11 +96,12 @@ async def _hand_over_others(node: Assembly, step_seconds: float) -> None:
     repeated, because a proposal can be lost, and a node that can take runs may start later.
     """
     await trio.sleep(step_seconds)
+    due_at = trio.current_time()
     has_resigned = False
     while True:
         is_moving = False
         for runtime in list(node.runtimes.values()):
-            kept = runtime.kept_runs()
+            kept = runtime.kept_runs(trio.current_time() - due_at)
             is_moving |= hand_over_others(runtime.group, node.node_id, runtime.incarnation, kept)
         if is_moving:
             node.report_unfinished_steps(counts_awaited=False)

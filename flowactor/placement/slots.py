@@ -7,8 +7,8 @@ deterministic. ``clock_ns`` is the time in the replicated log.
 
 Only the source knows how many runs a slot holds. So since level 12, a move begins with ``SIZE``, in
 which the source says how many of its slots may be frozen together. The other slots become a new
-move, which waits in ``SIZE`` until the first one is over. Since level 13, the same happens to the
-slots that the source has not frozen because long attempts are running in them.
+move, which waits in ``SIZE`` until the first one is over. Since level 13, the slots that the
+source has not frozen because long attempts are running in them are left to that move too.
 
 A slot belongs to exactly one group at every version of the table. A move advances when a group
 reports that a phase is complete. The report states something that is committed in that group's log,
@@ -85,9 +85,19 @@ def size_move(topology: Topology, move: SlotMove, count: int, clock_ns: int) -> 
 def narrow_move(
     topology: Topology, move: SlotMove, frozen: Sequence[Slot], clock_ns: int
 ) -> SlotMove:
-    """Return the move with only its ``frozen`` slots, and leave the others to a new move."""
-    if later := set(move.slots).difference(frozen):
-        start_move(topology, sorted(later), move.source, move.target, clock_ns)
+    """Return the move with only its ``frozen`` slots, and leave the others to a later move.
+
+    They join the slots that still wait for their turn, if there are any. In a move of their own,
+    they would hold up those slots for as long as they are busy.
+    """
+    busy = set(move.slots).difference(frozen)
+    route = _on_the_same_route(topology, move)
+    waiting = [other for other in route if other.phase is MovePhase.SIZE]
+    if busy and waiting:
+        last = waiting[-1]
+        topology.moves[last.id] = evolve(last, slots=tuple(sorted(busy.union(last.slots))))
+    elif busy:
+        start_move(topology, sorted(busy), move.source, move.target, clock_ns)
     return evolve(move, slots=tuple(frozen), started_ns=clock_ns)
 
 

@@ -8,6 +8,7 @@ from flowactor.identity import slot_of
 from flowactor.limits import DRAIN_SECONDS
 from flowactor.machine.migration import busy_slots
 from flowactor.machine.migration.moves import MigrationPhase
+from flowactor.machine.owners.waits import DEFAULT_WAITS, HandoverWait, Occasion
 from flowactor.placement.operations import AbortMove
 from tests.cluster.handovers import (
     APP_WITH_TASKS,
@@ -99,6 +100,7 @@ async def test_a_move_passes_between_two_steps_that_cannot_be_repeated(
 async def test_a_move_gives_up_on_an_endless_task(draining_cluster, autojump_clock, monkeypatch):
     """The task then runs again in its new group."""
     monkeypatch.setattr(busy_slots, "LONG_WAIT_NS", 5_000_000_000)
+    monkeypatch.setitem(DEFAULT_WAITS, Occasion.PLANNED, HandoverWait(DRAIN_SECONDS, 5))
     async with draining_cluster(app=APP_WITH_TASKS) as c:
         await add_group(c)
         run = await start_task(c, 3600)

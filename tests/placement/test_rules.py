@@ -3,7 +3,7 @@
 import pytest
 
 from flowactor.errors import StorageRefused
-from flowactor.levels import MOVES_AFTER_A_SPLIT
+from flowactor.levels import MOVES_AFTER_A_SPLIT, PATIENT_HANDOVERS
 from flowactor.limits import SLOTS
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement.machine import ManagementMachine
@@ -34,6 +34,7 @@ from flowactor.placement.operations import (
     ReportGroup,
     SetMetadata,
     SetPlacement,
+    SizeMove,
     SplitGroup,
 )
 from flowactor.placement.reconciler import (
@@ -178,6 +179,19 @@ def test_a_move_is_aborted_before_activation_only(moving):
     assert moving.request(AbortMove(2)).code == "AlreadyClosed"
     assert moving.request(AbortMove(1)).code == "NotFound"
     assert moving.topology.group_of(7) == 2
+
+
+def test_busy_slots_do_not_hold_up_later_portions(settled):
+    """They join the slots that wait for their turn, so the next portion has free slots too."""
+    for node in (1, 2, 3):
+        settled.announce(node, feature_level=PATIENT_HANDOVERS)
+    settled.request(ChangeSettings((("balanced", 0),)))
+    settled.request(SplitGroup(1))
+    settled.report(2)
+    assert settled.request(MoveSlots((5, 6, 7, 8), 2)) == Done()
+    settled.apply(SizeMove(1, 2))
+    settled.apply(AdvanceMove(1, MovePhase.FREEZE, slots=(6,)))
+    assert [move.slots for move in settled.topology.moves_in_order()] == [(6,), (5, 7, 8)]
 
 
 def test_a_draining_group_receives_no_slots(moving):

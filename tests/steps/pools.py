@@ -24,14 +24,14 @@ class Pool:
         self.outcomes, self.scopes, self.ended = {}, {}, Counter()
 
     async def start(
-        self, *names, seconds=None, queue="q", priority=0, padding=0, once=False, step=act
+        self, *names, seconds=None, queue="q", priority=0, padding=0, once=False, step=act, **more
     ):
         for name in names:
             arguments = encode_payload([str(self.folder), name, "x" * padding], None, "test")
             call = call_of(step, arguments, LEVEL, {}, ())
             place = QueuePlace(queue, priority=priority)
             about = {"level": LEVEL, "task": "act", "place": place, "is_at_most_once": once}
-            info = StepInfo(name, name, ((), "act", 0), 1, name, **about)
+            info = StepInfo(name, name, ((), "act", 0), 1, name, **about, **more)
             self.scopes[name] = trio.CancelScope()
             self.tasks.start_soon(self._run, name, call, info, seconds)
             for _ in range(3):  # it reaches the pool, which hands it out

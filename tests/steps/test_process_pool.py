@@ -15,6 +15,7 @@ from flowactor.machine.failures import Failure
 from flowactor.steps.processes import Recycling
 from flowactor.steps.processes import pool as process_pool
 from flowactor.steps.processes.order import ProcessOrder
+from flowactor.steps.reports import AttemptReports
 from flowactor.storage.log_store import LogStore
 from tests.concurrency.gil.paced import until
 from tests.steps.pools import eventually
@@ -58,6 +59,21 @@ async def test_a_process_continues_while_its_node_is_busy(pool_of):
         assert pool.log() == ["wait", "a", "b"]
         assert len(set(await pool.results("wait", "a", "b", "once", "c"))) == 1
         assert pool.log() == ["wait", "a", "b", "once", "c"]
+
+
+@pytest.mark.long
+async def test_a_waiting_attempt_does_not_begin_while_its_run_is_handed_over(pool_of):
+    """Otherwise the removal of a node would wait for its whole backlog, and cut off the rest."""
+    async with pool_of(1) as pool:
+        await pool.occupy("wait")
+        reports = AttemptReports(lambda _: None, is_plain=True)
+        await pool.start("leaves", once=True, reporter=reports)
+        await pool.start("stays", once=True)
+        reports.should_finish = True
+        pool.release("wait")
+        failure, _ = await pool.results("leaves", "stays")
+        assert pool.log() == ["wait", "stays"]
+        assert failure.reason is Reason.NOT_BEGUN
 
 
 @pytest.mark.long

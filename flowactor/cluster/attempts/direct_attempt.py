@@ -64,6 +64,11 @@ class DirectAttempt:
         else:
             self._body.outcome.then(partial(self._ended, on_end))
 
+    @property
+    def began_at(self) -> float:
+        """See ``AttemptReports``."""
+        return self._reports.began_at
+
     def ask_to_finish(self) -> None:
         """Signal that a planned handover of the run is waiting for the body to end."""
         self._reports.should_finish = True

@@ -25,13 +25,15 @@ class SagaBody:
     Attributes:
         deadline: until when a saga waits for it. It is infinite while the attempt is in progress.
         has_ended: set when the function has really ended.
+        is_in_thread: it runs in a thread of this process, so cancelling it would not end it.
     """
 
-    __slots__ = ("_forget", "cancel_timeout", "deadline", "has_ended")
+    __slots__ = ("_forget", "cancel_timeout", "deadline", "has_ended", "is_in_thread")
 
     def __init__(self, cancel_timeout: float, forget: "Callable[[SagaBody], None]") -> None:
         self.cancel_timeout: Final = cancel_timeout
         self.deadline = math.inf
+        self.is_in_thread = False
         self.has_ended: Final = trio.Event()
         self._forget: Final = forget
 
@@ -75,16 +77,31 @@ class SagaBodies:
                 await body.has_ended.wait()
         return list(dict.fromkeys(step for step, body in bodies if not body.has_ended.is_set()))
 
-    def awaited_runs(self) -> set[RunId]:
-        """The runs with a body that has outlived its attempt, and that a saga would still wait for.
-        Their next owner would know nothing of it.
+    def awaited_runs(self, overdue_seconds: float = 0.0) -> dict[RunId, float]:
+        """Return the runs that a planned change of owner waits for, with the longest wait in
+        seconds. Their next owner would compensate without knowing of a body that is still running.
+
+        Such a body has outlived its attempt, or is in a thread and would outlive it. That thread
+        gets its ``cancel_timeout``, of which ``overdue_seconds`` have already passed.
         """
         now = trio.current_time()
-        return {
-            run_id
-            for (run_id, _), bodies in self._bodies.items()
-            if any(now < body.deadline < math.inf for body in bodies)
-        }
+        waits: dict[RunId, float] = {}
+        for (run_id, _), bodies in self._bodies.items():
+            for body in bodies:
+                seconds = body.deadline - now
+                if math.isinf(seconds):
+                    seconds = body.cancel_timeout - overdue_seconds if body.is_in_thread else 0
+                if seconds > waits.get(run_id, 0):
+                    waits[run_id] = seconds
+        return waits
+
+    async def wait_for_run(self, run_id: RunId) -> None:
+        """Wait for the bodies of a run that have outlived their attempts, up to their deadlines."""
+        await trio.lowlevel.checkpoint()
+        bodies = [body for key, some in self._bodies.items() if key[0] == run_id for body in some]
+        for body in bodies:
+            with trio.move_on_at(body.deadline):
+                await body.has_ended.wait()
 
     def _forget(self, key: tuple[RunId, str], body: SagaBody) -> None:
         bodies = self._bodies.get(key, [])

@@ -85,6 +85,7 @@ from flowactor.machine.execution.timers import DueKind, DueQueue, earliest
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.id_spans import id_span_ns
 from flowactor.machine.live_state import LiveState
+from flowactor.machine.migration.delays import end_delay
 from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
 from flowactor.machine.operations import Advance, DeleteDebounces, InboxRef
@@ -277,6 +278,7 @@ class KeyedActors:
     def _idle(self, run: RunState) -> None:
         """Unload an actor. The new epoch rejects any late activation from its former owner."""
         del self.active[run.run_id]
+        end_delay(self._live, run)
         self._live.nodes.set_owner(run, NodeId(0))
         # ``suspicion`` measures how likely it is that the actor's code has crashed a node.
         self._live.suspicion.set(run, 0)

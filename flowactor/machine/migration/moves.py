@@ -81,6 +81,7 @@ from flowactor.machine.history import ELSEWHERE, HISTORY
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.lanes import LANES
 from flowactor.machine.migration.busy_slots import free_slots
+from flowactor.machine.migration.delays import end_delay
 from flowactor.machine.migration.operations import (
     ActivateSlots,
     CopyProgress,
@@ -273,7 +274,7 @@ class SlotMigrations:
         if move.phase is MigrationPhase.FINISHING:
             is_overdue = self._live.clock_ns >= move.clock_ns + operation.patience_ns
             if is_overdue or self.may_freeze(move.slots):
-                self._stop_serving(move, move.slots)
+                self._freeze_undelayed(move)
             return ""
         slots = move.slots
         if operation.patience_ns and self._live.level >= PATIENT_HANDOVERS:
@@ -285,6 +286,22 @@ class SlotMigrations:
         else:
             self._stop_serving(move, slots)
         return ""
+
+    def _freeze_undelayed(self, move: SlotMigration) -> None:
+        """End the phase ``FINISHING``. If owners have delayed all slots, the move waits again."""
+        if slots := free_slots(self._live, move.slots, None):
+            self._stop_serving(move, slots)
+        else:
+            self._put(evolve(move, phase=MigrationPhase.WAITING, clock_ns=self._live.clock_ns))
+            self._continue_steps(move.slots)
+
+    def catch_slot(self, slot: Slot) -> None:
+        """Let a waiting move take this slot if it is free, together with its other free slots."""
+        for move in list(self._moves.values()):
+            if move.phase is MigrationPhase.WAITING and slot in move.slots:
+                slots = free_slots(self._live, move.slots, move.clock_ns)
+                if slot in slots:
+                    self._finish_steps(move, slots)
 
     def catch_free_slots(self) -> None:
         """End a log entry: let a waiting move take the slots that are free, before the attempts
@@ -299,18 +316,17 @@ class SlotMigrations:
 
     def _finish_steps(self, move: SlotMigration, slots: tuple[Slot, ...]) -> None:
         """Limit the move to these slots, and tell their owners to begin no further attempt."""
-        phase = MigrationPhase.FINISHING
-        self._put(evolve(move, phase=phase, slots=slots, clock_ns=self._live.clock_ns))
+        self._narrow(move, slots, MigrationPhase.FINISHING)
         for run in self._runs_in(self._live.open, slots):
             if run.steps:
                 self._live.steps.notify_owner(run)
 
     def _stop_serving(self, move: SlotMigration, slots: tuple[Slot, ...]) -> None:
         """Limit the move to these slots, and freeze them."""
-        phase = MigrationPhase.LEAVING
         self._slots.put(slots, SlotPlacement(SlotState.LEAVING, move.move, move.target))
-        self._put(evolve(move, phase=phase, slots=slots, clock_ns=self._live.clock_ns))
+        self._narrow(move, slots, MigrationPhase.LEAVING)
         for run in self._runs_in(self._live.open, slots):
+            end_delay(self._live, run)
             self._live.freeze_run(run)
         # These three cache due times for the served slots only, which have just changed.
         self._live.retention.expiries.load()
@@ -318,6 +334,12 @@ class SlotMigrations:
         self._live.dormant.load()
         self._live.outbox.freeze(frozenset(slots))
         self._live.notices += [SlotsLeft(slots), MoveWentOn(move.move)]
+
+    def _narrow(self, move: SlotMigration, slots: tuple[Slot, ...], phase: MigrationPhase) -> None:
+        """Enter a phase with only these slots. The runs of the move's other slots continue."""
+        self._put(evolve(move, phase=phase, slots=slots, clock_ns=self._live.clock_ns))
+        if left_out := sorted(set(move.slots).difference(slots)):
+            self._give_up_slots(left_out)
 
     def may_freeze(self, slots: Sequence[Slot]) -> bool:
         """True if freezing these slots would cut off no step."""
@@ -482,7 +504,7 @@ class SlotMigrations:
         elif move.phase.is_before_freeze:
             self._end(move)
             self._prevent(operation)
-            self._continue_steps(move)
+            self._give_up_slots(move.slots)
         elif move.phase is MigrationPhase.LEAVING:
             self._serve(move)
         elif move.phase is MigrationPhase.ARRIVING:
@@ -491,14 +513,20 @@ class SlotMigrations:
             return "its slots have already been given away"
         return ""
 
-    def _continue_steps(self, move: SlotMigration) -> None:
-        """Begin the attempts that have waited for a move which is now aborted.
+    def _give_up_slots(self, slots: Sequence[Slot]) -> None:
+        """Let all runs continue in slots that their move will not freeze after all."""
+        for run in self._runs_in(self._live.open, slots):
+            end_delay(self._live, run)
+        self._continue_steps(slots)
+
+    def _continue_steps(self, slots: Sequence[Slot]) -> None:
+        """Begin the attempts that have waited for a freeze which is now aborted or postponed.
 
         A step ``is_released`` if its attempt waits for the run's next owner. It can begin only
         after an owner has been assigned again.
         """
         steps = self._live.steps
-        for run in self._runs_in(self._live.open, move.slots):
+        for run in self._runs_in(self._live.open, slots):
             if run.owner and any(steps.is_released(run, key) for key in run.steps):
                 self._ownership.assign_owner(run)
             elif run.steps:

@@ -15,16 +15,19 @@ run without a due attempt needs no release. If a step outlasts the time limit, i
 owner as it would after a crash. All this applies from level 10 on (rule *planned_handover*).
 
 ``waits`` has the time limits. A node that waits long for some runs ends the time of its other runs
-with a second ``FinishSteps``, which lists the runs that it keeps.
+with a second ``FinishSteps``, which lists the runs that it keeps. An owner that needs more time
+than a move gives to ordinary steps proposes ``DelayMove`` (``machine.migration.delays``).
 """
 
 from collections.abc import Iterable
 from typing import Final
 
 from flowactor.identity import NodeId, RunId
+from flowactor.levels import PATIENT_HANDOVERS
 from flowactor.machine.live_state import LiveState
+from flowactor.machine.migration.delays import begin_delay, delay_of, end_delay
 from flowactor.machine.migration.moves import SlotMigrations
-from flowactor.machine.operations import FinishSteps, ReleaseRun
+from flowactor.machine.operations import DelayMove, FinishSteps, ReleaseRun
 from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.state import RunState
 
@@ -39,9 +42,21 @@ class Handovers:
 
     def is_planned(self, run: RunState) -> bool:
         """True if the owner of this running run should begin no attempt, and release the run."""
-        if run.slot in self._migrations.finishing_slots:
+        if run.slot in self._migrations.finishing_slots or self.delays_move(run):
             return True
         return self._live.nodes[run.owner].is_finishing and self._has_successor(run)
+
+    def delays_move(self, run: RunState) -> bool:
+        """True if the owner has proposed ``DelayMove``, and has yet to release the run."""
+        return bool(self._migrations.moves) and delay_of(self._live, run) is not None
+
+    def may_delay_move(self, run: RunState) -> bool:
+        """True if the run's slot is about to be frozen, and its owner has not asked for time."""
+        return (
+            run.slot in self._migrations.finishing_slots
+            and self._live.level >= PATIENT_HANDOVERS
+            and not self.delays_move(run)
+        )
 
     def movable(self, node: NodeId, kept: Iterable[RunId]) -> list[RunState]:
         """The runs of a node, other than ``kept``, that another node could take."""
@@ -54,12 +69,23 @@ class Handovers:
         successor = self._ownership.choose(run.workflow_type, run.version)
         return bool(successor) and not self._live.nodes[successor].is_finishing
 
-    def apply(self, operation: FinishSteps | ReleaseRun) -> None:
+    def apply(self, operation: FinishSteps | ReleaseRun | DelayMove) -> None:
         """Apply or refuse an operation. Repeating one changes nothing."""
         if isinstance(operation, FinishSteps):
             self._begin_drain(operation)
+        elif isinstance(operation, DelayMove):
+            self._delay(operation)
         else:
             self._release(operation)
+
+    def _delay(self, operation: DelayMove) -> None:
+        live = self._live
+        run = live.open.get(operation.run_id)
+        if run is None or run.epoch != operation.epoch or not self.may_delay_move(run):
+            live.refuse(operation.run_id, "DelayMove", "it is repeated, or comes too late")
+            return
+        begin_delay(live, run, operation.wait_ns)
+        live.steps.notify_owner(run)
 
     def _begin_drain(self, operation: FinishSteps) -> None:
         """Mark a node as finishing its steps, and notify it about its runs that have steps. If it
@@ -90,6 +116,9 @@ class Handovers:
             live.refuse(operation.run_id, "ReleaseRun", f"not running at epoch {operation.epoch}")
             return
         live.steps.release(run)
+        if self.delays_move(run):
+            end_delay(live, run)
+            self._migrations.catch_slot(run.slot)
         if run.slot in self._migrations.finishing_slots:
             live.steps.notify_owner(run)
         else:

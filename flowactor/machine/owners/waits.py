@@ -5,7 +5,8 @@ from a group:
 
 - Background tasks and steps that cannot be repeated get ten minutes. Interrupting them would
   repeat their effects, or leave their outcome unknown.
-- Other steps get seven seconds, because they are written to run again.
+- Other steps get seven seconds, because they are written to run again. A saga's thread also gets
+  its ``cancel_timeout``, unless the process ends (``cluster.attempts.saga_bodies``).
 
 A node or worker inside another program stops with the short wait for everything, because its host
 will be killed soon. An explicit ``drain`` replaces both times for that node or worker. Nothing

@@ -49,7 +49,7 @@ from flowactor.machine.events import Reminder, StepCompleted, StepEnded, TimerFi
 from flowactor.machine.execution.advance import ENDS_TOO_EARLY
 from flowactor.machine.forks.plan_values import unpacked
 from flowactor.machine.interaction.id_spans import DAY_NS
-from flowactor.machine.migration.operations import ReleaseMove
+from flowactor.machine.migration.operations import FreezeSlots, ReleaseMove
 from flowactor.machine.operations import Advance, FinishSteps, InboxRef, ReleaseRun
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Filing, Keep
@@ -768,7 +768,7 @@ def _hands_over(entry: Entry) -> bool:
         return False
     operations = decode_batch(entry.data).operations
     return any(
-        isinstance(each, ReleaseRun | ReleaseMove)
+        isinstance(each, ReleaseRun | ReleaseMove | FreezeSlots)
         or (isinstance(each, FinishSteps) and each.hands_over)
         for each in operations
     )

@@ -36,13 +36,13 @@ def stopped(info: StepInfo, cause: Failure | None = None) -> Failure:
 
 
 def withdrawal(info: StepInfo) -> Failure | None:
-    """The failure with which a stopping process returns an attempt that has not begun, so that the
-    stop does not wait for it. None unless it is a task or cannot be repeated.
+    """The failure with which a process returns an attempt that has not begun, so that a planned
+    change of owner does not wait for it. None unless it is a task or cannot be repeated.
     """
     if not (info.task or (info.is_at_most_once and info.level >= ATTEMPT_REASONS)):
         return None
     what = f"the task {info.task}" if info.task else f"step {info.name}"
-    error = Unavailable(f"{what} has not begun, because its node or worker is stopping")
+    error = Unavailable(f"{what} has not begun, because its node or worker is giving it up")
     return ended_by(Reason.NOT_BEGUN, error, delay=0)
 
 

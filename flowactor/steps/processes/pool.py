@@ -23,7 +23,7 @@ attempt has not begun: its time limit is not running, and the node can take it b
 - another process has nothing to do, or the attempt in front turns out to be slow;
 - a more urgent attempt arrives, or one of another queue;
 - the process is about to be killed, has died, or is recycled;
-- the node begins to drain.
+- the node begins to drain, or the attempt's run is about to change its owner.
 
 An attempt that must not be repeated is never sent ahead. It passes its gate (``attempts.gate``)
 once a process has loaded its code and is reserved for it.
@@ -348,6 +348,8 @@ class WorkerProcesses:
                 entry = self._next_beyond_size(idle, now)
             if entry is None:
                 return
+            if self._withdraw_if_leaving(entry):
+                continue
             code = code_of(entry.item)
             try:
                 # The one that was used last is preferred, so that the others can exit.
@@ -358,6 +360,18 @@ class WorkerProcesses:
             else:
                 self._order.take(entry)
                 link.hold(entry)
+
+    def _withdraw_if_leaving(self, entry: Entry[Job]) -> bool:
+        """Give back a waiting attempt instead of beginning it, if its run is about to change its
+        owner and would have to wait long for it.
+        """
+        info = entry.item.info
+        is_leaving = getattr(info.reporter, "should_finish", False)
+        if is_leaving and (failure := withdrawal(info)):
+            self._order.take(entry)
+            self._settle_unbegun(entry, failure)
+            return True
+        return False
 
     def _next_for(self, idle: list[ProcessLink], now: float) -> Entry[Job] | None:
         """Return the first attempt that one of these processes, or a new one, may get."""
