@@ -269,7 +269,7 @@ class _Runs(AsyncIterator[RunView]):
     async def __anext__(self) -> RunView:
         await checkpoint()
         if not self._page and self._has_more:
-            page = await self._selection.page(after=self._last, count_max=0)
+            page = await self._selection.page(_PAGE_RUNS, after=self._last, count_max=0)
             self._page.extend(page.runs)
             self._has_more = len(page.runs) == _PAGE_RUNS
         if not self._page:
