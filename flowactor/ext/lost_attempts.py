@@ -211,9 +211,13 @@ class WatchedAttempt:
         """Give the reason for an error of the database that is about to be raised, unless it came
         from the function or its writes. ``is_lost`` says that the connection has ended.
         """
-        delay = min(fa.step_info().attempt, _RETRY_SECONDS_MAX)
+        info = fa.step_info()
+        delay = min(info.attempt, _RETRY_SECONDS_MAX)
         if not self._is_called:
-            give_reason(error, Reason.DATABASE_LOST, delay)
+            # A step that only calls the function may have done other work first. A permanent error,
+            # such as a missing table, must not repeat that work forever. Tasks check this later.
+            if is_lost or info.is_transactional or info.task:
+                give_reason(error, Reason.DATABASE_LOST, delay)
         elif is_lost and self._has_returned and not give_reason(error, Reason.COMMIT_LOST, delay):
             give_reason(error, Reason.RAISED)  # it is an ordinary failure, with the usual backoff
 

@@ -69,6 +69,7 @@ from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.steps.attempt_tasks import AttemptTasks
 from flowactor.workflow.steps.calls import StopNote
 from flowactor.workflow.steps.checkpoints import Checkpoints
+from flowactor.workflow.steps.transactional import is_transactional
 
 _RESULT_WAIT_SECONDS: Final = 60.0
 """How long a draining worker waits to deliver a result that gets the long wait. The node may have
@@ -497,6 +498,7 @@ class Bodies:
             row_keys=begin.row_keys,
             place=QueuePlace(begin.queue, priority=begin.priority) if begin.queue else None,
             is_at_most_once=not begin.is_repeatable if knows_rule else call.at_most_once,
+            is_transactional=is_transactional(call.function),
             lost_commits=begin.lost_commits if has_reasons else begin.attempt - 1,
             around=None if trace is None else partial(below, trace),
             client=None if call.in_process else self._client,
