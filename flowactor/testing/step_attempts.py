@@ -13,7 +13,7 @@ from flowactor.identity import RunId
 from flowactor.limits import LEVEL
 from flowactor.workflow import StepInfo, Stream
 from flowactor.workflow.steps.calls import current_step, described_by, step_context
-from flowactor.workflow.steps.checkpoint_positions import without_note
+from flowactor.workflow.steps.checkpoint_positions import START_PREFIX, without_note
 from flowactor.workflow.steps.checkpoints import Checkpoints
 from flowactor.workflow.steps.lifespans import provided
 
@@ -62,10 +62,10 @@ class _Recorded(Mapping[str, object]):
         return payloads.decode_untyped(without_note(self.payloads[key]))
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self.payloads)
+        return (key for key in self.payloads if not key.startswith(START_PREFIX))
 
     def __len__(self) -> int:
-        return len(self.payloads)
+        return sum(1 for _ in self)
 
     def __repr__(self) -> str:
         return repr(dict(self))

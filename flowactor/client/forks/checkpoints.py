@@ -37,6 +37,7 @@ from flowactor.workflow import Activated
 from flowactor.workflow.forks.compensations import Compensations
 from flowactor.workflow.forks.effects import ForkPoint
 from flowactor.workflow.forks.keys import kept_key
+from flowactor.workflow.steps.checkpoint_positions import START_PREFIX
 
 _MODEL_REQUEST: Final = "__model.request"
 """pydantic-ai has this in the name of each checkpoint that holds an answer of the model."""
@@ -69,7 +70,10 @@ def inherited_checkpoints(
     }
     started_over = _started_over(history, plan)
     inherited = []
+    finished = {(row.step, START_PREFIX + row.key) for row in recorded}
     for row in recorded:
+        if (row.step, row.key) in finished:  # the start of a call that has its result
+            continue
         if row.step in started_over and not row.attempt:  # the origin has ignored it too
             continue
         digest = digests.get(row.step, row.arguments)
@@ -118,7 +122,7 @@ def with_checkpointed_calls(
     Other arguments count only for agents. Any other step loses its checkpoints with them anyway,
     and must keep its ``original_key``, by which ``once`` refuses to write a second time.
     """
-    rows = [row for row in origin if isinstance(row, Checkpoint)]
+    rows = [x for x in origin if isinstance(x, Checkpoint) and not x.key.startswith(START_PREFIX)]
     calls: dict[StepKey, KeptKey] = {}
     for event in (row.event for row in origin if isinstance(row, Arrived)):
         # The origin may not have reached such a call, or may have recorded nothing in it.

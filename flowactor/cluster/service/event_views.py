@@ -33,6 +33,7 @@ from flowactor.machine.retention.attributes import describe_attributes
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.protocol.requests import EventView
 from flowactor.workflow import message_of, summary
+from flowactor.workflow.steps.checkpoint_positions import START_PREFIX
 
 _ALL: Final = slice(None)
 
@@ -126,6 +127,8 @@ def _entries(record: history.HistoryRecord) -> Iterator[_Entry]:
             yield "attempt_failed", f"{attempt}: {why}{_failure(record.failure)}", b""
         case history.AttemptStarted():
             yield "attempt_started", f"{describe_key(record.step)} attempt {record.attempt}", b""
+        case history.Checkpoint() if record.key.startswith(START_PREFIX):
+            pass  # it only guards an idempotency key
         case history.Checkpoint():
             yield "checkpoint", f"{describe_key(record.step)}: {record.key}", record.value
         case history.OwnerAssigned():

@@ -78,6 +78,7 @@ from flowactor.workflow.forks.effects import (
     effects_in,
     issued_in,
 )
+from flowactor.workflow.steps.checkpoint_positions import START_PREFIX
 
 _NAMES_MAX: Final = 5
 _GENERATED_ID: Final = re.compile(r".*-[0-9a-f]{20}")
@@ -121,7 +122,11 @@ class RunWork:
         self.doubtful: Final = [e for e in every if e.key in in_doubt and e.key in outcomes]
         end = history[-1].commands[-1] if history and history[-1].commands else None
         self.cleanup: Final = self.outcomes.keys() & _cleanup(end, events)
-        self.checkpointed: Final = {row.step for row in run.rows if isinstance(row, Checkpoint)}
+        self.checkpointed: Final = {
+            row.step
+            for row in run.rows
+            if isinstance(row, Checkpoint) and not row.key.startswith(START_PREFIX)
+        }
         self.fork_position: Final = _fork_position(run.run_id, [one.events for one in history])
         # A call claims the earlier call that it has matched, by number, in its command or its note.
         claimed = {e.command.earlier.number for e in every if e.command.earlier is not None}

@@ -36,6 +36,7 @@ from flowactor.errors import DeterminismViolation
 from flowactor.machine.forks.decisions import ANSWER_PREFIX
 from flowactor.workflow.steps.call_data import digests_of, has_private_data, inputs_of, named_inputs
 from flowactor.workflow.steps.checkpoint_positions import (
+    NO_BEAT,
     CheckpointOrigin,
     Position,
     key_of,
@@ -130,7 +131,7 @@ class Matching:
 
     Args:
         name: the name, with the keys of the enclosing calls.
-        results: the payloads of the step, by key.
+        results: the payloads of the step, by key. A call that was interrupted has its start here.
         skipped: the keys that no call shall have.
     """
 
@@ -223,10 +224,14 @@ class Matching:
         # Equal data is similar under any name, because a step that starts over repeats all names.
         similar = _digest(self._name, *differences) if differences else _digest()
         result = payloads.payload_to_json(without_note(self._results[offered_key]))
-        text = (
-            f"fa.compute({self._name!r}, ...) {why}. The checkpoint {offered_key!r} has the result"
-            f" {shortened(repr(result), _RESULT_BYTES_MAX)}"
-        )
+        shown = shortened(repr(result), _RESULT_BYTES_MAX)
+        earlier = f"The checkpoint {offered_key!r} has the result {shown}"
+        if self._origin(offered).beat == NO_BEAT:
+            earlier = (
+                f"The call {offered_key!r} has failed or was interrupted, and may have had its"
+                " effect. It has no result, so reuse executes this call with its idempotency key"
+            )
+        text = f"fa.compute({self._name!r}, ...) {why}. {earlier}"
         if self._answers is None:
             self._answers = _answers_in(self._results)
         answer = self._answers.get(own) or self._answers.get(similar)

@@ -11,7 +11,9 @@ For that, a heartbeat's note has a *resume position*: its own number (``beat``) 
 name. A checkpoint's note has the number of the heartbeat before it, and digests of its arguments.
 
 A call gets a checkpoint only if their data is equal. Otherwise the attempt stops with a question
-(``checkpoint_matching``), because the next item looks exactly like a fresh request id.
+(``checkpoint_matching``), because the next item looks exactly like a fresh request id. The
+same goes for the idempotency key of a call that was interrupted. So a call with data commits a
+*start* before its function runs, which stands in for its checkpoint until it has one.
 
 **What a change must preserve.** ``test_checkpoints.py`` and ``test_checkpoint_positions.py`` in
 ``tests/workflow/steps`` test the numbering.
@@ -26,6 +28,7 @@ A call gets a checkpoint only if their data is equal. Otherwise the attempt stop
 
 import inspect
 import logging
+from collections import ChainMap
 from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
@@ -96,14 +99,23 @@ class _Results:
 
     ``values`` has the payloads by key. A key is ``uncommitted`` until the store confirms it. If a
     call is cancelled while saving, its repetition saves again without calling the function.
+    ``starts`` has the starts of the calls that had no result, by their calls' keys.
     """
 
     def __init__(self, store: CheckpointStore, values: dict[str, bytes]) -> None:
-        self.values: Final = values
+        self.values: Final[dict[str, bytes]] = {}
+        self.starts: Final[dict[str, bytes]] = {}
+        for key, value in values.items():
+            call_key = key.removeprefix(positions.START_PREFIX)
+            if call_key == key:
+                self.values[key] = value
+            elif call_key not in values:
+                self.starts[call_key] = value
         self.uncommitted: Final[set[str]] = set()
         self.has_grown = False  # this attempt has added a result
+        self._started: Final[set[str]] = set()  # the calls whose starts this attempt has recorded
         self._store: Final = store
-        self._size = sum(checkpoint_bytes(*item) for item in values.items())
+        self._size = sum(checkpoint_bytes(*item) for item in self.values.items())
 
     def add(self, key: str, value: bytes) -> None:
         size = self._size + checkpoint_bytes(key, value)
@@ -117,6 +129,14 @@ class _Results:
         self.has_grown = True
         self.values[key] = value
         self.uncommitted.add(key)
+
+    async def commit_start(self, key: str, call: CallData) -> None:
+        """Record the data of a call that is about to use its idempotency key."""
+        if key not in self.starts and key not in self._started:
+            origin = positions.CheckpointOrigin(positions.NO_BEAT, b"", call.digest, call.parts)
+            start = positions.with_note(payloads.encode_payload(None, None, key), origin)
+            await self._store.save_checkpoint(positions.START_PREFIX + key, start)
+            self._started.add(key)
 
     async def commit(self, key: str) -> None:
         await self._store.save_checkpoint(key, self.values[key])
@@ -387,6 +407,10 @@ class Checkpoints:
             if self._task_calls is not None:
                 await self._task_calls.begin(key, function, args, call.digest)
             if key not in results.values:
+                # A graph's state selects its work, and its own rules decide what is repeated.
+                is_compared = self.level >= COMPARED_CHECKPOINTS and not self._task
+                if is_compared and call.compared(call.parts):
+                    await results.commit_start(key, call)
                 value = await self._execute(info, key, partial(function, *args), results)
                 payload = payloads.encode_payload(value, returns, where)
                 results.add(key, self._with_origin(payload, old_digest, call))
@@ -411,8 +435,11 @@ class Checkpoints:
         """Number a call and register it as running, or stop the attempt if it is doubtful."""
         attempt = self._attempt
         if calls.matching is None:
-            rules = Matching if self.level >= COMPARED_CHECKPOINTS else OldMatching
-            calls.matching = rules(full_name, results.values, attempt.skipped)
+            if self.level >= COMPARED_CHECKPOINTS:
+                recorded = ChainMap(results.values, results.starts)
+                calls.matching = Matching(full_name, recorded, attempt.skipped)
+            else:
+                calls.matching = OldMatching(full_name, results.values, attempt.skipped)
         saved = None if full_name.startswith(attempt.restarted) else attempt.saved
         while True:
             place = calls.matching.place(calls.count, call, saved)

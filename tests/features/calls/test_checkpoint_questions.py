@@ -13,11 +13,15 @@ PAID = []
 KEYS = {}
 MAY_DIFFER = []
 SLOW = []
+LOST = []  # the customers whose first answer is lost
 
 
 def pay(customer: str, token: str) -> str:
     PAID.append(customer)
     KEYS.setdefault(fa.step_info().idempotency_key, customer)
+    if customer in LOST:
+        LOST.remove(customer)
+        raise TimeoutError("the answer did not arrive")
     return f"receipt of {customer}"
 
 
@@ -56,7 +60,7 @@ class Payroll:
 
 @pytest.fixture
 def flowactor_app():
-    for each in (LISTS, PAID, KEYS, MAY_DIFFER, SLOW):
+    for each in (LISTS, PAID, KEYS, MAY_DIFFER, SLOW, LOST):
         each.clear()
     return fa.App([Payroll])
 
@@ -84,6 +88,31 @@ async def test_a_shorter_list_parks_the_run_and_one_answer_finishes_it(simulated
     assert await run.decide("rerun")
     assert await run.result() == receipts("cde")
     assert (PAID, list(KEYS.values()), SLOW) == (list("abcde"), list("abcde"), [1])
+
+
+async def test_an_interrupted_call_keeps_its_key_from_another_item(simulated_cluster):
+    """The bank would take the other item for a repetition. The interrupted item comes later."""
+    LISTS[:] = ["ab", "acb"]
+    LOST.append("b")
+    run = await simulated_cluster.client.start(Payroll.run)
+    reason = await question_of(run)
+    assert "customer is now 'c'" in reason
+    assert "interrupted" in reason
+    await run.decide("rerun")
+    assert "has skipped" in await question_of(run)
+    await run.decide("reuse")
+    assert await run.result() == receipts("acb")
+    assert (PAID, list(KEYS.values())) == (list("abcb"), list("abc"))
+
+
+async def test_an_interrupted_call_keeps_its_key_with_a_new_token(simulated_cluster):
+    """The user says that it is the same work."""
+    LISTS[:] = ["a"]
+    LOST.append("a")
+    run = await simulated_cluster.client.start(Payroll.run, True)
+    assert "token has changed" in await question_of(run)
+    await run.decide("reuse")
+    assert (await run.result(), PAID, len(KEYS)) == (receipts("a"), ["a", "a"], 1)
 
 
 @pytest.mark.long

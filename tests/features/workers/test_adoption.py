@@ -293,7 +293,7 @@ async def test_checkpoints_survive_the_loss_of_the_owner_and_of_the_worker(sites
         await site.nodes.stop(1)
         OUTSIDE.open("a between")
         await trio.sleep(1)
-        assert (OUTSIDE.count("a second"), OUTSIDE.count("a saved")) == (1, 0)
+        assert (OUTSIDE.count("a second"), OUTSIDE.count("a saved")) == (0, 0)
         await site.nodes.start(1)
         await site.until(lambda: OUTSIDE.count("a saved"))
         await site.stop("w")
