@@ -167,7 +167,7 @@ class Release:
             if kind == "plain":
                 return await asyncio.to_thread(self.pay_in_thread, number)
             if kind == "nested":
-                return await fa.compute("bank", lambda: self.pay(number))
+                return await fa.compute("bank", lambda: self.pay(number), may_differ=["self"])
             return await (self.delegate if kind == "delegating" else self.pay)(number)
 
         def plain(context: RunContext, cents: int) -> str:
