@@ -131,7 +131,7 @@ class Matching:
 
     Args:
         name: the name, with the keys of the enclosing calls.
-        results: the payloads of the step, by key. A call that was interrupted has its start here.
+        results: the payloads of the step, by key. An interrupted call has its start record here.
         skipped: the keys that no call shall have.
     """
 

@@ -13,7 +13,7 @@ name. A checkpoint's note has the number of the heartbeat before it, and digests
 A call gets a checkpoint only if their data is equal. Otherwise the attempt stops with a question
 (``checkpoint_matching``), because the next item looks exactly like a fresh request id. The
 same goes for the idempotency key of a call that was interrupted. So a call with data commits a
-*start* before its function runs, which stands in for its checkpoint until it has one.
+start record before its function runs, which stands in for its checkpoint until it has one.
 
 **What a change must preserve.** ``test_checkpoints.py`` and ``test_checkpoint_positions.py`` in
 ``tests/workflow/steps`` test the numbering.
@@ -99,7 +99,7 @@ class _Results:
 
     ``values`` has the payloads by key. A key is ``uncommitted`` until the store confirms it. If a
     call is cancelled while saving, its repetition saves again without calling the function.
-    ``starts`` has the starts of the calls that had no result, by their calls' keys.
+    ``starts`` has the start records of the calls that had no result, by the keys of those calls.
     """
 
     def __init__(self, store: CheckpointStore, values: dict[str, bytes]) -> None:
