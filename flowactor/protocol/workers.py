@@ -146,7 +146,7 @@ class Unknown:
 @record(2790)
 @frozen
 class Unclaimed:
-    """A body or result for which no node waits. The fields repeat those of its ``Begin``."""
+    """A body or result for which no node waits. The fields come from its ``Begin``."""
 
     key: str
     run_id: str
