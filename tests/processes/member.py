@@ -81,8 +81,9 @@ async def be_node(options: dict[str, str]) -> None:
         peers=tuple(options["--peers"].split(",")),
         data=Path(options["--data"]),
         on_event=lambda event: say(str(event), sys.stderr),
-        drain=0,
     )
+    if hasattr(config, "drain"):  # the first releases never wait
+        config = attrs.evolve(config, drain=0)
     with Path(options["--digests"]).open("a", buffering=1) as file:  # noqa: ASYNC230  # once
         world = fa.World(
             watch=lambda node, group: Witness(group, file),

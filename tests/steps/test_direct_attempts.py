@@ -121,17 +121,20 @@ async def test_a_result_waits_for_what_the_body_has_sent(node_of):
 
 
 @pytest.mark.long
-async def test_a_body_without_a_thread_fails(node_of, monkeypatch):
-    """Its slot is free again."""
+async def test_a_body_without_a_thread_waits_for_one(node_of, monkeypatch):
+    """The attempt does not count, and its slot is free again."""
+    begin = WorkerThreads.begin
 
-    def refuse(*_: object) -> None:
+    def refuse_once(*_: object) -> None:
+        monkeypatch.setattr(WorkerThreads, "begin", begin)
+        SEEN.append("refused")
         raise RuntimeError("can't start new thread")
 
-    monkeypatch.setattr(WorkerThreads, "begin", refuse)
+    monkeypatch.setattr(WorkerThreads, "begin", refuse_once)
     async with node_of(APP, embedded=True) as node:
-        with pytest.raises(fa.WorkflowFailed, match="new thread"):
-            await node.client.execute(Calls.run, "speaks")
+        await (await node.client.start(Calls.run, "speaks")).result(30)
         assert node.steps.slots.taken == 0
+    assert SEEN == ["refused"]
 
 
 @pytest.mark.long

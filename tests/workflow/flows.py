@@ -3,6 +3,7 @@
 from attrs import define, field, frozen
 
 import flowactor as fa
+from tests.released.policies import FAIL_ON_ERROR
 
 
 @frozen
@@ -32,7 +33,7 @@ class Fatal(fa.NonRetryableError):
     """Ends a step at once."""
 
 
-ONCE = fa.FAIL_ON_ERROR
+ONCE = FAIL_ON_ERROR
 
 
 @fa.step(retry=ONCE)
