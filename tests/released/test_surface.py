@@ -35,24 +35,17 @@ from tests.released.surface import (
     stored,
     web,
 )
+from tests.released.surface.intended import (
+    BLOB_ENCODING,
+    DRAIN_BY_DEFAULT,
+    ONE_RETRY,
+    PROBLEM_KINDS,
+)
 
 pytestmark = pytest.mark.processes
 
 HERE = Path(__file__).parent
 PROGRAMS = session.PROGRAMS
-DRAIN_BY_DEFAULT = re.compile(
-    r"`flowactor (node|worker) --drain`: default was|has another default for 'drain'"
-    r"|NodeConfig\.(drain|winds_down) |Worker\.drain "
-)
-"""An intended difference. Repeating jobs at every orderly stop was a wrong result."""
-BLOB_ENCODING = "breaks programs: flowactor.Blobs.open_sync has another default for 'encoding'"
-"""An intended difference. A byte-order mark became part of the first value of an uploaded file."""
-ONE_RETRY = re.compile(
-    r"\.fork has another default for '(matching|keys)'|flowactor (fork|retry) --(matching|keys)`"
-)
-"""An intended difference. A retry with the old defaults could repeat a payment."""
-PROBLEM_KINDS = "breaks programs: flowactor.Problem.kind "
-"""It gains a value for each new kind of problem."""
 
 
 def released(release, name):

@@ -6,6 +6,7 @@ from typing import Any
 
 from tests.released.releases import SUPPORTED, versions_from
 from tests.released.surface import compare, describe, stored
+from tests.released.surface.intended import ONE_RETRY
 
 RELEASES = versions_from("0.3.0")
 """The releases that have integrations."""
@@ -26,5 +27,6 @@ def breaks(release: str, package: str) -> list[str]:
         old = pinned(release, "integrations")
         old["modules"] = {name: x for name, x in old["modules"].items() if name.startswith(package)}
         assert old["modules"], f"{package} was not released"
-        found += compare.breaks(old, describe.describe(old["modules"]))
+        changes = compare.breaks(old, describe.describe(old["modules"]))
+        found += [each for each in changes if not ONE_RETRY.search(each)]
     return found

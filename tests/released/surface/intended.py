@@ -1,0 +1,17 @@
+"""The differences from the previous release that are intended, and have upgrade steps."""
+
+import re
+
+DRAIN_BY_DEFAULT = re.compile(
+    r"`flowactor (node|worker) --drain`: default was|has another default for 'drain'"
+    r"|NodeConfig\.(drain|winds_down) |Worker\.drain "
+)
+"""An intended difference. Repeating jobs at every orderly stop was a wrong result."""
+BLOB_ENCODING = "breaks programs: flowactor.Blobs.open_sync has another default for 'encoding'"
+"""An intended difference. A byte-order mark became part of the first value of an uploaded file."""
+ONE_RETRY = re.compile(
+    r"\.fork has another default for '(matching|keys)'|flowactor (fork|retry) --(matching|keys)`"
+)
+"""An intended difference. A retry with the old defaults could repeat a payment."""
+PROBLEM_KINDS = "breaks programs: flowactor.Problem.kind "
+"""It gains a value for each new kind of problem."""
