@@ -2,8 +2,8 @@
 
 A fork that keeps its keys gets this list, and accounts for each of these calls while it runs
 (``workflow.engine.retries.kept_keys``). A call's outcome is known if it has completed, if its
-target has rejected it, if its only attempt has raised a final error, or if its own ``undo=`` has
-compensated it. Every other step and update is *unknown*. For children, see
+target has rejected it, if its only attempt has raised a final error before any checkpoint, or if
+its own ``undo=`` has compensated it. Every other step and update is *unknown*. For children, see
 ``client.forks.relatives``.
 
 Keeping the key of an unknown call is *doubtful* if the call may have been undone. The bank would
@@ -78,7 +78,7 @@ class UnknownOutcomes:
 
     def _is_unknown(self, call: ScheduleStep | Send, end: StepEnded | None) -> bool:
         if isinstance(call, ScheduleStep):
-            return not _was_refused(call, end)
+            return call.step in self._work.checkpointed or not _was_refused(call, end)
         if not isinstance(call.message, SendUpdate) or self._work.is_refused(call):
             return False
         reply = self._work.replies.get(call.key)

@@ -300,6 +300,15 @@ async def test_each_order_is_paid_once_or_waits(tmp_path, autojump_clock):
         assert counts[kind], kind
 
 
+@pytest.mark.long
+async def test_a_final_error_after_a_checkpoint_does_not_hide_its_payment(tmp_path, autojump_clock):
+    """A saga ends the step's block, so a retry starts the step over. It must ask first."""
+    counts = await campaign(tmp_path, [383])
+    assert counts["payer: checkpoint"] == counts["guard: receipt"] == 1
+    assert [label for label in counts if label.startswith("WRONG")] == []
+    assert counts["retries that ask"]
+
+
 if __name__ == "__main__":
     logging.disable(logging.CRITICAL)
     first, count = map(int, sys.argv[1:])
