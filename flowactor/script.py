@@ -40,7 +40,7 @@ from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 from threading import Event
-from typing import Any, Final, Literal, TypeVar, TypeVarTuple, Unpack, cast, overload
+from typing import Any, Final, Literal, TypeVar, TypeVarTuple, Unpack, overload
 
 from attrs import evolve, frozen
 
@@ -512,7 +512,7 @@ def _wait(
             parked = client.get_handle(view.workflow_id, view.run_id)
             decision, _, scope = choice.partition("-")
             if has_asked and decision in _answers_to(view.reason):
-                parked.decide(cast("Choice", decision), remaining=bool(scope))
+                parked.decide(decision, remaining=bool(scope))
             else:
                 parked.resume()
 

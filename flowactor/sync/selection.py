@@ -269,7 +269,7 @@ class _Runs(Iterator[RunView]):
 
     def __next__(self) -> RunView:
         if not self._page and self._has_more:
-            page = self._selection.page(after=self._last, count_max=0)
+            page = self._selection.page(_PAGE_RUNS, after=self._last, count_max=0)
             self._page.extend(page.runs)
             self._has_more = len(page.runs) == _PAGE_RUNS
         if not self._page:

@@ -26,6 +26,7 @@ from flowactor.extending import as_job
 from flowactor.identity import TASK_TYPE, slot_of
 from flowactor.levels import DORMANT_TASK_TOTALS
 from flowactor.machine.migration import busy_slots
+from flowactor.machine.owners.waits import DEFAULT_WAITS, HandoverWait, Occasion
 from flowactor.observability.events import AttemptFailed, RunFailed
 from flowactor.web.task_rows import short_ids
 from flowactor.web.visit import Site
@@ -94,7 +95,9 @@ async def test_every_task_is_counted_under_its_name(
     tmp_path, autojump_clock, clock, monkeypatch, seed, kept
 ):
     """Also if it waited since before the period, is dormant, or has moved to another group."""
-    monkeypatch.setattr(busy_slots, "LONG_WAIT_NS", 5_000_000_000)  # the tasks never finish
+    # The tasks never finish, so a move would wait ten minutes for them.
+    monkeypatch.setitem(DEFAULT_WAITS, Occasion.PLANNED, HandoverWait(1, 5))
+    monkeypatch.setattr(busy_slots, "LONG_WAIT_NS", 5_000_000_000)
     random = Random(seed)
     jobs = [
         (random.choice([*SECONDS]), random.choice(QUEUES).name, random.choice(FATES))
