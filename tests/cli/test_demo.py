@@ -19,6 +19,7 @@ from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.output import Output
 from flowactor.errors import Unavailable
 from flowactor.protocol.requests import EventView
+from tests.processes.addresses import is_listening
 
 DEMO = [sys.executable, "-m", "flowactor", "demo"]
 
@@ -28,12 +29,6 @@ def addresses_of(folder) -> list[str]:
     lines = [line for log in folder.glob("*/node.log") for line in log.read_text().splitlines()]
     events = [json.loads(line) for line in lines]
     return [each["address"] for each in events if each["event"] == "NodeStarted"]
-
-
-def is_listening(address: str) -> bool:
-    host, port = address.split(":")
-    with socket.socket() as probe:
-        return probe.connect_ex((host, int(port))) == 0
 
 
 @pytest.mark.long

@@ -22,3 +22,9 @@ def free_addresses(count: int) -> list[str]:
             trial.bind(("127.0.0.1", port))
             found.append(f"127.0.0.1:{port}")
     raise OSError(f"no {count} free ports from {_FIRST} on")
+
+
+def is_listening(address: str) -> bool:
+    host, port = address.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0

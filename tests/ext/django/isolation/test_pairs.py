@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.addresses import free_addresses
+from tests.ext.django.conftest import until
+from tests.processes.addresses import free_addresses, is_listening
 from tests.processes.services import descendants, signal_each
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
@@ -47,6 +48,7 @@ def run_on_site(tmp_path, postgres):
     def run_on_site(host, module, call):
         run("manage.py", "migrate")
         spawn(*NODES[host])
+        until(lambda: is_listening(choices["connect"]))
         spawn("manage.py", "flowactor", "worker", "--label=far", "--processes=1")
         code = f"import json, {module}; print(json.dumps(list({module}.{call})))"
         return json.loads(run("manage.py", "shell", "--verbosity=0", "--command", code))
