@@ -1,4 +1,6 @@
-"""A workload of steps that set their own retry delay, and take their options at the call site."""
+"""A workload of steps that set their own retry delay or have a jitter, and take their options at
+the call site.
+"""
 
 from random import Random
 from typing import Final
@@ -6,7 +8,7 @@ from typing import Final
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.levels import RETRY_AFTER
+from flowactor.levels import RETRY_AFTER, RETRY_JITTER
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Scenario, Start
 from flowactor.simulation.world import World, current_world
@@ -39,7 +41,26 @@ async def throttled() -> str:
     return "served"
 
 
-WORKFLOWS: Final = (throttled,)
+@fa.step
+async def call_broken_service() -> None:
+    raise ConnectionError("the service is down")
+
+
+@fa.workflow
+async def jittered() -> str:
+    """With up to ten minutes of jitter, the time also runs out long before the attempts do."""
+    if not has_level(RETRY_JITTER):
+        return "older run"
+    try:
+        await call_broken_service.options(retry=evolve(HASTY, jitter=600), schedule_to_close=5)()
+    except fa.StepTimedOut:
+        return "out of time"
+    except ConnectionError:
+        return "out of attempts"
+    return "served"
+
+
+WORKFLOWS: Final = (throttled, jittered)
 
 
 def check_retry_after(world: World) -> None:
@@ -50,12 +71,13 @@ def check_retry_after(world: World) -> None:
 
 
 def with_retry_after(scenario: Scenario) -> Scenario:
-    """Add a few throttled runs."""
+    """Add a few throttled runs, and one with a jitter."""
     random = Random(f"throttled {scenario.seed}")
     starts = [
         Start(round(random.uniform(0, scenario.seconds / 2), 3), "throttled", f"{PREFIX}{number}")
         for number in range(random.randint(1, 3))
     ]
+    starts.append(Start(starts[0].at, "jittered", f"{PREFIX}jittered"))
     return evolve(
         scenario,
         acts=tuple(sorted((*scenario.acts, *starts), key=lambda act: act.at)),

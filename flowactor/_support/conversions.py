@@ -5,7 +5,7 @@ an ``os.PathLike``. Used as attrs converters, these functions widen the type of 
 the attribute keeps its narrow type.
 """
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from os import PathLike
 from pathlib import Path
 
@@ -39,6 +39,24 @@ def setting_to_seconds(value: float | timedelta | str) -> float:
 def optional_setting_to_seconds(value: float | timedelta | str | None) -> float | None:
     """Like ``setting_to_seconds``, but keeps None."""
     return None if value is None else setting_to_seconds(value)
+
+
+def delay_until(time: datetime, now: float) -> float:
+    """Convert the ``delay`` of a start from a time to seconds. A time in the past means no delay.
+
+    Args:
+        time: when the run begins.
+        now: the caller's clock, in seconds since 1970.
+
+    Raises:
+        InvalidInput: the time has no time zone.
+    """
+    if time.utcoffset() is None:
+        raise InvalidInput(
+            f"delay is {time.isoformat(' ')}, which has no time zone: pass an aware datetime, such"
+            " as datetime(2030, 1, 1, 9, tzinfo=UTC)"
+        )
+    return max(time.timestamp() - now, 0.0)
 
 
 def not_a_duration(value: object) -> str:

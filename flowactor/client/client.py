@@ -179,8 +179,8 @@ class Client:
         - ``"retry"`` replaces the existing run unless it completed successfully.
 
         With ``delay``, the run is created immediately, but its code and its timeout start that many
-        seconds later. With ``queue``, they start when the queue admits the run, according to its
-        ``priority`` and ``key``.
+        seconds later, or at that ``datetime``, which needs a time zone. With ``queue``, they start
+        when the queue admits the run, according to its ``priority`` and ``key``.
 
         Raises:
             InvalidInput: an argument has the wrong type; the message contains its path.

@@ -214,6 +214,7 @@ RULES: Final = (
     "unbegun_attempts_are_free",
     "lost_commits_are_bounded",
     "error_sets_retry_delay",
+    "jitter_spreads_retries",
     "culprit_alone_is_parked",
     "matching_code_recovers",
     "run_moves_to_new_version",

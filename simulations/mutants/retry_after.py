@@ -1,9 +1,10 @@
-"""Mutants of the retry delay that an error sets."""
+"""Mutants of the retry delay that an error sets, and of jitter."""
 
 from typing import Final
 
 from attrs import evolve
 
+from flowactor.identity import RunId, StepKey
 from flowactor.machine.attempts import decision
 from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.commands import RetryRule
@@ -21,8 +22,22 @@ RETRY_AFTER: Final = Workload(
 
 @mutant(decision.delay_ns, rule="error_sets_retry_delay", workload=RETRY_AFTER)
 def policy_caps_retry_after(
-    original: Original, rule: RetryRule, attempt: int, reason: Reason, failure: Failure, now_ns: int
+    original: Original,
+    rule: RetryRule,
+    call: tuple[RunId, StepKey],
+    attempt: int,
+    reason: Reason,
+    failure: Failure,
+    now_ns: int,
 ) -> int:
     """The delay that an error asks for is cut to the maximum interval of the retry policy."""
-    delay_ns: int = original(rule, attempt, reason, failure, now_ns)
+    delay_ns: int = original(rule, call, attempt, reason, failure, now_ns)
     return delay_ns if failure.retry_after_ns is None else min(delay_ns, rule.maximum_ns)
+
+
+@mutant(decision.jitter_ns, rule="jitter_spreads_retries", workload=RETRY_AFTER)
+def jitter_is_ignored(
+    original: Original, rule: RetryRule, call: tuple[RunId, StepKey], attempt: int
+) -> int:
+    """A step waits only for its backoff."""
+    return 0

@@ -5,7 +5,8 @@ from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.machine import OperationRefused, StepsDue, StepState
-from flowactor.machine.attempts.decision import backoff_ns
+from flowactor.machine.attempts.decision import backoff_ns, delay_ns
+from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.commands import CancelStep, RetryRule, SetVariable
 from flowactor.machine.events import StepCompleted, StepEnded
 from flowactor.machine.failures import Failure
@@ -61,6 +62,23 @@ def test_retry_backoff_schedule(group, make_step):
 def test_backoff_tables(rule, waits_ms):
     """Exponential back-off; bounded for every rule."""
     assert {attempt: backoff_ns(rule, attempt) / MS for attempt in waits_ms} == waits_ms
+
+
+def test_jitter_spreads_retries_evenly():
+    """Each run, call and attempt gets its own share of the jitter, and always the same one."""
+    rule = RetryRule(1000 * MS, 2000, 1000 * MS, 0, jitter_ns=10_000 * MS)
+    failure = Failure("E", "no")
+    for cases in (
+        [((f"run {number}", KEY), 1) for number in range(200)],
+        [(("run", ((), "s", number)), 1) for number in range(200)],
+        [(("run", KEY), number) for number in range(1, 201)],
+    ):
+        waits = [delay_ns(rule, *case, Reason.RAISED, failure, 0) for case in cases]
+        assert {wait // (1000 * MS) for wait in waits} == set(range(1, 11))
+    # Logs are applied again by later versions, so this number must never change.
+    assert delay_ns(rule, ("run", KEY), 1, Reason.RAISED, failure, 0) == 3_200_368_091
+    asked = evolve(failure, retry_after_ns=5 * MS)
+    assert delay_ns(rule, ("run", KEY), 1, Reason.RAISED, asked, 0) == 5 * MS
 
 
 @pytest.mark.long

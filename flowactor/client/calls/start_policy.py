@@ -1,8 +1,11 @@
 """Validates the options of a start, and converts them to the fields of a request."""
 
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any, Literal, get_args
 
+from flowactor._support.conversions import delay_until
+from flowactor.client.connection.system import wall_time
 from flowactor.errors import InvalidInput
 from flowactor.limits import NANOSECONDS, REQUEST_NUMBER_MAX
 from flowactor.machine.start_policy import IfTaken, QueuePlace, StartPolicy
@@ -18,7 +21,7 @@ class StartOptions(RunSettings, total=False):
 
     if_running: IfRunning | None
     if_closed: IfClosed | None
-    delay: Span | None
+    delay: Span | datetime | None
 
 
 def start_fields(
@@ -38,7 +41,10 @@ def start_fields(
 
 
 def start_policy(
-    if_running: object, if_closed: object, delay: Span | None, place: QueuePlace | None = None
+    if_running: object,
+    if_closed: object,
+    delay: Span | datetime | None,
+    place: QueuePlace | None = None,
 ) -> StartPolicy | None:
     """Return the record that says when a run begins, and what to do if its workflow id is taken.
 
@@ -50,6 +56,8 @@ def start_policy(
     """
     if if_running is None and if_closed is None and delay is None and place is None:
         return None
+    if isinstance(delay, datetime):
+        delay = delay_until(delay, wall_time().timestamp())
     delay_ns = 0 if delay is None else span_seconds(delay) * NANOSECONDS
     if not 0 <= delay_ns < REQUEST_NUMBER_MAX // 2:
         raise InvalidInput(

@@ -14,7 +14,7 @@ in development, and only some of them would be repeated after a restore.
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
@@ -45,7 +45,7 @@ def start(
     call: fa.Call,
     *,
     id: str | None = None,  # noqa: A002 - as in Client.start
-    delay: float | timedelta | None = None,
+    delay: float | timedelta | datetime | None = None,
     using: str | None = None,
     if_running: outbox.IfRunning | None = None,
     if_closed: outbox.IfClosed | None = None,
@@ -60,7 +60,7 @@ def start(
         call: the workflow with its arguments and options, from ``fa.call``.
         id: the workflow id. As with ``Client.start``, the same id and input give one run. By
             default, the id is random.
-        delay: the run begins no earlier than this long after the call.
+        delay: the run begins no earlier than this long after the call, or than this time.
         using: the database whose transaction decides. By default, it is the database with an open
             transaction, or the first of several in the order of the option ``databases``.
         if_running: what to do if the id has an open run, as in ``Client.start``.
@@ -81,7 +81,7 @@ async def astart(
     call: fa.Call,
     *,
     id: str | None = None,  # noqa: A002 - as in Client.start
-    delay: float | timedelta | None = None,
+    delay: float | timedelta | datetime | None = None,
     using: str | None = None,
     if_running: outbox.IfRunning | None = None,
     if_closed: outbox.IfClosed | None = None,

@@ -7,7 +7,7 @@ therefore sends nothing.
 
 import math
 from contextlib import suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, ClassVar, Final, Literal, get_args
 
 from attrs import field, frozen
@@ -16,7 +16,7 @@ import flowactor as fa
 from flowactor.ext import system
 from flowactor.ext.outbox.keys import new_key
 from flowactor.ext.outbox.tables import Table
-from flowactor.extending import RunView, repeatable, repeatable_run_id
+from flowactor.extending import RunView, delay_until, repeatable, repeatable_run_id
 
 ID_BYTES_MAX: Final = 1024
 """The cluster's limit. It is checked before the commit, while the caller can still react."""
@@ -62,7 +62,7 @@ class Start:
     def of(
         call: object,
         workflow_id: object,
-        delay: float | timedelta | None = None,
+        delay: float | timedelta | datetime | None = None,
         if_running: IfRunning | None = None,
         if_closed: IfClosed | None = None,
     ) -> "Start":
@@ -87,6 +87,8 @@ class Start:
             running = _checked_policy("if_running", if_running, get_args(IfRunning))
             closed = _checked_policy("if_closed", if_closed, get_args(IfClosed))
             data = _POLICIES + f"{running},{closed}\n".encode() + data
+        if isinstance(delay, datetime):
+            delay = delay_until(delay, now)
         not_before = 0.0 if delay is None else now + seconds_of("delay", delay)
         return Start(new_key(call), workflow_id, data, system.increasing_time(), not_before)
 

@@ -1,7 +1,7 @@
 """The class that connects flowactor to the application's database."""
 
 from collections.abc import Callable, Coroutine
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar, overload
 
@@ -92,7 +92,7 @@ class Database:
         call: fa.Call,
         *,
         id: str | None = None,
-        delay: float | timedelta | None = None,
+        delay: float | timedelta | datetime | None = None,
         if_running: outbox.IfRunning | None = None,
         if_closed: outbox.IfClosed | None = None,
     ) -> None: ...
@@ -103,7 +103,7 @@ class Database:
         call: fa.Call,
         *,
         id: str | None = None,
-        delay: float | timedelta | None = None,
+        delay: float | timedelta | datetime | None = None,
         if_running: outbox.IfRunning | None = None,
         if_closed: outbox.IfClosed | None = None,
     ) -> Coroutine[Any, Any, None]: ...
@@ -113,7 +113,7 @@ class Database:
         call: fa.Call,
         *,
         id: str | None = None,  # noqa: A002 - as in Client.start
-        delay: float | timedelta | None = None,
+        delay: float | timedelta | datetime | None = None,
         if_running: outbox.IfRunning | None = None,
         if_closed: outbox.IfClosed | None = None,
     ) -> Coroutine[Any, Any, None] | None:
@@ -125,7 +125,7 @@ class Database:
             call: the workflow with its arguments and options, from ``fa.call``.
             id: the workflow id. As with ``Client.start``, the same id and input give one run.
                 By default, the id is random.
-            delay: the run begins no earlier than this long after the call.
+            delay: the run begins no earlier than this long after the call, or than this time.
             if_running: what to do if the id has an open run, as in ``Client.start``.
             if_closed: the same for a finished run. Without it, a start whose id belongs to a
                 cancelled or terminated run stays in the outbox with an error.

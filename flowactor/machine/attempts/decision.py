@@ -24,9 +24,11 @@ announce what will happen.
 """
 
 import enum
+from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from flowactor.identity import StepKey, describe_key
+from flowactor.codec.records import encode_plain
+from flowactor.identity import RunId, StepKey, describe_key
 from flowactor.limits import (
     LOST_COMMITS_MAX,
     NANOSECONDS,
@@ -113,7 +115,14 @@ def _policy_allows(rule: RetryRule, attempt: int, failure: Failure) -> bool:
     return rule.attempts_max == 0 or attempt < rule.attempts_max  # 0 means no limit
 
 
-def delay_ns(rule: RetryRule, attempt: int, reason: Reason, failure: Failure, now_ns: int) -> int:
+def delay_ns(
+    rule: RetryRule,
+    call: tuple[RunId, StepKey],
+    attempt: int,
+    reason: Reason,
+    failure: Failure,
+    now_ns: int,
+) -> int:
     """Return the delay before the next attempt. A delay that the error asks for comes first."""
     if failure.retry_after_ns is not None:
         return min(max(failure.retry_after_ns, failure.retry_at_ns - now_ns, 0), WAIT_NS_MAX)
@@ -121,7 +130,17 @@ def delay_ns(rule: RetryRule, attempt: int, reason: Reason, failure: Failure, no
         return min(attempt * UNCOUNTED_RETRY_SECONDS, NOT_BEGUN_RETRY_SECONDS_MAX) * NANOSECONDS
     if reason in (Reason.DEFERRED, Reason.STOPPED):
         return UNCOUNTED_RETRY_SECONDS * NANOSECONDS
-    return backoff_ns(rule, attempt)
+    return min(backoff_ns(rule, attempt) + jitter_ns(rule, call, attempt), WAIT_NS_MAX)
+
+
+def jitter_ns(rule: RetryRule, call: tuple[RunId, StepKey], attempt: int) -> int:
+    """The share of the rule's jitter that follows an attempt. It is a hash instead of a random
+    number, so that all nodes agree on it, and it differs between runs, calls and attempts.
+    """
+    if rule.jitter_ns <= 0:
+        return 0
+    digest = blake2b(encode_plain((*call, attempt)), digest_size=8).digest()
+    return min(rule.jitter_ns, WAIT_NS_MAX) * int.from_bytes(digest) // 2**64
 
 
 def backoff_ns(rule: RetryRule, attempt: int) -> int:

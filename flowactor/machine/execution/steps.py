@@ -78,12 +78,13 @@ _PAUSED: Final = Failure("flowactor.errors.Unavailable", "its run was paused")
 
 
 def wait_after_ns(
-    step: PendingStep, failure: Failure, lost_commits: int, now_ns: int
+    run: RunState, step: PendingStep, failure: Failure, lost_commits: int, now_ns: int
 ) -> int | None:
     """How long the next attempt will wait if this one fails now; None if there is none."""
     if not decide(step.rule, step.attempt, failure.reason, failure, lost_commits).runs_again:
         return None
-    wait_ns = delay_ns(step.rule, step.attempt, failure.reason, failure, now_ns)
+    call = run.run_id, step.command.step
+    wait_ns = delay_ns(step.rule, call, step.attempt, failure.reason, failure, now_ns)
     return None if step.deadline_ns and now_ns + wait_ns >= step.deadline_ns else wait_ns
 
 
@@ -142,7 +143,8 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
     verdict = _verdict(live, run, step, reason, reported)
     if reason in (Reason.TIMED_OUT, Reason.HOST_LOST):
         note_stopped_body(live, run)
-    due_ns = live.clock_ns + delay_ns(step.rule, step.attempt, reason, reported, live.clock_ns)
+    wait_ns = delay_ns(step.rule, (run.run_id, key), step.attempt, reason, reported, live.clock_ns)
+    due_ns = live.clock_ns + wait_ns
     # Failing steps are indexed by their last error, so take the step out while that changes.
     live.failing.leave(run, step)
     if live.level >= FAILING_STEPS:

@@ -9,14 +9,16 @@ would defeat that policy.
 """
 
 from collections.abc import Callable
+from datetime import datetime
 from typing import Any, Literal, TypeVar, TypeVarTuple, Unpack, overload
 
 from attrs import evolve
 
+from flowactor._support.conversions import delay_until
 from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId
-from flowactor.levels import CHILD_IDS_REUSED, LONG_LIVES
+from flowactor.levels import CHILD_IDS_REUSED, DELAY_TIMES, LONG_LIVES
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.messages.kinds import (
     ParentClose,
@@ -28,6 +30,7 @@ from flowactor.machine.messages.kinds import (
 from flowactor.machine.start_policy import IfTaken
 from flowactor.machine.values.input_digests import digest_in_advance
 from flowactor.workflow.cancellation import Cancelled
+from flowactor.workflow.clock import now
 from flowactor.workflow.definition import definition_of, imported_definitions
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.outgoing import SentMessage
@@ -61,7 +64,7 @@ class ChildOptions(RunOptions, total=False):
 
     Attributes:
         id: its workflow id. By default one is made that is the same in every replay.
-        delay: it exists at once, and begins so many seconds later.
+        delay: it exists at once, and begins so many seconds later, or at that time.
         on_parent_close: what happens to it if its parent ends first; by default ``"cancel"``.
         on_end: in an actor, one of its handlers. When the child has ended, it is called as a
             message, with the child's ``RunHandle``.
@@ -70,7 +73,7 @@ class ChildOptions(RunOptions, total=False):
     """
 
     id: str | None
-    delay: Span
+    delay: Span | datetime
     on_parent_close: Literal["cancel", "terminate", "abandon"]
     on_end: Callable[[RunHandle[Any]], object] | None
     if_closed: Literal["attach", "refuse", "replace", "retry"] | None
@@ -232,9 +235,15 @@ def _start_of(
         digest=digest_in_advance(given.arguments, level),
         on_parent_close=ParentClose(policy),
         on_end=_on_end(what, options.get("on_end")),
-        delay_ns=span_ns(checked_seconds("delay", options.get("delay") or 0)),
+        delay_ns=_delay_ns(options.get("delay") or 0, level),
         if_closed=_if_closed(options.get("if_closed")),
     )
+
+
+def _delay_ns(delay: object, level: int) -> int:
+    if isinstance(delay, datetime) and level >= DELAY_TIMES:
+        delay = delay_until(delay, now().timestamp())
+    return span_ns(checked_seconds("delay", delay))
 
 
 def _if_closed(given: object) -> IfTaken:
