@@ -134,11 +134,14 @@ class Diverged:
         mismatch: shows both sides.
         without_values: the same without users' values, so that it may be stored in plain text.
         needs_key: another key file may help.
+        is_refusal: the code matches its history, and only its next activation was refused. Its
+            steps in progress are therefore still wanted.
     """
 
     mismatch: str
     without_values: str = ""
     needs_key: bool = False
+    is_refusal: bool = False
 
     @classmethod
     def unreadable(cls, error: UnsealError) -> "Diverged":
