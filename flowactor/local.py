@@ -6,11 +6,13 @@ from functools import partial
 from os import PathLike
 
 from flowactor._support.conversions import to_path
+from flowactor.client.hosts import hosting
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import EventLoop, current_loop, has_mock_clock, in_own_thread
 from flowactor.node import Node
 from flowactor.node_config import NodeConfig, World
 from flowactor.observability import Observer, ignore
+from flowactor.transport.contacts import Contact
 from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 from flowactor.workflow import App
 from flowactor.workflow.names import ALL_LABELS
@@ -59,6 +61,7 @@ async def local_cluster(
             else:
                 serve = partial(_serving, nodes, current_loop())
                 await stack.enter_async_context(in_own_thread(serve, "flowactor cluster"))
+            stack.enter_context(hosting(app, nodes[0].client, Contact()))
             yield nodes
 
 

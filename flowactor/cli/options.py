@@ -20,11 +20,11 @@ from flowactor.client import connect
 from flowactor.client.connection.options import parse_addresses
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError, FlowactorError, MalformedDataError
+from flowactor.transport.contacts import CONNECT_VARIABLE, DEFAULT_ADDRESS
 
 Security = dict[str, Any]
 """The arguments ``tls`` and ``token`` of ``connect``."""
 ADDRESSES_METAVAR: Final = "HOST:PORT[,HOST:PORT]"
-DEFAULT_ADDRESS: Final = "127.0.0.1:7400"
 CONNECT_SECONDS: Final = 3.0
 """Short, because a user is waiting at the terminal."""
 NAMES: Final = frozenset({"workflow_id", "workflow_type", "name"})
@@ -172,7 +172,7 @@ connect_option = click.option(
     "addresses",
     callback=check_addresses,
     metavar=ADDRESSES_METAVAR,
-    envvar="FLOWACTOR_CONNECT",
+    envvar=CONNECT_VARIABLE,
     default=DEFAULT_ADDRESS,
     show_default=True,
     show_envvar=True,

@@ -19,6 +19,7 @@ import math
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
+    AbstractContextManager,
     AsyncExitStack,
     asynccontextmanager,
     contextmanager,
@@ -39,6 +40,7 @@ from flowactor._support.conversions import to_optional_seconds
 from flowactor._support.fork_safety import notice_fork
 from flowactor._support.lazy_names import import_everything
 from flowactor.client import Client
+from flowactor.client.hosts import hosting
 from flowactor.cluster.api.router import FIRST_GROUP
 from flowactor.cluster.bootstrap import NodeIdentity
 from flowactor.cluster.controller import NodeController
@@ -81,6 +83,7 @@ from flowactor.security.key_file import read_ring
 from flowactor.steps import StepExecutor
 from flowactor.steps.worker import HAS_STARTED_HOST
 from flowactor.storage import DirectoryDisk
+from flowactor.transport.contacts import contact_of_node
 from flowactor.transport.websocket import WebSocketTransport
 from flowactor.workflow import App, Resources
 
@@ -347,7 +350,17 @@ class Node:
                 self.metrics.is_elsewhere = True
             async with self._run(host) if self._shared is None else self._shared.joined():
                 self._is_serving = True
-                yield
+                with self._hosting():
+                    yield
+
+    def _hosting(self) -> AbstractContextManager[None]:
+        """Let ``enqueue`` find this node. Whoever simulates a cluster lists its client instead."""
+        if self._is_simulated:
+            return nullcontext()
+        config = self.config
+        address = self.address if self.is_holder else config.listen
+        contact = contact_of_node(address, config.tls)
+        return hosting(self.app, self.client, contact, is_from_test=self._redirection is not None)
 
     @contextmanager
     def _serving(self) -> Iterator[None]:

@@ -55,6 +55,7 @@ from flowactor.steps.signal_reach import Canary
 from flowactor.steps.slots import Slots
 from flowactor.steps.threads import WorkerThreads
 from flowactor.steps.variables import StepVariables
+from flowactor.transport.contacts import Contact
 from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
 
 _SIDE_LOOP: Final = "__flowactor_side_loop__"
@@ -179,6 +180,7 @@ def open_steps(
     recycling: Recycling | None = None,
     is_stopping: Callable[[], bool] | None = None,
     share: Callable[[int], int] | None = None,
+    contact: Contact | None = None,
 ) -> Iterator[StepExecutor]:
     """Return the executor of a node in this event loop, until the block is left. Its bodies get the
     caller's context variables, and the resources that the caller has shared.
@@ -196,6 +198,7 @@ def open_steps(
         recycling: when worker processes are replaced.
         is_stopping: returns whether a drain has begun. By default, the slots know that.
         share: returns how many of the machine's CPUs belong to this node. By default, all do.
+        contact: how the worker processes reach the cluster, to enqueue tasks.
     """
     own_slots = slots if isinstance(slots, Slots) else Slots(slots)
     variables = StepVariables()
@@ -237,7 +240,9 @@ def open_steps(
         threads = WorkerThreads(back, own_slots, variables, shared_loop)
         closing.callback(threads.close)
         is_stopping = is_stopping or (lambda: own_slots.is_draining)
-        pool = WorkerProcesses(tasks, processes, recycling or Recycling(), is_stopping, share)
+        pool = WorkerProcesses(
+            tasks, processes, recycling or Recycling(), is_stopping, share, contact
+        )
         own_slots.on_drain = pool.wake
         own_slots.process_waits = pool.waits
         yield IsolatedSteps(

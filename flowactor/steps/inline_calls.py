@@ -58,6 +58,11 @@ class InlinePortal(LoopPortal):
     a child of it. Only ``start_soon`` uses the tasks of this portal. It does not support ``ask``.
     """
 
+    @property
+    def would_deadlock(self) -> bool:
+        """False, because ``call_blocking`` suspends the body, or says why it cannot."""
+        return False
+
     async def call(self, function: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
         """See ``LoopPortal``."""
         if (outside := OUTSIDE_BODY.get()) is not None:

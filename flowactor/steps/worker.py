@@ -63,6 +63,7 @@ from flowactor.steps.task_modules import (
     needs_import,
     task_module,
 )
+from flowactor.transport.contacts import PARENT
 from flowactor.workflow import (
     Hook,
     LoopKind,
@@ -229,7 +230,7 @@ def serve(
     logs = LogForwarder(partial(reports.write, ReportKind.LOG))
     with open(jobs_descriptor, "rb") as jobs, suppress(EOFError, BrokenPipeError):
         descendants = _Descendants(notify_guard)
-        data, recycling, share = pickle.load(jobs)  # noqa: S301  # from the node
+        data, recycling, share, PARENT.contact = pickle.load(jobs)  # noqa: S301  # from the node
         try:
             with logs.importing(), descendants.importing(), _setting_up():
                 join_share(share)

@@ -13,7 +13,7 @@ from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import OwnThread
-from flowactor.errors import CallerError
+from flowactor.errors import CallerError, Unavailable
 from flowactor.sync.client import Client
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.pending_starts import PatientHandle, PendingStarts
@@ -35,6 +35,7 @@ class Connection(Client):
         self._thread: OwnThread[AsyncClient] | None = None
         self._redirection = CLIENT_REDIRECTION.active
         self._lock = Lock()
+        self._failure: Unavailable | None = None  # of the latest attempt to connect
         self._pending_starts: PendingStarts | None = None
         _CONNECTIONS.add(self)
 
@@ -91,13 +92,29 @@ class Connection(Client):
         """This process is a child. The thread and its connection belong to the parent."""
         self._thread, self._lock = None, Lock()
 
-    def _connected(self) -> RequestSender:
+    def _sender_if_open(self) -> RequestSender | None:
         notice_fork()
         thread = self._thread
         is_current = self._redirection is CLIENT_REDIRECTION.active
         if thread is None or thread.ended.is_set or not is_current:
-            with self._lock:
+            return None
+        return thread.value._sender  # noqa: SLF001  # its other half
+
+    def _connected(self) -> RequestSender:
+        if (sender := self._sender_if_open()) is not None:
+            return sender
+        earlier = self._failure
+        with self._lock:
+            # Threads that have waited for an attempt share its failure. Otherwise each would wait
+            # for the timeouts of all threads ahead of it.
+            if self._failure is not earlier and self._failure is not None:
+                raise Unavailable(str(self._failure))
+            try:
                 thread = self._open()
+            except Unavailable as error:
+                self._failure = Unavailable(str(error))
+                raise
+            self._failure = None
         return thread.value._sender  # noqa: SLF001  # its other half
 
     def _open(self) -> OwnThread[AsyncClient]:

@@ -7,6 +7,7 @@ is imported only for simulated tests, and ``flowactor.testing.crashes`` only for
 
 from __future__ import annotations  # an old pytest lacks some of these classes
 
+import os
 import re
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -32,6 +33,7 @@ CRASH_MARKER = (
     " tables that are harmless to repeat, and the columns that may differ"
 )
 _PREPARED = "_flowactor_simulated"
+_OUTSIDE = "FLOWACTOR_OUTSIDE_TESTS"  # see ``_support.under_test``
 _PYTEST_MIN = (7, 4)
 
 
@@ -114,9 +116,25 @@ def _observe(options: Any) -> None:
     direct.install(tasks=options.crash_tasks, functions=tuple(options.crash_function))
 
 
+def _note_real_cluster(config: pytest.Config) -> None:
+    """Note the address in the environment, which no test has named. ``enqueue`` refuses it."""
+    known = os.environ.get(_OUTSIDE)
+    if known is None:
+        config.add_cleanup(lambda: os.environ.pop(_OUTSIDE, None))  # type: ignore[arg-type]
+    addresses = (known, os.environ.get("FLOWACTOR_CONNECT"))
+    os.environ[_OUTSIDE] = ",".join(filter(None, addresses))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Importing the application may have loaded a ``.env`` file."""
+    _note_real_cluster(session.config)
+
+
 @pytest.hookimpl(hookwrapper=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, object, None]:
-    """Observe before Django or a ``conftest.py`` can open a connection."""
+    """Observe before Django or a ``conftest.py`` can open a connection, or enqueue a task."""
+    _note_real_cluster(early_config)
     if _tests_crashes(early_config.known_args_namespace):
         _observe(early_config.known_args_namespace)
     yield

@@ -31,6 +31,7 @@ STANDALONE = (
     "flowactor._support.silent_sockets.",
     "flowactor._support.thread_errors.",
     "flowactor._support.timed_queue.",
+    "flowactor._support.under_test.",
 )
 """The integrations themselves, and wrappers of the standard library that know no flowactor."""
 

@@ -25,7 +25,6 @@ from flowactor.backups.temporary_copies import delete_copy, temporary_copy
 from flowactor.backups.verify import check_keys, verify_backup
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import (
-    DEFAULT_ADDRESS,
     call_to_exit,
     check_address,
     client_command,
@@ -43,6 +42,7 @@ from flowactor.storage import DirectoryDisk
 from flowactor.storage.directory import ENCRYPTED_FILE, LOCK_FILE
 from flowactor.stores import Store, open_store
 from flowactor.transport.addresses import reachable
+from flowactor.transport.contacts import DEFAULT_ADDRESS
 
 _ENDING_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
 

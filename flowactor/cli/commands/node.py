@@ -46,7 +46,6 @@ from flowactor.cli.init_process import fork_if_init
 from flowactor.cli.node_logging import keep_logging, start_logging
 from flowactor.cli.options import (
     ADDRESSES_METAVAR,
-    DEFAULT_ADDRESS,
     Seconds,
     app_option,
     call_to_exit,
@@ -78,6 +77,7 @@ from flowactor.placement.state import NodeState
 from flowactor.script import RunCalled, stopping_at_run
 from flowactor.steps import early_asyncio_loop
 from flowactor.steps.task_modules import load_project_in_own_process
+from flowactor.transport.contacts import DEFAULT_ADDRESS
 from flowactor.workflow import App
 
 HASH_SEED: Final = "0"

@@ -38,7 +38,7 @@ from flowactor.cli.dev.loader import Target
 from flowactor.cli.dev.parked import ParkedRuns
 from flowactor.cli.dev.watcher import Watcher
 from flowactor.cli.exit_codes import Exit
-from flowactor.cli.options import DEFAULT_ADDRESS, run_to_exit
+from flowactor.cli.options import run_to_exit
 from flowactor.cli.output import Output
 from flowactor.cli.stop_requests import StopRequests
 from flowactor.client import connect
@@ -46,6 +46,7 @@ from flowactor.errors import ConfigurationError, WorldError
 from flowactor.machine.replies import RunStatus
 from flowactor.script import default_directory
 from flowactor.transport.addresses import is_loopback, parse_address
+from flowactor.transport.contacts import DEFAULT_ADDRESS
 from flowactor.workflow.names import checked_labels
 
 DEFAULT_WEB_ADDRESS: Final = "127.0.0.1:7480"

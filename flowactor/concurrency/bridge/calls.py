@@ -53,6 +53,16 @@ class LoopPortal:
         """True once this portal has ended."""
         return self._calls.is_closed
 
+    @property
+    def is_inherited(self) -> bool:
+        """True in a forked child."""
+        return FORKS.depth != self._fork_depth
+
+    @property
+    def would_deadlock(self) -> bool:
+        """True if the caller runs in the portal's loop, so it must not use ``call_blocking``."""
+        return trio.lowlevel.in_trio_run() and current_loop() is self._loop
+
     async def call(self, function: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
         """Return ``await function(*args)``, from a Trio or asyncio task. If the task is
         cancelled, so is the function, and the task does not wait for it.

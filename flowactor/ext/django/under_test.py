@@ -2,13 +2,13 @@
 cluster, whose nodes use the real database, so a test must not send work there.
 """
 
-import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
 import attrs
 
 import flowactor as fa
+from flowactor._support.under_test import is_django_testing
 
 
 @attrs.define
@@ -29,9 +29,5 @@ NODES: Final[list[LocalNodeState]] = []
 
 
 def is_testing() -> bool:
-    """True under ``manage.py test`` and pytest-django, which call ``setup_test_environment``.
-
-    Django has no public flag for this. ``mail.outbox`` may also exist during development.
-    """
-    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    return bool(NODES) or hasattr(state, "saved_data")
+    """True if Django uses its test databases, or ``local_node`` is running."""
+    return bool(NODES) or is_django_testing()

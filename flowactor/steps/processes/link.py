@@ -57,6 +57,7 @@ from flowactor.steps.signal_reach import OWN_CHILDREN
 from flowactor.steps.task_modules import task_module
 from flowactor.steps.worker import Ending, Recycling, WorkerJob, preparation
 from flowactor.steps.worker_guard import PROTOCOL
+from flowactor.transport.contacts import Contact
 from flowactor.workflow import Cancelled, Reporter, encode_failure
 
 _GUARD: Final = Path(__file__).parent.with_name("worker_guard.py")
@@ -118,7 +119,7 @@ class ProcessLink:
         finished: the attempts whose outcomes wait until their log records have been handled.
     """
 
-    def __init__(self, pool: Pool, recycling: Recycling) -> None:
+    def __init__(self, pool: Pool, recycling: Recycling, contact: Contact | None) -> None:
         # Each channel has two ends. ``_theirs`` closes this process's copies of the child's ends
         # once the guard has started, and ``_ours`` closes the others when the worker has ended.
         with ExitStack() as ours, ExitStack() as theirs:
@@ -137,6 +138,7 @@ class ProcessLink:
         self._descriptors: Final = tuple(end.fileno() for end in ends)
         self._pool: Final = pool
         self._recycling: Final = recycling
+        self._contact: Final = contact
         self.entries: Final = deque[Entry[Job]]()
         self.loaded: Final[set[Code]] = set()
         self.loading: Code | None = None
@@ -369,7 +371,7 @@ class ProcessLink:
             self._trouble = trouble._replace(final=encode_failure(Unavailable(text)))
             raise
         share = share_for_children()
-        self._unsent[:0] = pickle.dumps((data, self._recycling, share))
+        self._unsent[:0] = pickle.dumps((data, self._recycling, share, self._contact))
         tracker = await trio.to_thread.run_sync(resource_tracker.getfd)
         assert tracker is not None, "it was started"
         if tracker_id := resource_tracker._resource_tracker._pid:  # type: ignore[attr-defined]  # noqa: SLF001

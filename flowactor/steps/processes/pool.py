@@ -59,6 +59,7 @@ from flowactor.steps.processes.link import ProcessLink, code_of, not_started
 from flowactor.steps.processes.order import Entry, Line, ProcessOrder, may_overtake
 from flowactor.steps.processes.setups import Code, FailedSetups, SetupFailure
 from flowactor.steps.worker import MAIN_GUARD_ADVICE, Ending, Recycling
+from flowactor.transport.contacts import Contact
 from flowactor.workflow import StepCall, StepInfo
 
 _LOGGER: Final = logging.getLogger("flowactor")
@@ -94,6 +95,7 @@ class WorkerProcesses:
         recycling: checked after each attempt.
         is_stopping: returns whether the node or worker has begun to drain. Call ``wake`` then.
         share: returns how many of the machine's CPUs belong to this pool. None means all.
+        contact: how the workers reach the cluster.
     """
 
     cancels = True
@@ -105,7 +107,9 @@ class WorkerProcesses:
         recycling: Recycling,
         is_stopping: Callable[[], bool],
         share: Callable[[int], int] | None,
+        contact: Contact | None = None,
     ) -> None:
+        self._contact: Final = contact
         self._share: Final = share
         self._is_stopping: Final = is_stopping
         self._recycling: Final = recycling
@@ -413,7 +417,7 @@ class WorkerProcesses:
         return None
 
     def _start_process(self) -> ProcessLink:
-        link = ProcessLink(self, self._recycling)
+        link = ProcessLink(self, self._recycling, self._contact)
         self._tasks.start_soon(link.live, name="worker process")
         self._links.append(link)
         return link
