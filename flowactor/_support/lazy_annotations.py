@@ -10,6 +10,7 @@ import inspect
 import sys
 import typing
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 if sys.version_info >= (3, 14):
@@ -32,6 +33,36 @@ def read_annotations(owner: Callable[..., Any]) -> dict[str, Any]:
     return inspect.get_annotations(owner, **_ANNOTATION_OPTIONS)
 
 
+def resolvable_hints(owner: Any) -> tuple[dict[str, Any], dict[str, Exception]]:
+    """Resolve the hints of a class or function, of which some may exist only for type checkers.
+
+    Returns all hints, with ``Any`` for those that cannot be resolved, and the errors of the latter.
+    """
+    with suppress(Exception):  # a hint is an arbitrary expression
+        return typing.get_type_hints(owner, include_extras=True), {}
+    hints: dict[str, Any] = {}
+    errors: dict[str, Exception] = {}
+    for source in reversed(getattr(owner, "__mro__", [owner])):
+        names = _names_in_scope(source)
+        for name, annotation in read_annotations(source).items():
+            errors.pop(name, None)  # a subclass may replace the hint
+            holder = type("Holder", (), {"__annotations__": {name: annotation}})
+            try:
+                hints |= typing.get_type_hints(holder, names, include_extras=True)
+            except Exception as error:  # noqa: BLE001  # as above
+                hints[name], errors[name] = Any, error
+    return hints, errors
+
+
+def _names_in_scope(source: Any) -> dict[str, Any]:
+    """The names that the annotations of a class or function can use."""
+    parameters = {each.__name__: each for each in getattr(source, "__type_params__", ())}
+    if isinstance(source, type):
+        module = sys.modules.get(source.__module__)
+        return {**vars(source), **getattr(module, "__dict__", {}), **parameters}
+    return {**getattr(inspect.unwrap(source), "__globals__", {}), **parameters}
+
+
 def set_annotations(function: Callable[..., Any], annotations: dict[str, Any]) -> None:
     """Replace the annotations of a function, so that ``functools.wraps`` also copies them."""
     if sys.version_info >= (3, 14):
@@ -46,8 +77,15 @@ def required_keys(cls: Any) -> frozenset[str]:
     """
     try:
         return _required_keys(cls)
-    except NameError:  # a class inside a function, or one whose types are not all defined yet
-        return frozenset(cls.__required_keys__)
+    except Exception:  # noqa: BLE001  # not cached, because a type may be defined later
+        hints, errors = resolvable_hints(cls)
+        written = read_annotations(cls)
+        return frozenset(
+            name
+            for name in cls.__required_keys__
+            if not _is_optional(hints[name])
+            and not (name in errors and "NotRequired[" in str(written[name]))
+        )
 
 
 @functools.cache

@@ -24,7 +24,6 @@ decides whether the function is called, so a row that cannot be read never lets 
 import hashlib
 import inspect
 import struct
-import typing
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -34,7 +33,7 @@ from typing import Any, Final
 from attrs import frozen
 
 import flowactor as fa
-from flowactor._support.lazy_annotations import read_signature
+from flowactor._support.lazy_annotations import read_signature, resolvable_hints
 from flowactor.ext import system
 from flowactor.extending import RowKeys, advise_retry, decode_value, encode_value, result_key
 
@@ -63,8 +62,11 @@ class Once:
 
     @cached_property
     def result_type(self) -> Any:
-        """Resolved on first use, because it may name a class that is defined further down."""
-        return typing.get_type_hints(self._function, include_extras=True).get("return", Any)
+        """Resolved on first use, because it may name a class that is defined further down. The
+        function has run by then, so a hint that cannot be resolved must not be an error.
+        """
+        hints, _ = resolvable_hints(self._function)
+        return hints.get("return", Any)
 
     @cached_property
     def _signature(self) -> inspect.Signature:

@@ -478,10 +478,7 @@ def hints_by_field(hint: Any) -> dict[str, Any]:
         except TypeMismatch:  # writing a value reports it, if there is one
             return {}
         return fields | dict.fromkeys(sorted(cls.__private_attributes__), Any)
-    try:
-        hints = field_hints(hint)
-    except (AttributeError, TypeError):  # a hint cannot be evaluated; as above
-        return {}
+    hints = field_hints(hint)
     if is_typed_dict(hint):
         return hints
     hints |= unannotated_fields(cls)

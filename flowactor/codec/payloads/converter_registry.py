@@ -63,7 +63,7 @@ class Converter:
         """
         try:
             return typing.get_type_hints(self.encode).get("return", Any)
-        except (NameError, TypeError):  # imported only for type checkers, or not a function
+        except Exception:  # noqa: BLE001  # a hint is only for type checkers, or this is a class
             return Any
 
     @functools.cached_property

@@ -42,7 +42,7 @@ from typing import Any, Final, Optional
 
 import attrs
 import cattrs
-from cattrs.gen import make_dict_structure_fn, override
+from cattrs.gen import make_dict_structure_fn, make_dict_structure_fn_from_attrs, override
 from cbor2 import CBORTag
 
 from flowactor._support.durations import DURATION_EXAMPLES, parse_duration
@@ -147,6 +147,11 @@ from flowactor.codec.payloads.types import (
     tag_of,
     type_name,
     untagged,
+)
+from flowactor.codec.payloads.unresolved_hints import (
+    refusing_callers,
+    untyped_attributes,
+    would_fail_in_cattrs,
 )
 from flowactor.codec.payloads.value_classes import announce
 from flowactor.codec.truncation import shown
@@ -503,19 +508,7 @@ class Reader:
         is_plain = layout_of(cls).is_plain
         hints = {} if is_plain else field_hints(hint) | unannotated_fields(cls)
         user_overrides = cattrs_overrides(cls)
-        lazy: Any = {}
-        for field_name, field_hint in self.lazy_hints(hint).items():
-            field_override = user_overrides.get(field_name, override())
-            # The user's own hook comes first.
-            hook = field_override.struct_hook or self.lazily(field_hint)
-            lazy[field_name] = attrs.evolve(field_override, struct_hook=hook)
-        read = make_dict_structure_fn(
-            hint,
-            self.converter,
-            _cattrs_forbid_extra_keys=self.strict,
-            _cattrs_detailed_validation=True,
-            **lazy,
-        )
+        read = self._constructor(hint)
         has_code = needs_check(cls)
         field_count = len(layout_of(cls).fields)
 
@@ -551,7 +544,32 @@ class Reader:
                 object.__setattr__(made, name, field)
             return made
 
-        return decode
+        return refusing_callers(cls, decode)
+
+    def _constructor(self, hint: Any) -> Decode:
+        """The function of cattrs that decodes the parameters of a class, and calls the class."""
+        cls = origin_of(hint)
+        user_overrides = cattrs_overrides(cls)
+        is_unresolved = would_fail_in_cattrs(cls)
+        hints = self.lazy_hints(hint)
+        if is_unresolved:
+            hints = field_hints(hint) | unannotated_fields(cls)
+        options: Any = {
+            "_cattrs_forbid_extra_keys": self.strict,
+            "_cattrs_detailed_validation": True,
+        }
+        for name, field_hint in hints.items():
+            field_override = user_overrides.get(name, override())
+            # The user's own hook comes first.
+            hook = field_override.struct_hook or self.lazily(field_hint)
+            options[name] = attrs.evolve(field_override, struct_hook=hook)
+        if is_unresolved:
+            fields = untyped_attributes(cls)
+            variables = {each.__name__: Any for each in getattr(cls, "__parameters__", ())}
+            return make_dict_structure_fn_from_attrs(
+                fields, cls, self.converter, variables, **options
+            )
+        return make_dict_structure_fn(hint, self.converter, **options)
 
     def model(self, cls: Any) -> Decode:
         """For a Pydantic model. An annotated model is restored, and anything else is validated."""
@@ -602,7 +620,7 @@ class Reader:
                 raise TypeMismatch(f"the field {min(missing)!r} is missing")
             return self.fields(_counted(value), hints)
 
-        return decode
+        return refusing_callers(origin_of(hint), decode)
 
     def named_tuple(self, hint: Any) -> Decode:
         cls = origin_of(hint)
@@ -619,7 +637,7 @@ class Reader:
                 cls, self.fields(dict(zip(cls._fields, items, strict=False)), hints)
             )
 
-        return decode
+        return refusing_callers(cls, decode)
 
     def fields(self, plain: Mapping[str, Any], hints: Mapping[str, Any]) -> dict[str, Any]:
         """Decode the fields that are in ``hints``, and drop the others."""

@@ -41,7 +41,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 import cattrs
-from cattrs.gen import make_dict_unstructure_fn, override
+from cattrs.gen import make_dict_unstructure_fn, make_dict_unstructure_fn_from_attrs, override
 from cbor2 import CBORTag
 
 from flowactor._support.lazy_annotations import required_keys
@@ -65,7 +65,6 @@ from flowactor.codec.payloads.fields import (
     rebuild,
     text_hints,
     unannotated_fields,
-    undefined_type,
 )
 from flowactor.codec.payloads.forms import (
     NO_FIRST_FORM,
@@ -113,6 +112,11 @@ from flowactor.codec.payloads.types import (
     tag_of,
     type_name,
     unfrozen,
+)
+from flowactor.codec.payloads.unresolved_hints import (
+    refusing_old_runs,
+    untyped_attributes,
+    would_fail_in_cattrs,
 )
 from flowactor.codec.truncation import shown
 from flowactor.levels import (
@@ -630,7 +634,7 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
         other_fields.update(kept or {})
         return plain
 
-    return encode
+    return refusing_old_runs(cls, encode)
 
 
 def _kept_fields(value: Any, cls: type) -> dict[str, Any]:
@@ -642,18 +646,19 @@ def _kept_fields(value: Any, cls: type) -> dict[str, Any]:
 def _fields_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
     """Converts the fields that are parameters of the constructor to a map."""
     cls = origin_of(hint)
+    is_unresolved = would_fail_in_cattrs(cls)
 
     def made_of(hints: Mapping[str, Any]) -> Encode:
         lazy: Any = {name: override(unstruct_hook=_lazily(inner)) for name, inner in hints.items()}
-        try:
-            return make_dict_unstructure_fn(hint, converter, **lazy)
-        except NameError as error:
-            if _is_described():
-                raise undefined_type(cls, error) from None
-            raise
+        if is_unresolved:
+            fields = untyped_attributes(cls)
+            return make_dict_unstructure_fn_from_attrs(fields, cls, converter, **lazy)
+        return make_dict_unstructure_fn(hint, converter, **lazy)
 
-    write = made_of(text_hints(hint))
     hints = field_hints(hint)
+    if is_unresolved:
+        return made_of(hints | unannotated_fields(cls))
+    write = made_of(text_hints(hint))
     # cattrs encodes a type variable by the class of the value, without naming that class.
     # So such fields get our own hooks.
     open_hints = {name: found for name, found in hints.items() if _has_variable(found)}
@@ -873,7 +878,7 @@ def _typed_dict_encoder(hint: Any, _: Any) -> Encode:
         plain = {key: hooks[key](item) for key, item in _content(value).items()}
         return _with_class(value, dict, plain | _kept_fields(value, cls))
 
-    return encode
+    return refusing_old_runs(cls, encode)
 
 
 def _named_tuple_encoder(hint: Any, _: Any) -> Encode:
@@ -890,7 +895,7 @@ def _named_tuple_encoder(hint: Any, _: Any) -> Encode:
         plain = [hook(item) for hook, item in zip(hooks, items, strict=True)]
         return _with_class(value, cls, [*plain, *_kept_fields(value, cls).values()])
 
-    return encode
+    return refusing_old_runs(cls, encode)
 
 
 def _model_encoder(cls: Any, _: Any) -> Encode:

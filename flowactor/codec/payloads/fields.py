@@ -10,7 +10,6 @@ import copy
 import dataclasses
 import functools
 import inspect
-import re
 import types
 import typing
 from collections.abc import Callable, Mapping
@@ -18,7 +17,7 @@ from typing import Any, Final, Optional, TypeVar
 
 import attrs
 
-from flowactor._support.lazy_annotations import read_annotations
+from flowactor._support.lazy_annotations import read_annotations, resolvable_hints
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads.types import (
     TypeMismatch,
@@ -29,7 +28,6 @@ from flowactor.codec.payloads.types import (
     is_named_tuple,
     is_typed_dict,
     origin_of,
-    type_name,
 )
 from flowactor.codec.payloads.value_classes import announce
 
@@ -138,7 +136,7 @@ def cattrs_overrides(cls: Any) -> dict[str, Any]:
         return {}
     try:
         hints = _declared_hints(cls)
-    except NameError:
+    except Exception:  # noqa: BLE001  # a hint is an arbitrary expression
         return {}
     return {
         name: field_override
@@ -268,17 +266,14 @@ def _declared_hints(cls: Any) -> dict[str, Any]:
 
 def field_hints(hint: Any) -> dict[str, Any]:
     """The types of the fields of a class with fields, by name. ``Box[int]`` has the fields of
-    ``Box`` with ``int`` in place of the type variable. If any hint names something undefined, all
-    hints that are strings become ``Any``.
+    ``Box`` with ``int`` in place of the type variable. A hint that cannot be resolved becomes
+    ``Any`` (see ``unresolved_hints``).
     """
     cls = origin_of(hint)
     try:
         hints = dict(_declared_hints(cls))
-    except NameError:  # for example, a class inside a function whose hints are strings
-        hints = {}
-        for base in reversed(cls.__mro__):
-            own = read_annotations(base)
-            hints.update({name: Any if isinstance(x, str) else x for name, x in own.items()})
+    except Exception:  # noqa: BLE001  # not cached, because a type may be defined later
+        hints, _ = resolvable_hints(cls)
     if is_named_tuple(cls):  # ``collections.namedtuple`` has no hints
         hints = dict.fromkeys(cls._fields, Any) | hints
     variables = _variables(hint)
@@ -297,19 +292,6 @@ def unannotated_fields(cls: Any) -> dict[str, Any]:
         return {}
     annotated = {name for base in cls.__mro__ for name in read_annotations(base)}
     return {x.name: x.type or Any for x in attrs.fields(cls) if x.name not in annotated}
-
-
-def undefined_type(cls: Any, error: NameError) -> TypeMismatch:
-    """The error for a class with a type hint that names something that does not exist."""
-    hints = {k: x for base in reversed(cls.__mro__) for k, x in read_annotations(base).items()}
-    word = re.compile(rf"\b{re.escape(error.name or '')}\b")
-    field = next((name for name, hint in hints.items() if word.search(str(hint))), "?")
-    return TypeMismatch(
-        f"the type of the field {field!r} of {type_name(cls)} names {error.name!r}, which is not"
-        " defined when the program runs: define or import it at the top of that module, outside"
-        " of `if TYPE_CHECKING:`",
-        unencodable=True,
-    )
 
 
 def text_hints(hint: Any) -> dict[str, Any]:

@@ -151,7 +151,7 @@ def object_hints(cls: Any) -> dict[str, Any] | None:
         return None
     try:
         resolved = typing.get_type_hints(cls, include_extras=True)
-    except NameError:
+    except Exception:  # noqa: BLE001  # a hint is an arbitrary expression
         return None
     fields: Any = (
         attrs.fields(cls) if attrs.has(cls) else dataclasses.fields(typing.cast("Any", cls))

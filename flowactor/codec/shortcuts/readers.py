@@ -58,6 +58,7 @@ from flowactor.codec.payloads.types import (
     tag_of,
     type_name,
 )
+from flowactor.codec.payloads.unresolved_hints import hint_errors
 from flowactor.codec.payloads.value_classes import announce
 from flowactor.codec.shortcuts.common import (
     ATOMS,
@@ -246,6 +247,8 @@ class _Readers:
         ]
 
     def _typed_dict(self, hint: Any, source: Source) -> list[str]:
+        if hint_errors(origin_of(hint)):
+            return [_OTHER]
         hints = {name: bare(inner) for name, inner in field_hints(hint).items()}
         required = source.name(required_keys(origin_of(hint)))
         readers = source.name(Functions(lambda name: self._by_hint[hints[name]]))

@@ -67,6 +67,7 @@ from flowactor.codec.payloads.types import (
     tag_of,
     type_name,
 )
+from flowactor.codec.payloads.unresolved_hints import hint_errors
 from flowactor.codec.shortcuts.common import (
     ATOMS,
     DICT_DEPTH,
@@ -412,6 +413,8 @@ class _Writers:
         return [*lines, *self._items(self._part(item, source))]
 
     def _typed_dict(self, hint: Any, source: Source) -> list[str]:
+        if hint_errors(origin_of(hint)):
+            return [_fall_back_if("True")]
         hints = {name: bare(inner) for name, inner in field_hints(hint).items()}
         required = source.name(required_keys(origin_of(hint)))
         writers = source.name(Functions(lambda name: self._by_hint[hints[name]]))

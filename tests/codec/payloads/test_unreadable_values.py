@@ -49,12 +49,6 @@ class Page(pydantic.BaseModel, Generic[T]):
 
 
 @dataclasses.dataclass
-class Misspelled:
-    sku: str
-    line: "list[Lnie]"  # noqa: F821
-
-
-@dataclasses.dataclass
 class Opener:
     path: dataclasses.InitVar[str]
 
@@ -88,7 +82,6 @@ REFUSED = {
     "descriptor": (lambda: Price(2), Price, "field 'amount' of .*Price is a descriptor"),
     "parametrized model": (page, Page, r"cannot find the class .*Page\[User\]"),
     "incomplete model": (User.model_construct, User, "no value for its field 'name'"),
-    "undefined type": (lambda: Misspelled("a", []), Misspelled, "'line' of .*Misspelled .*'Lnie'"),
     "attribute from an InitVar": (lambda: Opener("a"), Opener, "attribute 'open' of .*Opener"),
 }
 
