@@ -2,6 +2,7 @@
 
 import os
 import secrets
+import sys
 import time
 from typing import Final
 
@@ -19,9 +20,16 @@ def increasing_time() -> float:
     return result
 
 
-def is_development() -> bool:
-    """True in the node of ``flowactor dev``."""
-    return "FLOWACTOR_DEV_NODE" in os.environ
+def is_disposable() -> bool:
+    """True if the nodes of this process belong to ``flowactor dev`` or to a test."""
+    # The processes that a test starts inherit pytest's variable, but are configured like real ones.
+    is_in_pytest = "PYTEST_VERSION" in os.environ or "PYTEST_CURRENT_TEST" in os.environ
+    redirection = sys.modules.get("flowactor.node.redirection")  # a web server need not import it
+    return (
+        "FLOWACTOR_DEV_NODE" in os.environ
+        or (is_in_pytest and "pytest" in sys.modules)
+        or (redirection is not None and redirection.REDIRECTIONS.active is not None)
+    )
 
 
 def random_bytes(count: int) -> bytes:

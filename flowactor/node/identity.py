@@ -4,7 +4,7 @@ A data directory always gets the same node id. The processes of ``--cores`` have
 (``shifted``), and the further ones join through the first.
 """
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -28,6 +28,7 @@ from flowactor.identity import ClusterId
 from flowactor.levels import MACHINES
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, RESEND_SECONDS
 from flowactor.node.directories import LOST_DATA, foreign_files
+from flowactor.node.founding import check_outboxes
 from flowactor.node.key_checks import check_new_node
 from flowactor.node_config import NodeConfig, World
 from flowactor.observability.events import ForeignFiles, JoinDelayed, JoinIgnored, Observer
@@ -53,6 +54,7 @@ from flowactor.storage import (
 )
 from flowactor.transport.addresses import reachable, shifted
 from flowactor.transport.hello import Hello
+from flowactor.workflow.outboxes import FoundingCheck
 
 _NAMED_FILES_MAX: Final = 5
 """How many foreign files the warning about a data directory names."""
@@ -65,12 +67,14 @@ async def identify_node(
     address: str,
     observer: Observer,
     ring: KeyRing | None,
+    outbox_checks: Sequence[FoundingCheck] = (),
 ) -> NodeIdentity:
     """Return the identity of the node that listens on ``address``, and store it if it is new.
 
     Raises:
         ConfigurationError: the settings do not match the data directory, or the cluster encrypts
-            its values and ``ring`` is not a copy of its keys.
+            its values and ``ring`` is not a copy of its keys, or one of ``outbox_checks`` has
+            refused a new cluster.
         Refused, Unavailable: no seed node admits this node.
     """
     own_address = config.advertise or address
@@ -90,6 +94,8 @@ async def identify_node(
         identity = await _join(disk, config, world, reachable(own_address), ring, labels={})
     elif config.bootstrap or config.peers:
         identity = new_cluster_identity(own_address, config.peers, world.entropy.token_hex(8))
+        if outbox_checks:
+            await check_outboxes(outbox_checks, config, identity.cluster)
     else:
         raise ConfigurationError(
             f"{disk.describe()} is new: create a cluster of several nodes with peers"

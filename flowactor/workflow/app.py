@@ -27,6 +27,7 @@ from flowactor.workflow.functions import WorkflowType
 from flowactor.workflow.guards.set_order import order_sets
 from flowactor.workflow.names import checked_label
 from flowactor.workflow.namesakes import wrong_workflow
+from flowactor.workflow.outboxes import AppDatabase, checked_databases
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.searchable import checked_searchable
 from flowactor.workflow.starting.calls import Call
@@ -177,6 +178,8 @@ class App:
         values: additional classes that callers may pass even though no type hint mentions them. A
             node never runs the constructor or validators of any other class on behalf of a caller.
         backups: a ``Backups`` object, to back up the cluster on a schedule.
+        databases: ``Database`` objects of ``flowactor.ext.sqlalchemy``. Nodes relay their outboxes,
+            so that a task or a start can commit together with a session.
         around: hooks that surround every step attempt, run, signal handler and update handler. A
             hook takes an ``Invocation`` and returns a context manager. The first hook is the
             outermost.
@@ -210,6 +213,7 @@ class App:
         release: int = 0,
         values: Iterable[type] = (),
         backups: ScheduledBackups | None = None,
+        databases: Iterable[AppDatabase] = (),
         around: Iterable[Hook] = (),
         executors: "Mapping[str, Callable[[], Executor]] | None" = None,
         on_failure: WorkflowType | Step[..., Any] | None = None,
@@ -226,11 +230,14 @@ class App:
         self.loop: LoopKind = checked_loop("App", loop)
         self.lifespan = _checked_lifespan(lifespan)
         self.release = release
-        self.around = checked_hooks(around)
+        databases = checked_databases(databases)
+        self.around = (*(x for each in databases for x in each.hooks), *checked_hooks(around))
         self.executors = _checked_executors({} if executors is None else executors)
         try:
             self.keep = encode_retention(retention)
             self.queues, self.schedules = listed(queues, Queue), listed(schedules, Schedule)
+            workflows = [*workflows, *(each.relay for each in databases)]
+            self.schedules = listed([*self.schedules, *(x.schedule for x in databases)], Schedule)
             if backups is not None:
                 workflows = [*workflows, _checked_backups(backups).workflow]
                 self.schedules = listed([*self.schedules, backups.schedule], Schedule)

@@ -17,6 +17,7 @@ the same command line once for each core, and in those processes ``supervised`` 
 import importlib
 import logging
 import os
+import shlex
 import sys
 import traceback
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -172,6 +173,13 @@ Example:
 )
 @click.option(
     "--bootstrap", is_flag=True, help="Create a new cluster: of --peers, or of this node alone."
+)
+@click.option(
+    "--take-over",
+    default="",
+    metavar="CODE",
+    help="Confirm that the new cluster replaces the stopped cluster which has the outbox in your"
+    " database. A node that needs this code refuses to start, and prints it.",
 )
 @addresses_option(
     "--join",
@@ -364,6 +372,7 @@ def node(
             peers=parse_addresses(peers) if peers else (),
             drain=drain,
             leave=leave,
+            command="" if settings["join_token"] else shlex.join(sys.orig_argv),
             **settings,
         )
         if supervised is None:

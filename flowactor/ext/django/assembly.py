@@ -54,6 +54,7 @@ def make_app(
             config.keep,
             "asyncio",
             tables.listen,
+            call_tables=tables.call_on_new_connection,
             route=route,
             is_at_most_once=functools.partial(_is_at_most_once_task, config)
             if config.has_tasks

@@ -4,10 +4,10 @@ The application inserts a row in its own transaction (``rows``). The relay, a sc
 (``relay``), works if it holds the database's lease (``lease``). It reads a batch (``reading``),
 arranges it (``ordering``), and delivers it to the cluster (``delivery``). It moves the rows to a
 journal, from which a restored cluster delivers them again (``journal``), and it deletes old rows
-(``pruning``). It reports a takeover by a new cluster (``replacements``), and sessions that block
-work (``blocking``). With keys, it encrypts the rows that stay (``encryption``), and tracks which
-keys they need (``needed_keys``). Writers can tell whether their cluster reads an outbox
-(``readers``). An integration provides only ``Tables``.
+(``pruning``). It reports sessions that block work (``blocking``). With keys, it encrypts the rows
+that stay (``encryption``), and tracks which keys they need (``needed_keys``). Writers can tell
+whether their cluster reads an outbox (``readers``), and a new cluster does not take one over
+unasked (``succession``). An integration provides only ``Tables``.
 
 The cluster stores a *counter* that rises with each batch. A start's *policies* are its options
 ``if_running`` and ``if_closed``. Two columns have the state of a row's delivery:

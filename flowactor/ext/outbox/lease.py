@@ -1,9 +1,9 @@
 """Decides which of several clusters that reach a database may relay its outbox.
 
-The holder renews a lease in every round. Another cluster takes it only if the holder is gone, as it
-is after a restore or when a developer has deleted the data directory. A cluster that has once seen
-the holder alive, such as a laptop or a rehearsal, waits until it is told to take over, so that it
-does not act when production restarts.
+The holder renews a lease in every round. Another cluster takes it by itself only if the holder is
+gone, and only after a restore, in a test or during development (see ``succession``). A cluster that
+has once seen the holder alive, such as a laptop or a rehearsal, waits until it is told to take
+over, so that it does not act when production restarts.
 
 Two clusters with the same cluster origin are *related*.
 """
@@ -68,8 +68,34 @@ class Watch:
         return Watch(own.holder, lease.renewed, own.renewed, has_seen_life=has_looked)
 
 
+@frozen
+class Parties:
+    """What is known about the holder of a lease, and about another cluster that wants it.
+
+    Attributes:
+        is_confirmed: an operator has asked for the takeover.
+        is_disposable, is_holder_disposable: the cluster belongs to a test or to ``flowactor dev``.
+        is_holder_gone: the holder has run and stopped in this process.
+    """
+
+    is_confirmed: bool = False
+    is_disposable: bool = False
+    is_holder_disposable: bool = False
+    is_holder_gone: bool = False
+
+
+def may_replace(lease: Lease, origin: str | None, parties: Parties) -> bool:
+    """True if a cluster needs no confirmation to take the lease once its holder has stopped.
+    ``origin`` is None for a cluster that is about to be founded.
+    """
+    is_restored = origin == lease.origin or _has_lost(origin, lease)
+    # A disposable holder may only have borrowed the lease from a cluster that matters.
+    is_free = parties.is_holder_gone or (parties.is_holder_disposable and not lease.usurped)
+    return is_restored or is_free or parties.is_disposable
+
+
 def claimed(
-    lease: Lease, own: Lease, watch: Watch, *, is_forced: bool, is_scheduled: bool, is_gone: bool
+    lease: Lease, own: Lease, watch: Watch, parties: Parties, *, is_scheduled: bool
 ) -> Lease | None:
     """Return the lease to write, or None if this cluster has to wait.
 
@@ -77,9 +103,8 @@ def claimed(
         lease: the row in the database.
         own: a new lease of this cluster, with the current time.
         watch: what this cluster has seen, including ``lease``.
-        is_forced: an operator has asked for the takeover.
+        parties: what else is known about both clusters.
         is_scheduled: the relay will look again in a few seconds.
-        is_gone: the holder is known to have stopped.
     """
     now = own.renewed
     is_related = lease.origin == own.origin
@@ -87,10 +112,20 @@ def claimed(
         return evolve(lease, renewed=now)
     own = evolve(own, pruned=lease.pruned if is_related else 0)
     # A holder that lost the lease to an unrelated cluster while it was down gets it back at once.
-    if is_forced or lease.usurped == own.holder:
+    if parties.is_confirmed or lease.usurped == own.holder:
         return own
     is_watched = not is_scheduled or now - watch.since >= WATCH_SECONDS
     has_expired = is_watched and now - lease.renewed >= LEASE_SECONDS
-    if watch.has_seen_life or not (is_gone or has_expired):
+    has_stopped = not watch.has_seen_life and (parties.is_holder_gone or has_expired)
+    if not (has_stopped and may_replace(lease, own.origin, parties)):
         return None
-    return own if is_related else evolve(own, usurped=lease.holder)
+    if is_related:
+        return own
+    if not parties.is_holder_disposable:
+        return evolve(own, usurped=lease.holder)
+    return own if _has_lost(own.origin, lease) else evolve(own, usurped=lease.usurped)
+
+
+def _has_lost(origin: str | None, lease: Lease) -> bool:
+    """True if the holder has taken the lease from a cluster of this origin."""
+    return origin is not None and lease.usurped.startswith(f"{origin}/")

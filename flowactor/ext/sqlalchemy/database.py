@@ -2,18 +2,19 @@
 
 from collections.abc import Callable, Coroutine
 from datetime import datetime, timedelta
-from functools import partial
-from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, overload
 
 import attrs
 import sqlalchemy as sql
 from sqlalchemy.orm import Session, scoped_session
 
 import flowactor as fa
-from flowactor.ext import databases, outbox
-from flowactor.ext.sqlalchemy import engines, sessions, tables, waking
+from flowactor.ext import outbox
+from flowactor.ext.sqlalchemy import sessions, tables, waking
+from flowactor.ext.sqlalchemy.engine_source import EngineSource, check_engine
+from flowactor.ext.sqlalchemy.flask_site import FlaskSite, is_flask_sqlalchemy
 from flowactor.ext.sqlalchemy.once import Transactions
-from flowactor.ext.sqlalchemy.table_access import TableAccess
+from flowactor.extending import set_database
 
 if TYPE_CHECKING:  # importing these needs greenlet
     from sqlalchemy.ext.asyncio import (
@@ -27,15 +28,25 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+class _FlaskOrm(Protocol):
+    """``flask_sqlalchemy.SQLAlchemy``, which may not be installed."""
+
+    def init_app(self, app: Any, /) -> None: ...
+
+
 class Database:
     """Connects flowactor to the application's database.
 
-    Add ``relay`` to the workflows of your app, and ``schedule`` to its schedules.
+    Name it in your app, as in ``fa.App(databases=[db])``.
 
     Args:
-        engine: a sync or an async engine.
+        engine: a sync or an async engine, or the ``SQLAlchemy`` object of Flask-SQLAlchemy. If the
+            engine does not exist yet, pass a function that returns it. The function is called for
+            each use, so it must not create a new engine each time.
         metadata: gets five tables whose names begin with ``flowactor_``, so that your migrations
-            create them.
+            create them. Flask-SQLAlchemy provides this and ``session_factory`` by itself.
+        flask_app: for Flask-SQLAlchemy, the application factory or its import path, such as
+            ``"shop:create_app"``. It is called only in a process that has no application yet.
         session_factory: makes the sessions for ``once``, for example your ``sessionmaker``.
         keep: how long the rows of steps and the delivered rows of the outbox are kept at least. It
             must exceed the age of any backup that you may restore. ``math.inf`` turns pruning off.
@@ -44,33 +55,54 @@ class Database:
     Attributes:
         relay: the step that delivers the rows of the outbox, and prunes old rows.
         schedule: keeps the relay running.
+        hooks: with Flask-SQLAlchemy, the hook that gives each step and task an app context.
         steps, starts, messages: the tables of ``once``, ``start`` and ``send``.
     """
 
     def __init__(
         self,
-        engine: "sql.Engine | AsyncEngine",
-        metadata: sql.MetaData,
+        engine: "sql.Engine | AsyncEngine | Callable[[], sql.Engine | AsyncEngine] | _FlaskOrm",
+        metadata: sql.MetaData | None = None,
         *,
+        flask_app: Callable[..., object] | str | None = None,
         session_factory: "Callable[..., Session | AsyncSession] | None" = None,
         keep: float | timedelta = outbox.KEEP,
         name: str = "outbox",
     ) -> None:
-        _check_arguments(engine, metadata)
-        sync_engine: Any = getattr(engine, "sync_engine", engine)
-        databases.warn_if_untested(sync_engine.dialect.name, engines.name_of(sync_engine))
-        self._is_async: Final = not isinstance(engine, sql.Engine)
-        self._engine: Final[Any] = engine
+        given: Any = engine
+        self.hooks: tuple[FlaskSite, ...] = ()
+        if is_flask_sqlalchemy(given):
+            site = FlaskSite(name, given, flask_app)
+            self.hooks = (site,)
+            metadata = given.metadata if metadata is None else metadata
+            session_factory = session_factory or given.session
+            given = site.engine
+        elif flask_app is not None:
+            raise fa.ConfigurationError(
+                "flask_app needs the object of Flask-SQLAlchemy in place of the engine"
+            )
+        check_engine(given)
+        if not isinstance(metadata, sql.MetaData):
+            raise fa.ConfigurationError(f"Database got {metadata!r:.80}: pass Base.metadata")
         self._tables: Final = tables.define_tables(metadata)
         self.steps: Final = self._tables["steps"]
         self.starts: Final = self._tables["starts"]
         self.messages: Final = self._tables["messages"]
-        access = TableAccess(engine, self._tables)
-        self._use_tables: Final = access.use
-        self._transactions: Final = Transactions(engine, self.steps, session_factory, access)
-        loop: Any = "asyncio" if self._is_async else None
-        listen = partial(waking.listen, engine)
-        self.relay, self.schedule = outbox.relay_of(name, self._use_tables, keep, loop, listen)
+        source = self._source = EngineSource(given, self._tables)
+        self._transactions: Final = Transactions(source, self.steps, session_factory)
+        self.relay, self.schedule = outbox.relay_of(
+            name,
+            self._use_tables,
+            keep,
+            # An engine that does not exist yet may be async. A sync one works in both loops.
+            None if source.is_async is False or self.hooks else "asyncio",
+            lambda: waking.listen(source.access().engine),
+            call_tables=lambda function: source.access().call_on_new_connection(function),
+        )
+        set_database(self.relay, self)
+
+    async def _use_tables(self, function: Callable[[outbox.Tables], R], /) -> R:
+        return await self._source.access().use(function)
 
     def once(self, function: Callable[Concatenate[Any, P], R]) -> Callable[P, R]:
         """Make the writes of a step take effect exactly once. Put this below ``@fa.step``.
@@ -135,7 +167,9 @@ class Database:
         """
         row = outbox.Start.of(call, id, delay, if_running, if_closed)
         values = attrs.asdict(row, recurse=False)
-        return sessions.insert("start", session, self._engine, self.starts, values)
+        engine = self._source.access().engine
+        description = f"the start of {call.task or call.name} with the id {row.id!r}"
+        return sessions.insert("start", session, engine, self.starts, values, description)
 
     @overload
     def send(
@@ -161,15 +195,6 @@ class Database:
             InvalidInput: an argument is invalid. Nothing has been written.
         """
         values = outbox.Message.values_of(message)
-        return sessions.insert("send", session, self._engine, self.messages, values)
-
-
-def _check_arguments(engine: object, metadata: object) -> None:
-    is_async = isinstance(getattr(engine, "sync_engine", None), sql.Engine)
-    if not (isinstance(engine, sql.Engine) or (is_async and hasattr(engine, "connect"))):
-        raise fa.ConfigurationError(
-            f"Database needs the result of create_engine or create_async_engine, not a"
-            f" {type(engine).__name__}"
-        )
-    if not isinstance(metadata, sql.MetaData):
-        raise fa.ConfigurationError(f"Database got {metadata!r:.80}: pass Base.metadata")
+        engine = self._source.access().engine
+        description = f"the message to {message.id!r}"
+        return sessions.insert("send", session, engine, self.messages, values, description)

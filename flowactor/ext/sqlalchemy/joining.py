@@ -24,7 +24,7 @@ import sqlalchemy as sql
 from sqlalchemy.orm import Session, sessionmaker
 
 import flowactor as fa
-from flowactor.ext.sqlalchemy import engines
+from flowactor.ext.sqlalchemy import dropped_rows, engines
 from flowactor.ext.sqlalchemy.sessions import is_scoped
 
 _IN_SAVEPOINT: Final = "create_savepoint"
@@ -119,6 +119,7 @@ class JoinedSession:
                 "got a session from the session_factory that is already in another transaction."
                 " The factory must create a new session, and pass its keyword arguments on to it"
             )
+        dropped_rows.exempt(session)
         choose = session.get_bind
         self._replace(session, "get_bind", lambda *args, **kw: self._route(choose(*args, **kw)))
         self._replace(session, "bind", session.bind or self._connection)

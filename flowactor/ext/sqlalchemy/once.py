@@ -10,7 +10,7 @@ import functools
 import inspect
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, nullcontext
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import anyio
 import sniffio
@@ -26,12 +26,10 @@ from flowactor.ext.lost_attempts import WatchedAttempt
 from flowactor.ext.once import Once, OnceCall
 from flowactor.ext.sqlalchemy import engines
 from flowactor.ext.sqlalchemy.connection_guard import ConnectionGuard
+from flowactor.ext.sqlalchemy.engine_source import EngineSource
 from flowactor.ext.sqlalchemy.joining import JoinedSession, prepare
 from flowactor.ext.sqlalchemy.table_access import TableAccess, connecting_in_time
 from flowactor.extending import mark_transactional
-
-if TYPE_CHECKING:  # importing this needs greenlet
-    from sqlalchemy.ext.asyncio import AsyncEngine
 
 _BLOCKED: Final = object()
 """The outcome of a try that has found an earlier attempt in its transaction."""
@@ -40,29 +38,21 @@ _BLOCKED: Final = object()
 class Transactions:
     """Wraps functions in a transaction that also writes their row to the table ``steps``."""
 
-    def __init__(
-        self,
-        engine: "sql.Engine | AsyncEngine",
-        steps: sql.Table,
-        session_factory: Any,
-        access: TableAccess,
-    ) -> None:
+    def __init__(self, source: EngineSource, steps: sql.Table, session_factory: Any) -> None:
         if session_factory is not None and not callable(session_factory):
             raise fa.ConfigurationError(
                 f"session_factory is {session_factory!r:.80}: pass a sessionmaker or a"
                 " scoped_session, not a session"
             )
-        self._is_async: Final = not isinstance(engine, sql.Engine)
-        self._engine: Final[Any] = engine
-        self._new_session: Final[Any] = session_factory or _session_class(self._is_async)
-        self._access: Final = access
+        self._source: Final = source
+        self._session_factory: Final = session_factory
         self.steps: Final = steps
         prepare(session_factory)
 
     def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a step function that calls ``function`` with a session, and commits only once."""
         self._check(function)
-        step = self._async_step(function) if self._is_async else self._plain_step(function)
+        step = self._async_step(function) if _is_async(function) else self._plain_step(function)
         functools.update_wrapper(step, function)
         # Callers do not pass the session, so hide it from the step's signature and type hints.
         signature = read_signature(function)
@@ -80,28 +70,27 @@ class Transactions:
                 " @fa.step above that"
             )
         name = getattr(function, "__name__", repr(function))
-        if inspect.iscoroutinefunction(inspect.unwrap(function)) != self._is_async:
-            needed = "an async" if self._is_async else "a plain"
-            raise fa.ConfigurationError(
-                f"{name} must be {needed} function, because its Database has"
-                f" {'an async' if self._is_async else 'a sync'} engine"
-            )
+        if self._source.is_async is not None:
+            _check_kind(function, name, is_engine_async=self._source.is_async)
         first = next(iter(read_signature(function).parameters.values()), None)
         if first is None or first.kind not in (first.POSITIONAL_ONLY, first.POSITIONAL_OR_KEYWORD):
             raise fa.ConfigurationError(f"{name} needs a first parameter for the session")
 
     def _plain_step(self, function: Callable[..., Any]) -> Callable[..., Any]:
         def step(*args: Any, **kwargs: Any) -> Any:
-            with once.call(args, kwargs) as call, self._watched(call) as attempt:
-                while (result := try_once(call, attempt, args, kwargs)) is _BLOCKED:
+            access = self._access_for(function)
+            with once.call(args, kwargs) as call, _watched(call, access) as attempt:
+                while (result := try_once(access, call, attempt, args, kwargs)) is _BLOCKED:
                     with attempt.asking():
-                        self._access.call(attempt.ask)
+                        access.call(attempt.ask)
                     sleep(attempt.next_pause_seconds())
                 return result
 
-        def try_once(call: OnceCall, attempt: WatchedAttempt, args: Any, kwargs: Any) -> Any:
+        def try_once(
+            access: TableAccess, call: OnceCall, attempt: WatchedAttempt, args: Any, kwargs: Any
+        ) -> Any:
             with self._connecting(attempt):
-                connection = self._engine.connect()
+                connection = access.engine.connect()
             with connection:
                 transaction = _Transaction(connection, self.steps, call, attempt)
                 try:
@@ -109,7 +98,7 @@ class Transactions:
                         return _BLOCKED
                     if (earlier := transaction.claim()) is not None:
                         return call.load(earlier.result)
-                    joined = JoinedSession(self._new_session, connection, call.step)
+                    joined = JoinedSession(factory, connection, call.step)
                     # The session is entered second, so it is closed before ``joined`` exits.
                     with joined as session, session:
                         with attempt.running():
@@ -122,23 +111,27 @@ class Transactions:
                     transaction.clean_up()
             return result
 
+        factory = self._session_factory or Session
         once = Once(step)
         return step
 
     def _async_step(self, function: Callable[..., Any]) -> Callable[..., Any]:
         async def step(*args: Any, **kwargs: Any) -> Any:
             _check_asyncio(function.__name__)
-            with once.call(args, kwargs) as call, self._watched(call) as attempt:
-                while (result := await try_once(call, attempt, args, kwargs)) is _BLOCKED:
+            access = self._access_for(function)
+            with once.call(args, kwargs) as call, _watched(call, access) as attempt:
+                while (result := await try_once(access, call, attempt, args, kwargs)) is _BLOCKED:
                     with attempt.asking():
-                        await self._access.use(attempt.ask)
+                        await access.use(attempt.ask)
                     await anyio.sleep(attempt.next_pause_seconds())
                 return result
 
-        async def try_once(call: OnceCall, attempt: WatchedAttempt, args: Any, kwargs: Any) -> Any:
+        async def try_once(
+            access: TableAccess, call: OnceCall, attempt: WatchedAttempt, args: Any, kwargs: Any
+        ) -> Any:
             async with AsyncExitStack() as stack:
                 with self._connecting(attempt):
-                    connection = await stack.enter_async_context(self._engine.connect())
+                    connection = await stack.enter_async_context(access.engine.connect())
                 transaction = _Transaction(connection.sync_connection, self.steps, call, attempt)
                 run = connection.run_sync
                 try:
@@ -146,7 +139,7 @@ class Transactions:
                         return _BLOCKED
                     if (earlier := await run(lambda _: transaction.claim())) is not None:
                         return call.load(earlier.result)
-                    joined = JoinedSession(self._new_session, connection, call.step)
+                    joined = JoinedSession(factory, connection, call.step)
                     with joined:
                         async with joined.session as session:
                             with attempt.running():
@@ -160,13 +153,16 @@ class Transactions:
                         await run(lambda _: transaction.clean_up())
             return result
 
+        factory = self._session_factory or _async_session_class()
         once = Once(step)
         return step
 
-    def _watched(self, call: OnceCall) -> WatchedAttempt:
-        # Engines with equal URLs can reach different servers, for example through ``creator=``.
-        database = (self._engine.url, id(self._engine))
-        return WatchedAttempt(call, database, self._access.call_on_new_connection)
+    def _access_for(self, function: Callable[..., Any]) -> TableAccess:
+        """Find the engine. If a function provides it, its kind shows only now."""
+        access = self._source.access()
+        name = getattr(function, "__name__", repr(function))
+        _check_kind(function, name, is_engine_async=not isinstance(access.engine, sql.Engine))
+        return access
 
     @contextmanager
     def _connecting(self, attempt: WatchedAttempt) -> Iterator[None]:
@@ -306,9 +302,25 @@ class _Transaction:
         return self._connection.execute(statement, execution_options=self._options)
 
 
-def _session_class(is_async: bool) -> type:
-    if not is_async:
-        return Session
+def _watched(call: OnceCall, access: TableAccess) -> WatchedAttempt:
+    # Engines with equal URLs can reach different servers, for example through ``creator=``.
+    database = (access.engine.url, id(access.engine))
+    return WatchedAttempt(call, database, access.call_on_new_connection)
+
+
+def _is_async(function: Callable[..., Any]) -> bool:
+    return inspect.iscoroutinefunction(inspect.unwrap(function))
+
+
+def _check_kind(function: Callable[..., Any], name: str, *, is_engine_async: bool) -> None:
+    if _is_async(function) != is_engine_async:
+        raise fa.ConfigurationError(
+            f"{name} must be {'an async' if is_engine_async else 'a plain'} function, because its"
+            f" Database has {'an async' if is_engine_async else 'a sync'} engine"
+        )
+
+
+def _async_session_class() -> type:
     from sqlalchemy.ext.asyncio import AsyncSession
 
     return AsyncSession

@@ -8,7 +8,7 @@ import sqlalchemy as sql
 
 import flowactor as fa
 from flowactor.ext import databases
-from flowactor.ext.sqlalchemy import engines, waking
+from flowactor.ext.sqlalchemy import dropped_rows, engines, waking
 
 if TYPE_CHECKING:  # importing this needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -20,6 +20,7 @@ def insert(
     engine: "sql.Engine | AsyncEngine",
     table: sql.Table,
     values: dict[str, Any],
+    description: str,
 ) -> Coroutine[Any, Any, None] | None:
     """Execute an insert in the transaction of a session or a connection.
 
@@ -29,6 +30,7 @@ def insert(
         engine: the engine through which the relay reads the table.
         table: one of flowactor's tables.
         values: the row to insert. A database server sets ``created`` from its own clock.
+        description: names the row in the log, if it is dropped.
 
     Returns:
         A coroutine that does the work if the session is async, otherwise None.
@@ -47,6 +49,7 @@ def insert(
         connection = _connection_to(ours, target, statement, caller)
         options = engines.home_options(ours, table, connection)
         connection.execute(statement, values, execution_options=options)
+        dropped_rows.watch(target, connection, description)
         waking.wake_relay_later(connection)
 
     if is_scoped(session):

@@ -27,7 +27,7 @@ class TableAccess:
     """Calls functions with the bookkeeping tables, each in a transaction of its own."""
 
     def __init__(self, engine: Any, definitions: Mapping[outbox.Table, sql.Table]) -> None:
-        self._engine: Final = engine
+        self.engine: Final = engine
         self._sync_engine: Final[sql.Engine] = getattr(engine, "sync_engine", engine)
         self._definitions: Final = definitions
         _prepare_time_limits(self._sync_engine.dialect)
@@ -39,10 +39,10 @@ class TableAccess:
         """
         if _is_better_bypassed(self._sync_engine):
             return await in_own_thread(self.call_on_new_connection, function)
-        if self._engine is self._sync_engine:
+        if self.engine is self._sync_engine:
             return await in_own_thread(self.call, function)
         with connecting_in_time():
-            async with self._engine.connect() as connection:
+            async with self.engine.connect() as connection:
                 result: R = await connection.run_sync(self._transact, function)
                 return result
 

@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from flowactor.ext import system
-from flowactor.ext.outbox import delivery, journal, relay, repeats
+from flowactor.ext.outbox import delivery, journal, repeats, succession
 from tests.ext.outbox import model
 
 
@@ -32,7 +32,7 @@ def play(seed, *mutations):
         patch.setattr(delivery, "_SEQUENCE_SECONDS", rng.choice([0.005, 1, 1]))
         patch.setattr(delivery, "start_all", model.Cluster.start_all)
         patch.setattr(journal, "PAGE_ROWS", 2)
-        patch.setattr(relay, "_HOLDERS", {})
+        patch.setattr(succession, "HOLDERS", {})
         patch.setattr(
             repeats, "at_most_once_test", lambda _: lambda _: False
         )  # the model has no app

@@ -6,7 +6,6 @@ import subprocess
 import sys
 import tarfile
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -14,8 +13,7 @@ import pytest
 from sqlalchemy.orm import Session
 
 import flowactor as fa
-from flowactor.cli.dev import child
-from flowactor.ext.outbox import lease, relay, replacements
+from flowactor.ext.outbox import lease
 from tests.ext.sqlalchemy.shop import Base, Entry, Shop, restore, wait_until, write
 
 pytestmark = pytest.mark.processes
@@ -145,88 +143,6 @@ def test_a_rehearsed_restore_waits_until_it_is_told(small_shop, monkeypatch, cap
     assert relayed(rehearsal, shop, "d") == "a"
     assert relayed(rehearsal, shop, "e", True) == "abcde"
     assert rehearsal.client.status().problems == ()
-
-
-def test_a_new_data_directory_takes_over_and_repeats_nothing(small_shop):
-    """It waits for the lease, unless the holder has stopped in this process. If the first cluster
-    was only down, it takes its outbox back.
-    """
-    shop = small_shop
-    with node_of(shop, "first", ship) as node:
-        assert relayed(node, shop, "a") == "a"
-    with node_of(shop, "second", ship) as node:
-        assert relayed(node, shop, "b") == "b"
-    relay._HOLDERS.clear()
-    with node_of(shop, "third", ship) as third:
-        with shop.engine.begin() as connection:
-            renewed = (expires := time.time() + 1) - lease.LEASE_SECONDS
-            connection.execute(shop.db._tables["lease"].update().values(renewed=renewed))
-        assert relayed(third, shop, "d") == "d"
-        assert time.time() >= expires
-        with node_of(shop, "second", ship) as second:
-            assert relayed(second, shop, "e") == "be"
-            assert relayed(third, shop, "f") == "d"
-
-
-@pytest.fixture
-def deploy(small_shop, monkeypatch):
-    """``deploy(name)`` starts a node with that directory, as if in a new process a minute later."""
-    monkeypatch.setattr(lease, "LEASE_SECONDS", 0)
-
-    def start(name):
-        relay._HOLDERS.clear()
-        return node_of(small_shop, name, ship)
-
-    return start
-
-
-def test_a_replaced_cluster_is_reported_until_that_is_confirmed(small_shop, deploy, caplog):
-    """The report outlasts a restart and a further empty directory."""
-    with deploy("release-1") as node:
-        assert relayed(node, small_shop, "a") == "a"
-        assert node.client.status().problems == ()
-    for name, order in (("release-2", "b"), ("release-2", "c"), ("release-3", "d")):
-        with deploy(name) as node:
-            assert order in relayed(node, small_shop, order)
-            (problem,) = node.client.status().problems
-            assert "this cluster has replaced the cluster" in problem.summary
-            assert ("and 1 more" in problem.summary) == (name == "release-3")
-    assert "`flowactor start outbox true`" in problem.advice in caplog.text
-    with deploy("release-3") as node:
-        node.client.execute("outbox", True)
-        assert relayed(node, small_shop, "e") == "de"
-        assert node.client.status().problems == ()
-
-
-def test_the_old_directory_brings_its_runs_back(small_shop, deploy, monkeypatch):
-    """As the advice says, it takes the outbox back even while the new cluster is running."""
-    with deploy("release-1") as old:
-        assert relayed(old, small_shop, "a") == "a"
-    with deploy("release-2") as new:
-        assert relayed(new, small_shop, "b") == "b"
-        monkeypatch.setattr(lease, "LEASE_SECONDS", 3600)
-        with node_of(small_shop, "release-1", ship) as old:
-            assert relayed(old, small_shop, "c") == "ac"
-            assert old.client.status().problems == ()
-            assert relayed(new, small_shop, "d") == "b"
-
-
-@pytest.mark.parametrize("cause", ["earlier version", "development"])
-def test_some_takeovers_raise_no_alarm(small_shop, deploy, monkeypatch, cause):
-    """An earlier version has left only ``usurped``, and ``flowactor dev`` often starts afresh."""
-    with deploy("first") as node:
-        relayed(node, small_shop, "a")
-    with monkeypatch.context() as patch:
-        if cause == "development":
-            patch.setenv(child._NODE_VARIABLE, "1")
-        else:
-            patch.setattr(replacements, "record", lambda *_: None)
-        with deploy("second") as node:
-            relayed(node, small_shop, "b")
-    assert small_shop.column(small_shop.db._tables["lease"].c.usurped) != [""]
-    with deploy("second") as node:
-        assert relayed(node, small_shop, "c") == "bc"
-        assert node.client.status().problems == ()
 
 
 def test_a_restored_run_keeps_the_rows_of_steps_that_it_has_not_reached(small_shop):

@@ -51,7 +51,7 @@ async def test_a_relay_whose_run_is_paused_is_reported(tmp_path, autojump_clock)
     async def hanging(_):
         await trio.sleep_forever()
 
-    relay, schedule = relay_of("outbox", hanging)
+    relay, schedule = relay_of("outbox", hanging, call_tables=hanging)
     async with cluster(tmp_path, fa.App([relay], schedules=[schedule]), 1) as group:
         client = group.client(1)
         await trio.sleep(10)
