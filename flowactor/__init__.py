@@ -93,11 +93,12 @@ if TYPE_CHECKING:
     from flowactor.protocol.problems import Problem
     from flowactor.script import run
     from flowactor.steps.attempts.stop_reasons import StepStop, stop_reason
+    from flowactor.tasks.app import App
+    from flowactor.tasks.task import Task
     from flowactor.worker import Worker
     from flowactor.workflow import (
         FAIL_ON_ERROR,
         ActorRef,
-        App,
         Cancelled,
         CancelScope,
         Invocation,
@@ -255,6 +256,7 @@ __all__ = [
     "StorageError",
     "Stream",
     "StreamReader",
+    "Task",
     "TooSlowError",
     "Unavailable",
     "UnencodableValue",

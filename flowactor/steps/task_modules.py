@@ -1,25 +1,62 @@
-"""Imports a Django project, and the module of a task, before the task's time limit starts.
+"""Imports the module of a task, and a Django project, before the task's time limit starts.
 
-All tasks share one step, so importing the step's function does not import the task. Only the
-integration knows what to import. Its hook in ``App(around=)`` has the method ``_LOAD`` for that,
-which takes the path of a task or an empty string.
+All tasks share one step, so importing the step's function does not import the task. Only an
+integration knows what else to import. Its hook in ``App(around=)`` has the method ``_LOAD`` for
+that, which takes the path of a task or an empty string.
 """
 
 import decimal
+import logging
+import sys
 import threading
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, nullcontext, suppress
+from importlib import import_module
 from inspect import currentframe
 from traceback import walk_stack
+from types import ModuleType
 from typing import Final
 
+from flowactor._support.import_decimals import noting_decimals
 from flowactor.concurrency.bridge.green_threads import without_gevent_patches
 from flowactor.workflow import Hook, StepInfo
+from flowactor.workflow.namesakes import importable_name
 
 _LOAD: Final = "__flowactor_load__"
 
 _IMPORTED: Final[set[str]] = set()
 """Unlike ``sys.modules``, this lacks the modules that another thread is still importing."""
+_MODULE_LOCKS: "Final[dict[str, threading.RLock]]" = {}
+_LOGGER: Final = logging.getLogger("flowactor")
+
+
+def import_module_of(
+    path: str,
+    surroundings: Callable[[], AbstractContextManager[object]] = nullcontext,
+    advice: str = "import its module in the module of the app",
+) -> ModuleType:
+    """Import the module of the task at ``path``. A new module is imported in ``surroundings``.
+
+    Raises:
+        LookupError: the module cannot be imported. If it needs the main thread, the message has the
+            ``advice`` on how to import it at the start.
+    """
+    name = path.rpartition(".")[0]
+    if name not in sys.modules and name == importable_name("__main__"):
+        return sys.modules["__main__"]  # the script must not run a second time
+    if is_new := name not in sys.modules:
+        _LOGGER.info("importing the module of the task %s", path)
+    try:
+        # The lock makes other threads wait until the decimal context has been noted.
+        with _MODULE_LOCKS.setdefault(name, threading.RLock()):
+            if not is_new:
+                return import_module(name)  # waits if another thread is still importing it
+            with surroundings(), noting_decimals():
+                return import_module(name)
+    except Exception as error:  # the module of a bad deploy may raise anything
+        needs_main_thread = "main thread" in str(error)  # ``signal.signal`` has no special error
+        hint = f". To import it at the start, {advice}" if needs_main_thread else ""
+        raise LookupError(f"the task {path} cannot be imported: {error}{hint}") from error
 
 
 def load_project(hooks: Iterable[Hook], task: str = "") -> None:
@@ -70,4 +107,5 @@ def import_task(info: StepInfo, hooks: Iterable[Hook]) -> None:
     # decimal context that the import leaves (``import_decimals``), but other work here does not.
     with suppress(LookupError), decimal.localcontext():
         load_project(hooks, info.task)
+        import_module_of(info.task)
         _IMPORTED.add(task_module(info))

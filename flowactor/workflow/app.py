@@ -45,6 +45,22 @@ if TYPE_CHECKING:
 _BUILT_IN: Final[dict[tuple[str, int], WorkflowDefinition]] = {}
 
 
+class _OmittedWorkflows(tuple[Any, ...]):
+    """A default that can be told apart from an empty list given by the caller."""
+
+    __slots__ = ()
+
+
+class _OmittedLoop(str):
+    """A default that can be told apart from the same loop given by the caller."""
+
+    __slots__ = ()
+
+
+_NO_WORKFLOWS: Final = _OmittedWorkflows()
+_DEFAULT_LOOP: Final[Any] = _OmittedLoop("trio")
+
+
 def built_in(cls: type) -> None:
     """Let every app find a workflow or actor of flowactor's own."""
     definition = definition_of(cls)
@@ -157,11 +173,12 @@ def _checked_handler(on_failure: Any, searchable: tuple[str, ...], failing_ns: i
 
 
 class App:
-    """The workflows, queues and schedules that a service runs.
+    """The tasks, workflows, queues and schedules that a service runs.
 
     Args:
         workflows: functions and classes decorated with ``@workflow``; may contain several versions
             of a type. A step in the list can be started as a run by itself (``Step.run``).
+            Tasks are not listed here: declare them with ``@app.task``.
         name: a display name for the app.
         loop: the async library that the app's steps are written for, ``"trio"`` or ``"asyncio"``.
             Individual steps can override it.
@@ -169,7 +186,7 @@ class App:
             that steps share, such as a connection pool. It is entered in the async steps' event
             loop when a node starts. Steps call ``resources`` to get the value it yields.
         retention: how long finished runs are kept. It applies to runs started from now on. By
-            default, runs are kept forever.
+            default, runs are kept forever, except for tasks.
         queues: the queues in which runs can be started.
         schedules: the app's schedules. They become active when the app's first node is up.
         release: the app's release number. Queues and schedules follow the highest release that a
@@ -202,10 +219,10 @@ class App:
 
     def __init__(
         self,
-        workflows: Iterable[WorkflowType | Step[..., Any]],
+        workflows: Iterable[WorkflowType | Step[..., Any]] = _NO_WORKFLOWS,
         *,
         name: str = "app",
-        loop: LoopKind = "trio",
+        loop: LoopKind = _DEFAULT_LOOP,
         lifespan: Lifespan | None = None,
         retention: Retention | None = None,
         queues: Iterable[Queue] = (),
@@ -229,6 +246,7 @@ class App:
         self.name = name
         self.loop: LoopKind = checked_loop("App", loop)
         self.lifespan = _checked_lifespan(lifespan)
+        self._uses_trio = self.loop == "trio" and (loop is not _DEFAULT_LOOP or bool(lifespan))
         self.release = release
         databases = checked_databases(databases)
         self.around = (*(x for each in databases for x in each.hooks), *checked_hooks(around))
@@ -247,8 +265,27 @@ class App:
         except InvalidInput as error:
             raise ConfigurationError(f"App: {error}") from None
         _declare_values(values)
-        definitions: dict[tuple[str, int], WorkflowDefinition] = {}
-        self.steps = tuple(each for each in workflows if isinstance(each, Step))
+        self.steps: tuple[Step[..., Any], ...] = ()
+        self._definitions: dict[tuple[str, int], WorkflowDefinition] = {}
+        self._add_workflows(workflows)
+        for schedule in self.schedules:
+            if problem := wrong_start(self, schedule.call):
+                raise ConfigurationError(f"App: schedule {schedule.name}: {problem}")
+        if given is _NO_WORKFLOWS:
+            self._without_workflows()
+
+    def _without_workflows(self) -> None:
+        """Called if ``workflows`` was omitted. ``flowactor.tasks.app`` then prepares for tasks."""
+
+    def _redeclare(self, queues: Iterable[Queue], schedules: Iterable[Schedule]) -> None:
+        """Replace the app's queues and schedules. Raises ``InvalidInput``."""
+        queues, schedules = listed(queues, Queue), listed(schedules, Schedule)
+        self.declarations = tuple(declarations_of(queues, schedules, self.release))
+        self.queues, self.schedules = queues, schedules
+
+    def _add_workflows(self, workflows: list[Any]) -> None:
+        definitions = dict(self._definitions)
+        self.steps += tuple(each for each in workflows if isinstance(each, Step))
         for cls in workflows:
             try:
                 definition = definition_of(cls.run if isinstance(cls, Step) else cls)
@@ -267,9 +304,6 @@ class App:
             order_sets(definition.cls)  # recompiles its code, so that sets iterate in a fixed order
             definitions[key] = definition.in_app(self.around, definitions)
         self._definitions = dict(sorted(definitions.items()))
-        for schedule in self.schedules:
-            if problem := wrong_start(self, schedule.call):
-                raise ConfigurationError(f"App: schedule {schedule.name}: {problem}")
 
     def _with_handler(
         self, workflows: list[Any], on_failure: object, after: Span | None

@@ -107,7 +107,7 @@ def _description(called: Declared, known: tuple[tuple[Callable[..., Any], str], 
         return ""
     others = (Declared(module, "", function) for function, module in known)
     identities = sorted({identity_of(each) for each in others if not _is_same(each, called)})
-    names = f"{_importable_name(called.module)}:{called.python_name}"
+    names = f"{importable_name(called.module)}:{called.python_name}"
     return f"{','.join((identity_of(called), *identities[:_OTHERS_MAX]))} {names:.{_NAMES_MAX}}"
 
 
@@ -163,7 +163,7 @@ def _has_other(name: str, version: int, listed: Declared, module: str, identity:
 @lru_cache(maxsize=1024)
 def identity_of(declared: Declared) -> str:
     """A digest that is equal for the same declaration in every process."""
-    parts = (_importable_name(declared.module), *_within_file(declared.function))
+    parts = (importable_name(declared.module), *_within_file(declared.function))
     return blake2b(ascii(parts).encode(), digest_size=8).hexdigest()
 
 
@@ -182,7 +182,7 @@ def _is_same(first: Declared, second: Declared) -> bool:
     return is_alike and _is_one_file(first, second)
 
 
-def _importable_name(module: str) -> str:
+def importable_name(module: str) -> str:
     """The name under which another process would import this module, even if it is a script."""
     if module not in ("__main__", "__mp_main__"):
         return module

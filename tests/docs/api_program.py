@@ -308,6 +308,15 @@ app = fa.App(
 )
 
 
+@app.task(retry_on=[ConnectionError])
+def send_receipt(to: str) -> str:
+    return f"sent to {to}"
+
+
+receipt_task: fa.Task[[str], str] = send_receipt.using(priority=1)
+assert receipt_task("ada") == "sent to ada"
+
+
 async def run_nodes() -> None:
     config = fa.NodeConfig(data=Path("data"), listen="127.0.0.1:0", bootstrap=True, on_event=print)
     async with fa.Node(app, config, fa.World()) as node:

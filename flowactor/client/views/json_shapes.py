@@ -1,8 +1,10 @@
 """Converts records to JSON, with one rule for each kind of field."""
 
+import base64
 import enum
 import json
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from types import MappingProxyType
 from typing import Any, Final
@@ -32,11 +34,20 @@ def payload(data: bytes) -> Any:
     """
     try:
         value = payloads.payload_to_json(data) if data else None
+        _show_task_arguments(value)
         if may_have_long_integer(data):
             json.dumps(value)  # Python does not print thousands of digits
     except (InvalidInput, ValueError) as error:
         return {"$error": f"{error!s:.300}"}
     return value
+
+
+def _show_task_arguments(value: Any) -> None:
+    """If the value is the input of an ``@app.task``, decode the payload with its arguments."""
+    match value:
+        case [{"backend": "", "task": str(), "args": [str(encoded)], "enqueued_at": _} as job]:
+            with suppress(InvalidInput, ValueError):
+                job["args"] = payloads.payload_to_json(base64.b64decode(encoded))
 
 
 def shape(

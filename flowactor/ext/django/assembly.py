@@ -17,6 +17,7 @@ from flowactor.ext.django import conf, destination
 from flowactor.ext.django.hook import OwnConnections
 from flowactor.ext.django.tables import Tables
 from flowactor.extending import adapt_calls
+from flowactor.tasks.app import add_framework
 
 
 def make_app(
@@ -56,9 +57,7 @@ def make_app(
             tables.listen,
             call_tables=tables.call_on_new_connection,
             route=route,
-            is_at_most_once=functools.partial(_is_at_most_once_task, config)
-            if config.has_tasks
-            else None,
+            is_at_most_once=lambda call: app.is_at_most_once_task(call),  # noqa: PLW0108  # built below
         )
         # An async task that blocks the shared event loop must not stop the relay.
         vars(relay.function)["__flowactor_side_loop__"] = hooks_of_relay
@@ -66,20 +65,22 @@ def make_app(
         schedules.append(schedule)
     if config.has_tasks:
         from flowactor.ext.django.task_schedules import task_schedules
-        from flowactor.ext.django.task_workflow import task_workflow
 
         replaced = {getattr(queue, "name", None) for queue in queues}
         queues += [queue for queue in config.queues if queue.name not in replaced]
-        workflows.append(task_workflow(config))
         schedules += task_schedules(config)
         config.tasks.import_errors()  # checks the exception classes that the task options name
-    app = fa.App(
+    app: fa.App = fa.App(
         workflows,
         queues=queues,
         schedules=schedules,
         around=[OwnConnections(), *around],
         **{"loop": "asyncio", "release": config.release, **options},
     )
+    if config.has_tasks:
+        from flowactor.ext.django.jobs import DjangoTasks  # needs ``django.tasks``
+
+        add_framework(app, DjangoTasks())
     _warn_of_utc(app.schedules)
     return app
 
@@ -124,12 +125,6 @@ def _is_utc(name: str) -> bool:
     """True if the zone agrees with UTC in winter and in summer."""
     zone = ZoneInfo(name)
     return not any(datetime(2025, month, 1, tzinfo=zone).utcoffset() for month in (1, 7))
-
-
-def _is_at_most_once_task(config: conf.Config, call: fa.Call | None) -> bool:
-    from flowactor.ext.django.task_workflow import is_at_most_once  # needs ``django.tasks``
-
-    return is_at_most_once(call, config)
 
 
 def _listed(name: str, given: object) -> list[Any]:

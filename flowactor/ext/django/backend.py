@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Annotated, Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, ParamSpec, TypeVar, cast
 
 import attrs
 from django.utils import timezone
@@ -32,31 +32,25 @@ from flowactor.ext.django.framework import (
     TaskResultStatus,
 )
 from flowactor.ext.django.jobs import (
-    NOT_ENQUEUED,
-    Job,
     JobProgress,
     call_of,
     find_task,
     job_of,
     project_time,
     result_of,
-    run_task,
 )
 from flowactor.ext.django.result_ids import workflow_id_of
 from flowactor.ext.django.starts import enqueue_row
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.django.task_signals import signals_named
-from flowactor.ext.django.task_values import ReturnValue
 from flowactor.ext.outbox.tables import load
-from flowactor.extending import JSON_LIKE, is_sealed, members_of
+from flowactor.extending import is_sealed, members_of
+from flowactor.identity import TASK_TYPE
+from flowactor.tasks.jobs import JOB_INPUT, NOT_ENQUEUED, Job, ReturnValue
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_ARGUMENTS: Final[Any] = Annotated[tuple[Job], JSON_LIKE]
-"""The hint with which the input of a task's run is read. With ``JSON_LIKE``, a subclass of ``str``,
-``int`` or ``float`` that this process cannot import is read as its plain value.
-"""
 _RESULT_ID: Final = re.compile(r"[!-~]{1,200}")
 """``enqueue`` chooses 32 hexadecimal digits, but schedules and callers of ``start`` do not."""
 _DELAY_SECONDS_MAX: Final = 70 * 365 * 86_400
@@ -64,7 +58,7 @@ _DELAY_SECONDS_MAX: Final = 70 * 365 * 86_400
 _ATTEMPTS: Final = ("step_scheduled", "attempt_started")
 """The history events with which an attempt begins."""
 _WRAPPERS: Final = {
-    "flowactor.errors.NonRetryableError": f"step {run_task.name} raised ",
+    "flowactor.errors.NonRetryableError": f"step {TASK_TYPE} raised ",
     "builtins.RuntimeError": "coroutine raised StopIteration",
 }
 """The errors that only wrap their cause, with the beginnings of their messages."""
@@ -132,25 +126,25 @@ def _in_outbox(result_id: str) -> tuple[Job, JobProgress] | None:
             if is_sealed(row.call):  # after a restore; the handle waits for its delivery
                 continue
             call = row.decoded()
-            if call.name != run_task.name:
+            if call.name != TASK_TYPE:
                 continue
             if row.attempted:  # its delivery has begun
                 with suppress(fa.NotFound, fa.WorldError):
                     return _in_cluster(row.id, row.run_id)
-            return fa.decode_value(call.arguments, _ARGUMENTS)[0], JobProgress()
+            return fa.decode_value(call.arguments, JOB_INPUT)[0], JobProgress()
     return None
 
 
 def _in_cluster(workflow_id: str, run_id: str | None = None) -> tuple[Job, JobProgress]:
     """Reconstruct a task's call and its progress from the history of its run."""
     view = get_client().get_handle(workflow_id, run_id).describe()
-    if view.workflow_type != run_task.name:
+    if view.workflow_type != TASK_TYPE:
         raise fa.NotFound(f"{workflow_id} is a run of {view.workflow_type}")
     # A run that waits in its queue answers no query, so the job is read from its history.
     result_type: Any = ReturnValue
     run = get_client().get_handle(workflow_id, view.run_id, result_type=result_type)
     events = run.history()
-    inputs = [event.value_as(_ARGUMENTS)[0] for event in events if event.kind == "input"]
+    inputs = [event.value_as(JOB_INPUT)[0] for event in events if event.kind == "input"]
     job = inputs[-1]  # a debounce replaces the input
     progress = JobProgress()
     # A stored call, such as a schedule's, only has a placeholder for this time.

@@ -22,18 +22,10 @@ from django.utils.module_loading import import_string
 
 import flowactor as fa
 from flowactor.ext import home, outbox
-from flowactor.ext.django.task_options import (
-    DURATION,
-    SHARED_KINDS,
-    TaskSettings,
-    checked_settings,
-    with_durations,
-)
+from flowactor.ext.django.task_options import TaskSettings, checked_settings
+from flowactor.tasks.options import CONCURRENCY, DURATION, RETENTION, SHARED_KINDS, with_durations
 
 PACKAGE: Final = "flowactor.ext.django"
-CONCURRENCY: Final = 10
-"""The default for each queue of tasks. Every running task may hold a database connection."""
-
 TIMEOUT_SECONDS: Final = 10
 """The default for each call of ``get_client()``. Gunicorn kills a worker after 30 seconds."""
 
@@ -84,9 +76,7 @@ class Config:
     keep: float | timedelta = outbox.KEEP
     timeout: float | timedelta = TIMEOUT_SECONDS
     tasks: TaskSettings = attrs.Factory(TaskSettings)
-    retention: fa.Retention = attrs.Factory(
-        lambda: fa.Retention(completed=timedelta(days=7), failed=timedelta(days=30))
-    )
+    retention: fa.Retention = RETENTION
 
     @property
     def has_tasks(self) -> bool:

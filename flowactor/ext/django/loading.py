@@ -17,7 +17,6 @@ work while the views cannot be imported yet.
 import asyncio
 import functools
 import logging
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -36,6 +35,7 @@ from flowactor._support.import_decimals import noting_decimals
 from flowactor.ext import system
 from flowactor.ext.django import conf
 from flowactor.ext.django.task_options import is_pattern
+from flowactor.steps.task_modules import import_module_of
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _SETUP_SECONDS: Final = 30
@@ -66,7 +66,6 @@ class _Progress:
 
 
 _PROGRESS: Final = _Progress()
-_MODULE_LOCKS: "Final[dict[str, threading.RLock]]" = {}
 
 
 def load_project() -> None:
@@ -114,22 +113,7 @@ def import_task_module(path: str) -> None:
     """
     apps.ready_event.wait(_SETUP_SECONDS)
     load_project()
-    name = path.rpartition(".")[0]
-    if is_new := name not in sys.modules:
-        _LOGGER.info("importing the module of the task %s", path)
-    try:
-        # The lock makes other threads wait until the decimal context has been noted.
-        with _MODULE_LOCKS.setdefault(name, threading.RLock()):
-            if is_new:
-                with _like_a_shell(), noting_decimals():
-                    import_module(name)
-            else:
-                import_module(name)  # waits if another thread is still importing it
-    except Exception as error:  # the module of a bad deploy may raise anything
-        advice = ""
-        if "main thread" in str(error):  # ``signal.signal`` raises a plain ``ValueError``
-            advice = ". To import it at the start, list the task in the option 'tasks'"
-        raise LookupError(f"the task {path} cannot be imported: {error}{advice}") from error
+    import_module_of(path, _like_a_shell, "list the task in the option 'tasks'")
 
 
 def _parts() -> Iterator[_Part]:

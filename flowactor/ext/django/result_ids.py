@@ -14,7 +14,7 @@ from typing import Final
 
 from flowactor.ext.django import conf
 from flowactor.ext.django.clients import get_client
-from flowactor.ext.django.schedule_settings import default_name, given_schedules
+from flowactor.tasks.periodic import name_of
 
 _LENGTH_MAX: Final = 63
 _PREFIX_LENGTH: Final = 24
@@ -42,8 +42,8 @@ def workflow_id_of(result_id: str) -> str:
 
 def _candidates(prefix: str, time: str) -> Iterator[str]:
     """Try the schedules in the settings first. Other runs need a search."""
-    for path, given in given_schedules(conf.load()):
+    for path, given in conf.load().tasks.schedules():
         if isinstance(given, Mapping):
-            yield f"{given.get('name', default_name(path))}{time}"
+            yield f"{name_of(path, given)}{time}"
     for run in get_client().select(id_prefix=prefix):
         yield run.workflow_id

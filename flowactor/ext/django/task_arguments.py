@@ -20,11 +20,8 @@ from typing import Any, Final
 import flowactor as fa
 from flowactor.ext.django.framework import Task
 from flowactor.ext.django.transactions import once
+from flowactor.tasks.jobs import MISFIT_KEY
 
-_MISFIT_KEY: Final = "flowactor.unchecked_task"
-"""The context key that marks a call whose arguments did not fit when it was enqueued. Its value is
-the task's path, because the tasks that it enqueues inherit the context.
-"""
 _TRANSPARENT: Final = {wrap(lambda: None).__code__ for wrap in (once, ContextDecorator())}
 """The wrappers that are known to leave the arguments alone: ``once`` and ``transaction.atomic``."""
 
@@ -45,13 +42,8 @@ def noting_misfit(
 ) -> AbstractContextManager[None]:
     """Return the context in which to start the task's run."""
     if may_misfit(task, args, kwargs):
-        return fa.context({_MISFIT_KEY: task.module_path})
+        return fa.context({MISFIT_KEY: task.module_path})
     return nullcontext()
-
-
-def fitted_at_enqueue(path: str) -> bool:
-    """In a task's run: True unless the caller has noted a misfit."""
-    return fa.current_context().get(_MISFIT_KEY) != path
 
 
 def is_refusal_of_arguments(

@@ -5,69 +5,16 @@ in the option ``tasks``, and the entry in ``tasks`` that has a task's exact path
 looked up separately, so an entry overrides only the options that it has.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from datetime import timedelta
+from collections.abc import Callable, Iterator, Mapping
 from fnmatch import fnmatchcase
-from typing import Any, Final
+from typing import Any
 
 import attrs
 from django.core.exceptions import ImproperlyConfigured
-from django.utils.module_loading import import_string
 
 import flowactor as fa
-from flowactor._support.durations import duration_or_same
-from flowactor.ext import outbox
-
-_RETRY_ON_POLICY: Final = fa.RetryPolicy(maximum_attempts=4)
-"""For ``retry_on`` without ``retry``. Celery also retries three times by default."""
-
-DURATION: Final = (int | float | timedelta, 'seconds or a timedelta, or a string such as "10m"')
-_DURATION_NAMES: Final = frozenset(
-    {"keep", "timeout", "start_to_close", "expires", "every", "jitter", "catch_up"}
-)
-"""The options and the keys of schedules whose values are durations."""
-SHARED_KINDS: Final[dict[str, tuple[Any, str]]] = {
-    "retry": (fa.RetryPolicy, "a fa.RetryPolicy"),
-    "retry_on": (list | tuple, "a list of exception classes or of their import paths"),
-    "start_to_close": DURATION,
-    "expires": DURATION,
-    "process": (bool, "True or False"),
-    "at_most_once": (bool, "True or False"),
-    "on": (str, 'the label of a worker, such as "heavy"'),
-}
-"""The type and the description of each option that both queues and tasks can have."""
-_KINDS: Final = SHARED_KINDS | {
-    "queue": (str, "the name of a queue"),
-    "schedule": (Mapping | list | tuple, 'a dict such as {"cron": "0 3 * * *"}, or a list of them'),
-}
-
-
-@attrs.frozen
-class TaskOptions:
-    """The options of one task. ``docs/reference/tasks.md`` describes them."""
-
-    retry: fa.RetryPolicy | None = None
-    retry_on: Sequence[type[Exception] | str] | None = None
-    start_to_close: float | timedelta | None = None
-    expires: float | timedelta | None = None
-    process: bool | None = None
-    at_most_once: bool | None = None
-    on: str | None = None
-    queue: str | None = None
-    schedule: Mapping[str, Any] | Sequence[Mapping[str, Any]] | None = None
-
-    @property
-    def policy(self) -> fa.RetryPolicy | None:
-        """The retry policy. Without one, only ``RetryAfter`` causes a retry."""
-        return _RETRY_ON_POLICY if self.retry is None and self.retry_on else self.retry
-
-    def retries(self, error_type: type[BaseException]) -> bool:
-        """True if this type of error is retried, unless the policy excludes it or is exhausted."""
-        if issubclass(error_type, fa.RetryAfter):
-            return True
-        if self.retry_on is None:
-            return self.retry is not None
-        return issubclass(error_type, tuple(map(_error_class, self.retry_on)))
+from flowactor.tasks.options import KINDS, TaskOptions, check_value, error_class
+from flowactor.tasks.periodic import listed_schedules
 
 
 @attrs.frozen
@@ -106,32 +53,17 @@ class TaskSettings:
         Raises:
             ImproperlyConfigured: one of them is not an exception class.
         """
-        for errors in self.values_of("retry_on"):
-            for error in errors:
-                _error_class(error)
+        try:
+            for errors in self.values_of("retry_on"):
+                for given in errors:
+                    error_class(given)
+        except fa.InvalidInput as error:
+            raise ImproperlyConfigured(str(error)) from error
 
-
-def with_durations(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Parse every duration that is written as a string, also in queues, tasks and schedules.
-    Invalid values stay as they are, and are refused later.
-    """
-    return {name: _parsed(name, value) for name, value in options.items()}
-
-
-def _parsed(name: str, value: Any) -> Any:
-    if name in _DURATION_NAMES:
-        if isinstance(value, Mapping):
-            return {queue: duration_or_same(each) for queue, each in value.items()}
-        return duration_or_same(value)
-    if name == "tasks" and isinstance(value, Mapping):
-        return {path: _parsed_entry(entry) for path, entry in value.items()}
-    if name == "schedule" and isinstance(value, list | tuple):
-        return [_parsed_entry(each) for each in value]
-    return _parsed_entry(value) if name == "schedule" else value
-
-
-def _parsed_entry(entry: object) -> object:
-    return with_durations(entry) if isinstance(entry, Mapping) else entry
+    def schedules(self) -> Iterator[tuple[str, Any]]:
+        """Yield each schedule as it is written, with the path of its task."""
+        for path, entry in self.entries.items():
+            yield from ((path, each) for each in listed_schedules(entry.get("schedule")))
 
 
 def is_pattern(name: str) -> bool:
@@ -149,7 +81,7 @@ def checked_settings(
     """
     for name, given in shared.items():
         if not isinstance(given, Mapping):
-            _check_value(f"the option {name!r}", name, given)
+            check_value(f"the option {name!r}", name, given)
             continue
         for queue, value in given.items():
             where = f"the option {name!r} of the queue {queue!r}"
@@ -157,7 +89,7 @@ def checked_settings(
                 raise ImproperlyConfigured(
                     f"{where} has no effect: add the queue to QUEUES in TASKS"
                 )
-            _check_value(where, name, value)
+            check_value(where, name, value)
     for pattern, entry in entries.items():
         _check_entry(pattern, entry, is_queue)
     return TaskSettings(shared, {name: entries[name] for name in sorted(entries, key=_specificity)})
@@ -176,35 +108,13 @@ def _check_entry(pattern: object, entry: object, is_queue: Callable[[str], bool]
         )
     for name, value in entry.items():
         where = f"the option {name!r} of the task {pattern!r}"
-        if name not in _KINDS:
-            raise ImproperlyConfigured(f"{where} is unknown. The options are: {', '.join(_KINDS)}")
+        if name not in KINDS:
+            raise ImproperlyConfigured(f"{where} is unknown. The options are: {', '.join(KINDS)}")
         # None resets an option that a less specific entry or the queue has set.
         if value is None:
             continue
-        _check_value(where, name, value)
+        check_value(where, name, value)
         if name == "queue" and not is_queue(value):
             raise ImproperlyConfigured(f"{where} is {value!r}: add that queue to QUEUES in TASKS")
         if name == "schedule" and is_pattern(pattern):
             raise ImproperlyConfigured(f"{where} needs the full path of one task, not a pattern")
-
-
-def _check_value(where: str, name: str, value: Any) -> None:
-    kind, description = _KINDS[name]
-    if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
-        raise ImproperlyConfigured(f"{where} must be {description}, not {value!r:.80}")
-    if _KINDS[name] is DURATION and not outbox.seconds_of(where, value, may_be_infinite=True):
-        raise ImproperlyConfigured(f"{where} must be more than 0")
-
-
-def _error_class(given: object) -> type[Exception]:
-    try:
-        error_class = import_string(given) if isinstance(given, str) else given
-    except ImportError as error:
-        raise ImproperlyConfigured(
-            f"the option 'retry_on' names {given!r}, which cannot be imported: {error}"
-        ) from error
-    if not (isinstance(error_class, type) and issubclass(error_class, Exception)):
-        raise ImproperlyConfigured(
-            f"the option 'retry_on' contains {given!r:.80}, which is not an exception class"
-        )
-    return error_class

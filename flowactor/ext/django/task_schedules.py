@@ -1,26 +1,19 @@
 """Periodic tasks: turns the option ``schedule`` into schedules, and a task into a ``Call``."""
 
+import functools
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
-import attrs
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 import flowactor as fa
-from flowactor.ext import outbox
 from flowactor.ext.django import conf
 from flowactor.ext.django.framework import Task
-from flowactor.ext.django.jobs import NOT_ENQUEUED, call_of, find_task, job_of
-from flowactor.ext.django.schedule_settings import default_name, given_schedules
+from flowactor.ext.django.jobs import call_of, find_task, job_of
 from flowactor.ext.django.task_arguments import misfit
-
-_KEYS: Final = (
-    *(each.name for each in attrs.fields(fa.Schedule) if each.kw_only),
-    "name",
-    "args",
-    "kwargs",
-)
+from flowactor.tasks.jobs import NOT_ENQUEUED
+from flowactor.tasks.periodic import task_schedule
 
 
 def task_call(task: "Task[..., Any]", args: Sequence[Any], kwargs: Mapping[str, Any]) -> fa.Call:
@@ -52,11 +45,14 @@ def task_schedules(config: conf.Config) -> list[fa.Schedule]:
         ImproperlyConfigured: a schedule is invalid, or its task does not exist.
     """
     schedules: dict[str, fa.Schedule] = {}
-    for path, given in given_schedules(config):
+    for path, given in config.tasks.schedules():
         where = f"the option 'schedule' of the task {path!r}"
         try:
-            schedule = _schedule(path, given)
-            _check_jitter(config, path, schedule)
+            task = find_task(path)
+            job = job_of(task, (), {}, NOT_ENQUEUED)
+            options = config.tasks.of(job.task, job.queue)
+            call = functools.partial(task_call, task)
+            schedule = task_schedule(path, given, options, call, settings.TIME_ZONE or "UTC")
         except (LookupError, fa.InvalidInput) as error:
             raise ImproperlyConfigured(f"{where}: {error}") from error
         if schedules.setdefault(schedule.name, schedule) is not schedule:
@@ -64,38 +60,3 @@ def task_schedules(config: conf.Config) -> list[fa.Schedule]:
                 f"{where}: two schedules are called {schedule.name!r}. Give each its own 'name'"
             )
     return list(schedules.values())
-
-
-def _schedule(path: str, given: object) -> fa.Schedule:
-    if not isinstance(given, Mapping) or given.keys() - set(_KEYS):
-        raise fa.InvalidInput(
-            f"{given!r:.80} must be a dict with some of these keys: {', '.join(_KEYS)}"
-        )
-    options = dict(given)
-    name = options.pop("name", default_name(path))
-    args = options.pop("args", ())
-    kwargs = options.pop("kwargs", {})
-    if not (isinstance(args, list | tuple) and isinstance(kwargs, Mapping)):
-        raise fa.InvalidInput("'args' must be a list, and 'kwargs' a dict")
-    if "cron" in options:
-        options.setdefault("timezone", settings.TIME_ZONE or "UTC")
-    call = task_call(find_task(path), args, kwargs)
-    # This attribute lets any deploy change or remove the schedule, without a higher ``release``.
-    return fa.Schedule(
-        name, call.with_options({"attributes": {"follows_deploys": True}}), **options
-    )
-
-
-def _check_jitter(config: conf.Config, path: str, schedule: fa.Schedule) -> None:
-    """A task's wait counts from its scheduled time, so the jitter alone could make it expire."""
-    job = job_of(find_task(path), (), {}, NOT_ENQUEUED)
-    expires = config.tasks.of(job.task, job.queue).expires
-    if expires is None:
-        return
-    limit = outbox.seconds_of("expires", expires, may_be_infinite=True)
-    if schedule.jitter >= limit:
-        raise fa.InvalidInput(
-            f"its 'jitter' ({schedule.jitter:g} s) must be less than the task's 'expires'"
-            f" ({limit:g} s), or some runs would expire before they start. Lower 'jitter', or"
-            " raise 'expires'"
-        )

@@ -8,14 +8,12 @@ A value whose class cannot be stored at all becomes plain here, as it does in JS
 import sys
 from datetime import datetime, timezone
 from functools import reduce
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
 import flowactor as fa
 from flowactor.ext.django.framework import normalize_json
-from flowactor.extending import JSON_LIKE, encode_value
+from flowactor.extending import encode_value
 
-ReturnValue = Annotated[Any, JSON_LIKE]
-"""The hint with which the result of a task is read."""
 _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 

@@ -13,10 +13,10 @@ from django.test import override_settings
 from django.utils import timezone
 
 import flowactor as fa
-from flowactor.ext.django import conf, make_app, once, task_workflow
+from flowactor.ext.django import conf, make_app, once
 from flowactor.ext.django.framework import TaskResultStatus as Status
 from flowactor.ext.django.framework import task
-from flowactor.ext.django.jobs import TaskExpired, call_of, job_of, run_task
+from flowactor.ext.django.jobs import TaskExpired, call_of, job_of
 from flowactor.ext.django.testing import local_node
 from flowactor.observability.events import StepAbandoned
 from flowactor.workflow.steps import definition
@@ -129,7 +129,7 @@ def test_the_relay_recognizes_at_most_once_tasks():
         ({}, [False, False, False]),
     ):
         with with_tasks(entries):
-            assert [task_workflow.is_at_most_once(call, conf.load()) for call in calls] == expected
+            assert list(map(make_app().is_at_most_once_task, calls)) == expected
 
 
 def test_the_most_specific_entry_wins_for_each_option():
@@ -269,7 +269,7 @@ def test_only_the_node_decides_that_a_call_is_outdated(stack, tmp_path, monkeypa
     node, app = real_node_with(stack, tmp_path, {path: edited})
     stack.enter_context(fa.sync.Worker(app, node.address))
     assert node.client.get_handle(run.id).result(timeout=60) == ["bob", "French"]
-    assert "taken from the settings" in caplog.text
+    assert "taken from its schedule" in caplog.text
 
 
 def test_a_wrong_call_fails_but_a_newer_call_waits(stack, monkeypatch):
@@ -295,8 +295,7 @@ def test_a_thread_is_not_retried_beside_itself(
     stack, tmp_path, monkeypatch, label, patience, seconds, attempts
 ):
     """The retry waits for the thread, and is given up if that takes too long."""
-    monkeypatch.setattr(definition, "CANCEL_TIMEOUT_SECONDS", patience)  # for a worker's step
-    monkeypatch.setattr(task_workflow, "run_task", run_task.options(cancel_timeout=patience))
+    monkeypatch.setattr(definition, "CANCEL_TIMEOUT_SECONDS", patience)
     node, app = real_node_with(
         stack, tmp_path, {"*": {"start_to_close": 0.1, "retry": TWICE, "on": label}}
     )

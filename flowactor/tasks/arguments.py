@@ -1,0 +1,98 @@
+"""Encodes the arguments of ``@app.task`` by their type hints, as for a step that is started alone.
+
+The result is one payload inside the ``Job``, which a node stores without reading it. So a node with
+older code accepts a task even if it lacks the task's parameters or their classes.
+"""
+
+import functools
+import inspect
+import typing
+from collections.abc import Callable, Mapping, Sequence
+from inspect import Parameter
+from typing import Any, Final
+
+from flowactor._support.lazy_annotations import read_signature, set_annotations
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.guard import caller_role
+from flowactor.errors import ConfigurationError, InvalidInput
+from flowactor.workflow.engine.signatures import Signature
+
+_EMPTY: Final[dict[Any, object]] = {Parameter.VAR_POSITIONAL: (), Parameter.VAR_KEYWORD: {}}
+
+
+class TaskArguments:
+    """The parameters of a task's function. Its hints are resolved on first use."""
+
+    def __init__(self, function: Callable[..., Any], task: str) -> None:
+        self._function: Final = function
+        self._where: Final = f"arguments of task {task}"
+        self._declared: Final = read_signature(function)
+
+    @property
+    def returns(self) -> Any:
+        """The type of the task's result."""
+        return self._stored.returns
+
+    def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """Encode the arguments of a call.
+
+        Raises:
+            InvalidInput: the function does not accept them, or one does not match its type.
+        """
+        try:
+            bound = self._declared.bind(*args, **kwargs)
+        except TypeError as error:
+            raise InvalidInput(f"{self._where}: {error}") from None
+        return payloads.for_request(self._stored.encode, (), bound.arguments)
+
+    def decode(self, data: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """The inverse of ``encode``. An unknown field is refused, since it may be from newer code.
+
+        Raises:
+            InvalidInput: the arguments do not fit this version of the function.
+        """
+        with caller_role(is_operator=True):  # only an operator can start a run
+            _, values = self._stored.decode(data, strict=True)
+        for name, parameter in self._declared.parameters.items():
+            if parameter.kind is Parameter.VAR_KEYWORD and name in values:
+                # A deploy may have given one of these keywords a parameter of its own.
+                extra = values[name] = dict(values[name])
+                values.update({key: extra.pop(key) for key in self._keywords & extra.keys()})
+        bound = inspect.BoundArguments(self._declared, values)
+        return bound.args, bound.kwargs
+
+    @functools.cached_property
+    def _keywords(self) -> set[str]:
+        kinds = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+        return {name for name, each in self._declared.parameters.items() if each.kind in kinds}
+
+    @functools.cached_property
+    def _stored(self) -> Signature:
+        """The parameters as they are stored: ``*args`` is a tuple, and ``**kwargs`` a dict."""
+        try:
+            hints = typing.get_type_hints(self._function, include_extras=True)
+        except NameError as error:
+            raise ConfigurationError(
+                f"{self._where}: {error}; a type hint must name something at the top of its module"
+            ) from error
+
+        @functools.wraps(self._function)
+        def stored() -> None:
+            """Never called."""
+
+        parameters = []
+        for name, each in self._declared.parameters.items():
+            default = _EMPTY.get(each.kind, each.default)
+            parameters.append(Parameter(name, Parameter.KEYWORD_ONLY, default=default))
+            if each.kind in _EMPTY:
+                hints[name] = _collected(each, hints.get(name, Any))
+        vars(stored)["__signature__"] = inspect.Signature(parameters)
+        set_annotations(stored, hints)
+        return Signature(stored, self._where).keeping_names()
+
+
+def _collected(parameter: Parameter, hint: Any) -> Any:
+    """The type of all values that ``*args: hint`` or ``**kwargs: hint`` collects."""
+    if getattr(typing.get_origin(hint), "_name", "") == "Unpack":
+        return typing.get_args(hint)[0]
+    return tuple[hint, ...] if parameter.kind is Parameter.VAR_POSITIONAL else dict[str, hint]

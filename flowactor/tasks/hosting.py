@@ -1,0 +1,77 @@
+"""Joins the tasks of ``@app.task`` and the tasks of a framework in the one workflow of an app."""
+
+import functools
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, Protocol
+
+from flowactor.codec.values import decode_value
+from flowactor.identity import TASK_TYPE
+from flowactor.tasks.attempts import run_attempt
+from flowactor.tasks.jobs import JOB_INPUT, Job
+from flowactor.tasks.registry import DeclaredTask, Registry, run_task
+from flowactor.tasks.sources import BoundJob, TaskSource
+from flowactor.workflow.starting.calls import Call
+
+
+class Framework(TaskSource, Protocol):
+    """The tasks of another framework, such as Django."""
+
+    @property
+    def body(self) -> Callable[[Job], Any]:
+        """The function that a child process imports. It must execute both kinds of jobs."""
+
+    def values_of(self, option: str) -> Iterable[Any]:
+        """Every value that one of its tasks may have for an option."""
+
+    def may_use_processes(self) -> bool:
+        """False while the option ``process`` must be ignored."""
+
+
+class AppTasks:
+    """The ``TaskHost`` of an app."""
+
+    def __init__(self, tasks: Mapping[str, DeclaredTask], framework: Framework | None) -> None:
+        self._tasks: Final = tasks
+        self._registry: Final = Registry(tasks)
+        self._framework: Final = framework
+
+        # A child process has no app, and imports the wrapped function by its name instead.
+        @functools.wraps(framework.body if framework else run_task.function)
+        def body(job: Job) -> object:
+            return run_attempt(self, job)
+
+        self.body: Callable[[Job], Any] = body
+
+    def _source(self, job: Job) -> TaskSource:
+        return self._framework if job.backend and self._framework else self._registry
+
+    def bind(self, job: Job, *, checks_arguments: bool) -> BoundJob:
+        """See ``TaskSource``."""
+        return self._source(job).bind(job, checks_arguments=checks_arguments)
+
+    def scheduled_job(self, job: Job, workflow_id: str) -> Job | None:
+        """See ``TaskSource``."""
+        return self._source(job).scheduled_job(job, workflow_id)
+
+    def may_use_processes(self) -> bool:
+        """See ``TaskHost``."""
+        return self._framework is None or self._framework.may_use_processes()
+
+    def is_at_most_once(self, call: Call | None) -> bool:
+        """True for the call of a task with the option ``at_most_once``. If the call is unknown, or
+        this node cannot read it, any task with that option counts.
+        """
+        values = [task.options.at_most_once for task in self._tasks.values()]
+        if self._framework:
+            values += self._framework.values_of("at_most_once")
+        if call is None:
+            return any(values)
+        if call.name != TASK_TYPE:
+            return False
+        try:
+            (job,) = decode_value(call.arguments, JOB_INPUT)
+            if job.backend and not any(values):  # a task of ``@app.task`` may not be imported yet
+                return False
+            return bool(self.bind(job, checks_arguments=False).options.at_most_once)
+        except Exception:  # noqa: BLE001  # importing a task runs the project's code
+            return any(values)

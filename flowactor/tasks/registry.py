@@ -1,0 +1,140 @@
+"""Finds and calls the tasks of ``@app.task``, and describes the start of any task's run."""
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Mapping
+from dataclasses import replace
+from typing import Annotated, Any, Final
+
+import attrs
+
+from flowactor.client.calls.typed import call
+from flowactor.errors import ConfigurationError, InvalidInput
+from flowactor.extending import JSON_LIKE, as_async_body, encode_value, shared_asyncio_loop
+from flowactor.identity import TASK_TYPE
+from flowactor.steps.task_modules import import_module_of
+from flowactor.tasks.arguments import TaskArguments
+from flowactor.tasks.attempts import run_attempt
+from flowactor.tasks.jobs import FILLED_IN, Job, ReturnValue
+from flowactor.tasks.options import TaskOptions
+from flowactor.tasks.periodic import has_started, listed_schedules
+from flowactor.tasks.sources import BoundJob
+from flowactor.workflow import FAIL_ON_ERROR, Retention, step
+from flowactor.workflow.starting.calls import Call
+
+
+class DeclaredTask:
+    """The part of a ``Task`` that executing it needs.
+
+    Attributes:
+        name: its import path, under which it is stored.
+        function: the undecorated function.
+    """
+
+    name: str
+    function: Any
+    options: TaskOptions
+    arguments: TaskArguments
+
+
+class Registry:
+    """The source of the tasks of ``@app.task``. A task that is not in ``tasks`` is imported."""
+
+    def __init__(self, tasks: Mapping[str, DeclaredTask]) -> None:
+        self._tasks: Final = tasks
+
+    def bind(self, job: Job, *, checks_arguments: bool) -> BoundJob:  # noqa: ARG002  # always
+        """See ``TaskSource``."""
+        if job.backend:
+            raise LookupError(f"{job.task} is a Django task, but the app has no Django backend")
+        return _BoundTask(job, self._find(job.task))
+
+    def scheduled_job(self, job: Job, workflow_id: str) -> Job | None:
+        """See ``TaskSource``."""
+        tasks = list(self._tasks.values())
+        if not tasks:  # this is a child process
+            try:
+                tasks = [self._find(job.task)]
+            except LookupError:
+                return None
+        for task in tasks:
+            for given in listed_schedules(task.options.schedule):
+                if has_started(task.name, given, workflow_id):
+                    data = task.arguments.encode(given.get("args", ()), given.get("kwargs", {}))
+                    return replace(job, task=task.name, args=[data])
+        return None
+
+    def _find(self, path: str) -> DeclaredTask:
+        if task := self._tasks.get(path):
+            return task
+        module = import_module_of(path)
+        found = self._tasks.get(path) or vars(module).get(path.rpartition(".")[2])
+        # A caller must not be able to run any function.
+        if not isinstance(found, DeclaredTask):
+            raise LookupError(f"there is no task {path} in this version of the code")  # noqa: TRY004
+        return found
+
+
+IMPORTED: Final = Registry({})
+"""The source in a process that has no app."""
+
+
+@step(name=TASK_TYPE, retry=FAIL_ON_ERROR, may_change=FILLED_IN)
+def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
+    """The step of a task, as a child process imports it."""
+    return run_attempt(IMPORTED, job)
+
+
+def call_of(job: Job, queue: str, retention: Retention | None, key: str | None = None) -> Call:
+    """Describe the start of a job's run."""
+    start = call(
+        run_task.run,
+        job,
+        queue=queue,
+        key=key,
+        priority=job.priority,
+        attributes={"task": job.task},
+        retention=retention,
+    )
+    # Nodes list ``task_workflow`` under this name on purpose, so the modules must not be compared.
+    return attrs.evolve(start, module="")
+
+
+class _BoundTask(BoundJob):
+    def __init__(self, job: Job, task: DeclaredTask) -> None:
+        super().__init__(job, task.function, task.options)
+        self._task: Final = task
+        data = job.args[0] if len(job.args) == 1 else None
+        if not isinstance(data, bytes):
+            raise LookupError(f"the run of {job.task} has no encoded arguments")  # noqa: TRY004
+        try:
+            self._args, self._kwargs = task.arguments.decode(data)
+        except (InvalidInput, ConfigurationError) as error:
+            raise LookupError(f"the stored arguments do not fit {job.task}: {error}") from error
+
+    def call(self) -> object:
+        returned = self.function(*self._args, **self._kwargs)
+        return _in_shared_loop(returned) if inspect.iscoroutine(returned) else returned
+
+    def storable(self, returned: object) -> object:
+        encode_value(returned, self._task.arguments.returns, f"result of task {self.job.task}")
+        return returned
+
+
+def _in_shared_loop(body: Awaitable[object]) -> object:
+    """Run a coroutine where the other coroutines of this process run, and wait for it."""
+
+    async def outcome() -> tuple[object, BaseException | None]:
+        try:
+            return await as_async_body(body), None
+        except BaseException as error:  # noqa: BLE001  # ``SystemExit`` would stop the loop
+            return None, error
+
+    with shared_asyncio_loop() as loop:
+        if loop is None:
+            value, error = asyncio.run(outcome())
+        else:
+            value, error = asyncio.run_coroutine_threadsafe(outcome(), loop).result()
+    if error is not None:
+        raise error
+    return value
