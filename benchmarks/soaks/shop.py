@@ -118,9 +118,9 @@ class Account:
 
 
 app = fa.App(
-    [Fulfil, Account, on_worker, DB.relay],
+    [Fulfil, Account, on_worker],
     queues=QUEUES,
-    schedules=[DB.schedule],
+    databases=[DB],
     release=RELEASE,
     loop="asyncio",
     retention=fa.Retention(completed=RETENTION_SECONDS),

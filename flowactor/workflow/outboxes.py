@@ -61,7 +61,9 @@ def checked_databases(given: object) -> tuple[AppDatabase, ...]:
     databases = tuple(given)
     for each in databases:
         if not isinstance(each, AppDatabase):
-            raise ConfigurationError(f"App: databases contains a {type(each).__name__}: {example}")
+            raise ConfigurationError(
+                f"App: databases contains an object of the type {type(each).__name__}: {example}"
+            )
     names = [each.relay.name for each in databases]
     if len(set(names)) < len(names):
         raise ConfigurationError("App: each Database in databases needs its own name=")
