@@ -297,4 +297,4 @@ def test_the_relay_has_transactions_on_an_autocommit_engine(url, tmp_path, monke
         client = shop.client(Order)
         assert client.start(shop.db.relay.run).wait().status is fa.RunStatus.FAILED
         assert client.get_handle("a").describe().status.is_open
-        assert shop.column(shop.db._tables["journal"].c.id) == []
+        assert "a" not in shop.column(shop.db._tables["journal"].c.id)

@@ -67,7 +67,7 @@ def test_mysql_takes_a_backlog_beyond_its_packet_size(shop):
     while shop.column(db.starts.c.id):
         client.execute(db.relay.run)
     assert client.get_handle("11").result() == 1_500_000
-    (origin,), missing = set(shop.column(db._tables["journal"].c.origin)), range(1, 2**62)
+    (origin,), missing = shop.column(db._tables["lease"].c.origin), range(1, 2**62)
     while missing:
         with shop.engine.begin() as connection:
             tables = Tables(connection, db._tables)
