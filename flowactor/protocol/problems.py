@@ -213,6 +213,12 @@ def problems_of_workers(view: WorkersView) -> Iterator[Problem]:
                     "See `flowactor workers`. A worker needs the step in its app, a connection to"
                     " every node, and the right to the run's workflow type."
                 )
+            if fields := [field for name, field in view.field_gaps if name == label.label]:
+                advice = (
+                    f"The workers' classes differ from the nodes' in {', '.join(fields)}. Deploy"
+                    " the same code to both. If the workers may ignore a field, declare that in"
+                    " their class with @fa.changed(removed=[...])."
+                )
             yield Problem("no_worker", label.label, count, summary, advice)
 
 

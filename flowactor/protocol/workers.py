@@ -7,6 +7,7 @@ The node gives each attempt on a connection a ``number``, which all messages abo
 
     Offer -> Take -> Begin -> Report ... -> Ended
                   -> Nothing            -> Stop
+                  -> AskGaps -> Gaps -> Begin or Nothing
     Begin (adopt) -> Report ... -> Ended
                   -> Unknown
 
@@ -226,6 +227,15 @@ class AtGate:
     number: int
 
 
+@record(2950)
+@frozen
+class Gaps:
+    """The answer to ``AskGaps``. Each of the ``fields`` is a ``FieldGap``."""
+
+    number: int
+    fields: tuple[tuple[str, str, bool], ...]
+
+
 AboutAttempt = (
     Take
     | AtGate
@@ -237,7 +247,7 @@ AboutAttempt = (
     | SaveCheckpoint
     | LoadCheckpoints
 )
-FromWorker = Join | Beat | AboutAttempt
+FromWorker = Join | Beat | Gaps | AboutAttempt
 
 
 # -- from the node ---------------------------------------------------------------------------------
@@ -370,6 +380,18 @@ class OpenGate:
     number: int
 
 
+@record(2951)
+@frozen
+class AskGaps:
+    """Asks a Python worker that has taken an offer how its classes differ from the ``description``
+    of a step's arguments. A node asks once on each connection for a step and a description.
+    """
+
+    number: int
+    step: str
+    description: bytes
+
+
 @record(1304)
 @frozen
 class Nodes:
@@ -400,4 +422,4 @@ class CheckpointAnswer:
     error: Failure | None = None
 
 
-FromNode = Offer | Begin | Nothing | Stop | OpenGate | TimeOut | Nodes | CheckpointAnswer
+FromNode = Offer | AskGaps | Begin | Nothing | Stop | OpenGate | TimeOut | Nodes | CheckpointAnswer

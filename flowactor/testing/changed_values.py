@@ -13,8 +13,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from flowactor.codec.changes.defaults import default_factory_of
 from flowactor.codec.changes.descriptions import description_of, stored_types
-from flowactor.codec.changes.differences import Differences, default_factory_of
+from flowactor.codec.changes.differences import Differences
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import UnencodableValue
 from flowactor.identity import RunId

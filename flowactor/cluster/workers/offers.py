@@ -20,12 +20,13 @@ later offers.
 """
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from attrs import define, field
 
+from flowactor.codec.changes.field_gaps import FieldGap
 from flowactor.limits import LEVEL, WORKER_OFFER_SECONDS
 from flowactor.protocol.workers import Join, Nothing, Offer
 from flowactor.security import Account, Role
@@ -40,12 +41,14 @@ class StepKind(NamedTuple):
     """The properties of an attempt that decide whether a worker can execute it.
 
     ``label`` is the step's ``on=``, and ``slots`` is how much of a worker's capacity it takes.
+    ``gaps`` has the fields that have made other workers unsuitable (see ``worker_classes``).
     """
 
     label: str
     step: str
     slots: int
     workflow_type: str
+    gaps: frozenset[FieldGap] = frozenset()
 
 
 @define(eq=False)
@@ -82,6 +85,7 @@ class Taker(Generic[A]):
         queues: the queues whose attempts it can execute.
         offers: the queue of each open offer, by the offer's number.
         offered: how many open offers it has for each queue.
+        gaps: what it has reported about its classes so far, by the name of the step.
     """
 
     def __init__(self, join: Join, account: Account, send: Callable[[object], None]) -> None:
@@ -96,12 +100,14 @@ class Taker(Generic[A]):
         self.queues: Final[list[StepQueue[A]]] = []
         self.offers: Final[dict[int, StepQueue[A]]] = {}
         self.offered: Final[Counter[StepQueue[A]]] = Counter()
+        self.gaps: Final[dict[str, set[FieldGap]]] = {}
         self._steps: Final = frozenset(join.steps)
 
     def suits(self, kind: StepKind) -> bool:
-        """True if the worker has the step, and the right to see it."""
+        """True if the worker has the step and its fields, and the right to see it."""
         has_step = (kind.label, kind.step) in self._steps
-        return has_step and self.account.may(Role.WORKER, kind.workflow_type)
+        has_fields = kind.gaps.isdisjoint(self.gaps.get(kind.step, ()))
+        return has_step and has_fields and self.account.may(Role.WORKER, kind.workflow_type)
 
     def slots_for(self, kind: StepKind) -> int:
         """A step that needs more slots than the worker has takes all of them."""
@@ -136,6 +142,14 @@ class Offers(Generic[A]):
         for queue in taker.queues:
             queue.takers.remove(taker)
 
+    def note_gaps(self, taker: Taker[A], step: str, gaps: Iterable[FieldGap]) -> None:
+        """Stop offering a worker the attempts that need these fields."""
+        taker.gaps.setdefault(step, set()).update(gaps)
+        for queue in [queue for queue in taker.queues if not taker.suits(queue.kind)]:
+            self._withdraw_for(taker, queue)
+            taker.queues.remove(queue)
+            queue.takers.remove(taker)
+
     def withdraw_all(self, taker: Taker[A]) -> None:
         """Withdraw the open offers of a worker."""
         for number in list(taker.offers):
@@ -167,8 +181,7 @@ class Offers(Generic[A]):
         if kind.slots > 1 and queue.offers and not queue.waiting:
             # A worker that collects slots for such an offer holds up all offers behind it.
             for taker in queue.takers:
-                for number in [number for number, of in taker.offers.items() if of is queue]:
-                    self._withdraw(taker, number)
+                self._withdraw_for(taker, queue)
 
     def take(self, taker: Taker[A], number: int) -> A | None:
         """A worker has room for an offer. Return the oldest attempt that fits, which no longer
@@ -233,6 +246,10 @@ class Offers(Generic[A]):
         taker.load += slots
         queue.offers += 1
         taker.send(Offer(taker.number, slots))
+
+    def _withdraw_for(self, taker: Taker[A], queue: StepQueue[A]) -> None:
+        for number in [number for number, of in taker.offers.items() if of is queue]:
+            self._withdraw(taker, number)
 
     def _withdraw(self, taker: Taker[A], number: int) -> None:
         self._close(taker, number)

@@ -260,9 +260,11 @@ class Match:
         )
 
 
-def moved_field(name: str, source: type, target: type) -> str:
+def moved_field(name: str, source: Any, target: Any, new_name: str = "") -> str:
     """Explain a field that one class has lost and another has gained, and what to do about it."""
     old, new = source.__qualname__, target.__qualname__
+    if new_name not in ("", name):
+        new = f"{new_name!r} of {new}"
     return (
         f"the field {name!r} was stored in {old}, and seems to have moved to {new}, where it would"
         f" lose its value. Keep the field in {old} too, and read it from there, for as long as such"

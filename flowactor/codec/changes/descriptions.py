@@ -30,7 +30,8 @@ Level 7 (``DESCRIBED_VALUES``) introduced descriptions. Level 8 (``NAMED_VALUES`
 things, in forms that level 7 ignores. A class with a converter has the kind ``"converter"``, and
 one field with the type that ``encode`` returns. The last class of arguments may have the kind
 ``"call"``, and lists their parameters. And if any class has fields, the third array ends with the
-number 8, which protects those fields (see ``kept_fields``).
+number 8, which protects those fields (see ``kept_fields``). From level 13 on, the number 13
+follows it if one of these classes is not flowactor's own (see ``moves``).
 
 A description also lists *risks*, such as a field that is a descriptor. The writer reads such a
 value back once, and refuses it unless writing it again gives the same bytes.
@@ -109,7 +110,7 @@ from flowactor.codec.payloads.types import (
     tag_of,
     type_name,
 )
-from flowactor.levels import DESCRIBED_VALUES, NAMED_VALUES
+from flowactor.levels import DESCRIBED_VALUES, GUARDED_MOVES, NAMED_VALUES
 from flowactor.limits import DESCRIPTION_ITEMS_MAX, LEVEL
 
 OBJECT: Final = "object"
@@ -160,15 +161,16 @@ def description_of(
     """Describe a hint, or a tuple of the hints of arguments. ``named`` has what the encoder found
     only in the value: classes that are stored with their name, and members of large enums.
     """
+    options = level >= NAMED_VALUES, level >= GUARDED_MOVES
     try:
-        return _cached(hint, named, level >= NAMED_VALUES)
+        return _cached(hint, named, *options)
     except TypeError:  # a hint with metadata that cannot be hashed
-        return _cached.__wrapped__(hint, named, level >= NAMED_VALUES)
+        return _cached.__wrapped__(hint, named, *options)
 
 
 @functools.lru_cache(_CACHE_MAX)
-def _cached(hint: Any, named: frozenset[Any], names_all: bool) -> Description:
-    """Build a description. ``names_all`` includes the additions of level 8."""
+def _cached(hint: Any, named: frozenset[Any], names_all: bool, is_guarded: bool) -> Description:
+    """Build a description. The two flags include the additions of levels 8 and 13."""
     # ``named`` mixes classes with members of large enums, which are pairs of class and name.
     members = {each for each in named if type(each) is tuple}
     describer = _Describer(members, names_all=names_all)
@@ -179,8 +181,11 @@ def _cached(hint: Any, named: frozenset[Any], names_all: bool) -> Description:
     classes = describer.classes
     if root is None and not classes:
         return Description(b"", risks)
-    if names_all and any(kind not in (ENUM, CONVERTER) for kind, *_ in classes):
+    with_fields = [name for kind, name, *_ in classes if kind not in (ENUM, CONVERTER)]
+    if names_all and with_fields:
         names.append(NAMED_VALUES)  # a reader sees this as ``StoredTypes.is_protected``
+    if is_guarded and not all(name.startswith("flowactor.") for name in with_fields):
+        names.append(GUARDED_MOVES)
     return Description(_tail(root, classes, names), risks, tuple(describer.large_enums))
 
 
@@ -511,6 +516,7 @@ class StoredTypes:
     Attributes:
         named: the names of the classes that no hint named.
         is_protected: its fields must not be erased; see ``kept_fields``.
+        is_guarded: it is refused if a field seems to have moved; see ``moves``.
         parameters: the function's parameters, if it describes arguments that keep their names.
         types_tail: the same description without the parameters.
     """
@@ -520,6 +526,7 @@ class StoredTypes:
     named: tuple[str, ...]
     by_name: Mapping[str, StoredClass]
     is_protected: bool
+    is_guarded: bool
     parameters: Names | None
     types_tail: bytes
 
@@ -586,7 +593,8 @@ def _parsed(tail: bytes) -> StoredTypes:
         )
         by_name = {each.name: each for each in classes}
         names = tuple(name for name in named if type(name) is str)
-        return StoredTypes(root, classes, names, by_name, NAMED_VALUES in named, parameters, tail)
+        marks = NAMED_VALUES in named, GUARDED_MOVES in named
+        return StoredTypes(root, classes, names, by_name, *marks, parameters, tail)
     except Exception:  # noqa: BLE001  # cbor2 raises errors of many types on malformed input
         raise TypeMismatch("the description of its types is malformed") from None
 
@@ -604,6 +612,7 @@ _parsed_large: Final = functools.lru_cache(4)(_parsed)
 
 def description_of_keys(hint: Any, level: int = LEVEL) -> bytes:
     """The tail that describes the keys of a ``Map``. It lists all members of their enums."""
+    level = min(level, NAMED_VALUES)  # the mark of level 13 has no meaning for keys
     found = description_of(hint, level=level)
     members = frozenset((cls, name) for cls in found.large_enums for name in cls.__members__)
     return description_of(hint, members, level).tail if members else found.tail
@@ -616,7 +625,7 @@ def is_unchanged(tail: bytes, hint: Any) -> bool:
     describes the hint again with the classes that the value has named: first as level 7 did, and
     then with the stored members of large enums.
     """
-    if tail == description_of(hint).tail:
+    if tail == description_of(hint).tail or tail == description_of(hint, level=NAMED_VALUES).tail:
         return True
     types = stored_types(tail)
     named: frozenset[Any] = frozenset(map(find_imported, types.named))
@@ -631,7 +640,8 @@ def is_unchanged(tail: bytes, hint: Any) -> bool:
         for name in old.fields
         if name in cls.__members__
     }
-    return tail == description_of(hint, named | members).tail
+    level = LEVEL if types.is_guarded else NAMED_VALUES
+    return tail == description_of(hint, named | members, level).tail
 
 
 def outline(stored: Any, types: StoredTypes) -> Any:

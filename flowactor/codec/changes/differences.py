@@ -8,17 +8,14 @@ A dropped field may belong to newer code that has been rolled back, so it must s
 value is written back. The reader therefore keeps it with its object (``kept_fields``).
 """
 
-import dataclasses
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
 
-import attrs
 from attrs import define, field
 
 from flowactor.codec.changes.kept_fields import Kept, KeptFields
+from flowactor.codec.changes.moves import Moves
 from flowactor.codec.payloads.context import ACTIVE, CALL
-from flowactor.codec.payloads.types import is_model
 
 
 @define
@@ -34,6 +31,7 @@ class Differences:
         has_ordered_fields: an object was read from a dict that records the order of its keys. Runs
             from before level 13 cannot read that form, so a node stores the object instead.
         unnamed: by function, the parameters that have received arguments by position only.
+        moves: for each payload whose classes have changed. An enclosing block does not get them.
     """
 
     has_dropped: bool = False
@@ -42,6 +40,7 @@ class Differences:
     may_have_filled: bool = False
     has_ordered_fields: bool = False
     unnamed: dict[str, Sequence[str]] = field(factory=dict)
+    moves: list[Moves] = field(factory=list)
 
 
 @contextmanager
@@ -69,18 +68,10 @@ def note_filled(cls: type, names: Iterable[str]) -> None:
         found.filled.update(dict.fromkeys((cls, name) for name in names))
 
 
-def default_factory_of(cls: Any, name: str) -> Callable[[], Any] | None:
-    """The default factory of a field, if it has one."""
-    factory: Any = None
-    if is_model(cls):
-        factory = (cls.model_fields | cls.__private_attributes__)[name].default_factory
-    elif attrs.has(cls):
-        factory = getattr(attrs.fields_dict(cls)[name].default, "factory", None)
-    elif dataclasses.is_dataclass(cls):
-        declared = next(each for each in dataclasses.fields(cls) if each.name == name)
-        # In a Pydantic dataclass, the default may be a ``Field(...)`` that holds the factory.
-        factory = getattr(declared.default, "default_factory", declared.default_factory)
-    return factory if callable(factory) else None
+def note_moves(moves: Moves) -> None:
+    """Report the losses and gains of a payload. A field may also move between two payloads."""
+    if (found := CALL.differences) is not None:
+        found.moves.append(moves)
 
 
 def note_unnamed(where: str, names: Sequence[str]) -> None:

@@ -31,6 +31,7 @@ class Parameters:
     """The current parameters of a function.
 
     Attributes:
+        function: the function without its decorators.
         optional: the parameters that have a default.
         is_input: they are the input of a run, which is parked if it cannot read them.
         tail_with: a cached ``new_tail_with``. Do not pass a client's tail, which could fill the
@@ -45,7 +46,7 @@ class Parameters:
         *,
         is_input: bool,
     ) -> None:
-        self._function: Final = inspect.unwrap(function)
+        self.function: Final = inspect.unwrap(function)
         self._current: Final = tuple(names)
         self.optional: Final = optional
         self.is_input: Final = is_input
@@ -57,7 +58,7 @@ class Parameters:
         ``@fa.changed`` may be the outer decorator, which has not run yet when this object is
         created.
         """
-        return names_of(self._function, self._current)
+        return names_of(self.function, self._current)
 
     def new_tail_with(self, tail: bytes) -> bytes:
         """Add the names of these parameters to the description of their types."""

@@ -48,7 +48,7 @@ import collections
 import functools
 import pathlib
 import typing
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from itertools import chain, repeat
 from typing import Any, Final
@@ -81,9 +81,10 @@ from flowactor.codec.changes.descriptions import (
     outline,
     outline_of,
 )
-from flowactor.codec.changes.differences import note_dropped, note_filled, note_kept
+from flowactor.codec.changes.differences import note_dropped, note_filled, note_kept, note_moves
 from flowactor.codec.changes.kept_fields import Kept
 from flowactor.codec.changes.members import Token, is_left_to_enum, member_for, token_of
+from flowactor.codec.changes.moves import Moves, refused_move
 from flowactor.codec.json.untyped import VALUE_KEY
 from flowactor.codec.payloads.context import CALL, level_in_effect
 from flowactor.codec.payloads.converter_registry import CONVERTERS, has_converter, is_converted
@@ -152,6 +153,8 @@ class Reading:
         matches: caches the comparison of a stored class (by ``id``) with a current class.
         kind: the class of error that reports ``problem``.
         lost, gained: by the name of a field, a class that has lost it or gained it.
+        moves: what is needed to find the moves that ``refuse_moves`` cannot see.
+        on_object: called with the stored class, the stored fields and the class of each object.
     """
 
     types: StoredTypes | None
@@ -160,10 +163,19 @@ class Reading:
     matches: dict[tuple[int, type], Match] = field(factory=dict)
     lost: dict[str, type] = field(factory=dict)
     gained: dict[str, type] = field(factory=dict)
+    moves: Moves | None = field(init=False)
+    on_object: Callable[[StoredClass, Mapping[str, Any], type, Match], None] | None = None
+
+    @moves.default
+    def _moves(self) -> Moves | None:
+        if self.types is None:
+            return None
+        note_moves(moves := Moves(self.types))
+        return moves
 
     def refuse_moves(self, hint: Any, match: Match) -> None:
-        """Refuse a field that one class of the payload has lost and another has gained. It has
-        probably moved, and its default would silently replace the stored value.
+        """Refuse a field that one object of the payload has lost and another has gained under the
+        same name. Unlike the wider rule of ``moves``, this applies to values of all levels.
         """
         cls = origin_of(hint)
         self.lost.update(dict.fromkeys(match.gone, cls))
@@ -208,6 +220,10 @@ def read_changed(stored: Stored, hint: Any, strict: bool) -> Any:
         raise stored.reading.kind(stored.reading.problem or found.text, found.path) from error
     if stored.reading.problem:
         raise stored.reading.kind(stored.reading.problem)
+    if (moves := stored.reading.moves) is not None:
+        moves.places.append((stored.type, hint))
+        if problem := refused_move(moves.losses, moves.gains()):
+            raise UndeclaredChange(problem)
     return value
 
 
@@ -221,9 +237,12 @@ def argument_types(types: StoredTypes) -> list[Any]:
     return types.root[1:] if type(types.root) is list and types.root[:1] == ["items"] else []
 
 
-def stored_arguments(items: list[Any], types: StoredTypes) -> list[Any]:
-    """Wrap each argument for ``read_changed``, except for the markers of omitted arguments."""
-    reading = Reading(types)  # shared, because a field may move from one argument to another
+def stored_arguments(items: list[Any], reading: Reading) -> list[Any]:
+    """Wrap each argument for ``read_changed``, except for the markers of omitted arguments. They
+    share the ``reading``, because a field may move from one argument to another.
+    """
+    types = reading.types
+    assert types is not None, "only described arguments are wrapped"
     return [
         item
         if is_annotated(item) and item.value[0] == LEFT_OUT_NAME
@@ -732,6 +751,11 @@ class _Part:
             self._reading.refuse(unknown.question(cls.__qualname__), UndeclaredChange)
         elif (unknown.gone or unknown.new) and not is_view:
             self._reading.refuse_moves(hint, unknown)
+        if stored and self._reading.moves and not is_view:
+            lost = {} if keeps_gone else {name: given[name] for name in unknown.gone}
+            self._reading.moves.note_object(stored, hint, lost)
+        if stored and self._reading.on_object:
+            self._reading.on_object(stored, given, cls, match)
         if match.gone and not keeps_gone:
             note_dropped()
         described = self._reading.types

@@ -18,13 +18,24 @@ attributes.
 
 from collections.abc import Mapping
 from functools import lru_cache
+from itertools import chain
 from typing import Any, Final
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.changes.classes import Names, doubt, match_names, moved_field, names_of
-from flowactor.codec.changes.descriptions import description_of_keys
+from flowactor.codec.changes.defaults import emptiness
+from flowactor.codec.changes.descriptions import description_of, description_of_keys, stored_types
 from flowactor.codec.changes.differences import Differences
 from flowactor.codec.changes.keys import changed_keys
+from flowactor.codec.changes.moves import (
+    Gain,
+    Loss,
+    Moves,
+    refused_move,
+    sorts_of_hint,
+    sorts_of_value,
+)
+from flowactor.codec.changes.reader import argument_types
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import level_in_effect
 from flowactor.errors import InvalidInput
@@ -34,6 +45,8 @@ from flowactor.workflow.keyed.rows import StateRows
 
 KeyHints = tuple[tuple[str, Any], ...]
 """The name of each attribute with the type of its keys, which is ``Any`` unless it is a ``Map``."""
+ValueHints = tuple[Any, ...]
+"""In the same order, the type of each attribute's value, or of the entries of its collection."""
 
 _WHERE: Final = "the list of an actor's attributes"
 
@@ -49,6 +62,8 @@ class ActorLayout:
             message.
         moved: the earlier name of each renamed attribute that is a single row.
         gone, new: the attributes that the class has lost and gained since the last message.
+        moves: finds the fields that the classes of its attributes have gained since then. Their
+            values may not tell, because an attribute has no row until it is changed.
     """
 
     row: bytes
@@ -56,10 +71,14 @@ class ActorLayout:
     moved: Mapping[str, str]
     gone: tuple[str, ...] = ()
     new: tuple[str, ...] = ()
+    moves: Moves | None = None
 
-    def lost_in_move(self, cls: type, found: Differences) -> str:
-        """Describe an attribute that has moved into or out of the value of another attribute, given
-        what reading those values has ``found``. Empty if there is none.
+    def lost_in_move(
+        self, cls: type, found: Differences, rows: StateRows, new: Mapping[str, tuple[Any, Any]]
+    ) -> str:
+        """Describe a field that has moved into or out of the value of an attribute, given what
+        reading those values has ``found``. Empty if there is none. ``new`` has the hint and the
+        initial value of each new attribute.
         """
         for target, name in found.filled:
             if name in self.gone:
@@ -68,10 +87,25 @@ class ActorLayout:
             for name in self.new:
                 if name in kept.fields:
                     return moved_field(name, kept.cls, cls)
-        return ""
+        described = [*found.moves, self.moves] if self.moves else found.moves
+        losses = [_loss(cls, name, rows) for name in self.gone if described]
+        losses += [loss for moves in found.moves for loss in moves.losses]
+        gains = (
+            Gain(cls, name, sorts_of_hint(hint), emptiness(initial))
+            for name, (hint, initial) in new.items()
+        )
+        return refused_move(losses, chain(gains, *(moves.gains() for moves in described)))
 
 
-def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
+def _loss(cls: type, name: str, rows: StateRows) -> Loss:
+    """Describe the stored value of an attribute that is gone."""
+    if not (data := rows.get(ATTRIBUTE + name.encode())):  # a collection has other rows
+        return Loss(cls, name, frozenset({"array", "map"}))
+    plain = payloads.wire_form(data)
+    return Loss(cls, name, sorts_of_value(plain), emptiness(plain))
+
+
+def layout_in(rows: StateRows, cls: type, keys: KeyHints, values: ValueHints) -> ActorLayout:
     """Return the layout for the class ``cls`` of the actor with these rows.
 
     Raises:
@@ -79,9 +113,9 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
     """
     level = level_in_effect(LEVEL)
     try:
-        usual = _usual_layout(cls, keys, level)
+        usual = _usual_layout(cls, keys, values, level)
     except TypeError:  # a hint with metadata that cannot be hashed
-        usual = _usual_layout.__wrapped__(cls, keys, level)
+        usual = _usual_layout.__wrapped__(cls, keys, values, level)
     row = rows.get(LAYOUT)
     if row == usual.row:
         return usual
@@ -129,32 +163,50 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
         name: row_name for name, row_name in moved.items() if row_name != row_names.get(name, name)
     }
     gone, new = (match.gone, match.new) if row else ((), ())
-    return ActorLayout(_encoded(cls, keys, row_names, level), row_names, moved, gone, new)
+    encoded = _encoded(cls, keys, values, row_names, level)
+    hints = dict(zip(stored_names.values(), values, strict=False))
+    return ActorLayout(encoded, row_names, moved, gone, new, _moves(stored, hints))
+
+
+def _moves(stored: Mapping[str, Any], hints: Mapping[str, Any]) -> Moves | None:
+    """Compare the classes that a layout row describes with the ``hints``, by the stored names."""
+    if "values" not in stored:
+        return None
+    types = stored_types(stored["values"])
+    old_types = dict(zip(stored["names"], argument_types(types), strict=False))
+    moves = Moves(types)
+    moves.places.extend((old_types.get(name), hint) for name, hint in hints.items())
+    return moves
 
 
 @lru_cache(1024)
-def _usual_layout(cls: type, keys: KeyHints, level: int) -> ActorLayout:
+def _usual_layout(cls: type, keys: KeyHints, values: ValueHints, level: int) -> ActorLayout:
     """The layout in which every attribute is stored under its own name."""
-    return ActorLayout(_encoded(cls, keys, {}, level), {}, {})
+    return ActorLayout(_encoded(cls, keys, values, {}, level), {}, {})
 
 
-def _encoded(cls: type, keys: KeyHints, row_names: Mapping[str, str], level: int) -> bytes:
+def _encoded(
+    cls: type, keys: KeyHints, values: ValueHints, row_names: Mapping[str, str], level: int
+) -> bytes:
     """Encode the layout row.
 
     ``keys`` describes the key classes of each ``Map``. Later code detects renames from ``names``
     (the attributes), ``other`` (their earlier names and aliases) and ``removed`` (the names
     declared as removed). ``row_names`` has the attributes that are stored under another name.
+    From level 13 on, ``values`` describes the types of the attributes, if they name users' classes.
     """
     if not keys:
         return b""  # any row would make the actor exist
     names = names_of(cls, dict(keys))
-    fields = {
+    fields: dict[str, Any] = {
         "keys": {name: tail for name, hint in keys if (tail := description_of_keys(hint, level))},
         "names": list(names.current),
         "other": dict(names.other),
         "places": dict(row_names),
         "removed": list(names.removed),
     }
+    if (tail := description_of(values, level=level).tail) and stored_types(tail).is_guarded:
+        fields["values"] = tail
     return payloads.encode_bare(fields, dict[str, Any], _WHERE)
 
 

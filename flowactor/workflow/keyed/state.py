@@ -192,13 +192,18 @@ class ActorObject:
         # new.
         for name, row_name in layout.row_names.items():
             self._attributes[name] = self._attributes[name].at(row_name)
-        if not (layout.gone or layout.new):
-            self._load_all(layout)
-            return
         with noting_differences() as found:
             self._load_all(layout)
-        if problem := layout.lost_in_move(definition.cls, found):
-            raise lose(self._rows, problem)
+        if found.moves or layout.gone or layout.new:
+            new = {x: (self._type_of(x), getattr(self.instance, x, None)) for x in layout.new}
+            if problem := layout.lost_in_move(definition.cls, found, self._rows, new):
+                raise lose(self._rows, problem)
+
+    def _type_of(self, name: str) -> Any:
+        """The hint of an attribute, or else the type of its value."""
+        hint = self._attributes[name].hint
+        initial = getattr(self.instance, name, None) if hint is Any else None
+        return hint if initial is None else type(initial)
 
     def _load_all(self, layout: ActorLayout) -> None:
         for name, attribute in self._attributes.items():
@@ -217,8 +222,12 @@ class ActorObject:
             (name, Any if each.key_type is None or each.declared is dict else each.key_type.hint)
             for name, each in self._attributes.items()
         )
+        values = tuple(
+            self._type_of(name) if each.entry_hint is Any else each.entry_hint
+            for name, each in self._attributes.items()
+        )
         try:
-            return layout_in(self._rows, self._definition.cls, keys)
+            return layout_in(self._rows, self._definition.cls, keys, values)
         except InvalidInput as error:
             raise lose(self._rows, error) from None
 
