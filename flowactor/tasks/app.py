@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
 
+from flowactor.client.hosts import HOSTS
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.tasks.hosting import AppTasks, Framework
 from flowactor.tasks.options import (
@@ -106,7 +107,7 @@ class App(engine.App):
             name = _name_of(function)
             try:
                 return self._declare(name, function, dict(options))
-            except InvalidInput as error:
+            except (InvalidInput, ConfigurationError) as error:
                 raise ConfigurationError(f"task {name}: {error}") from None
 
         return decorate if function is None else decorate(function)
@@ -119,17 +120,27 @@ class App(engine.App):
             raise InvalidInput(f"the option {unknown[0]!r} is unknown. The options are: {known}")
         priority, retention = given.pop("priority", 0), given.pop("retention", None)
         encode_retention(retention)
-        queue = given.get("queue") or DEFAULT_QUEUE
+        queue = DEFAULT_QUEUE if given.get("queue") is None else given["queue"]
         place_of(queue, None, priority)
         options = _options_of(given | {"queue": getattr(queue, "name", queue)})
         self._check_function(name, function, options)
         task = Task(self, name, function, options, priority=priority, retention=retention)
-        schedules = self._schedules_with(task)
-        self._add_queue(queue)
+        is_new_queue = all(each.name != options.queue for each in self.queues)
+        queues, schedules = self._queues_with(queue), self._schedules_with(task)
+        is_changed = (queues, schedules) != (self.queues, self.schedules)
+        if (is_changed or self._host is None) and any(host.app is self for host in HOSTS):
+            raise InvalidInput(
+                "the app is already running, so it is too late to declare its first task, a queue"
+                " or a schedule. Import this module at the end of the module that creates the app"
+            )
+        if is_changed:
+            self._redeclare(queues, schedules)
+        if isinstance(queue, Queue):
+            self._default_queues -= {queue.name}
+        elif is_new_queue:
+            self._default_queues |= {queue}
         self._host_tasks()
         self._offer_to_workers(options.on)
-        if schedules != self.schedules:
-            self._redeclare(self.queues, schedules)
         self.tasks[name] = task
         return task
 
@@ -165,24 +176,21 @@ class App(engine.App):
                 )
         return tuple(schedules.values())
 
-    def _add_queue(self, queue: Queue | str) -> None:
+    def _queues_with(self, queue: Queue | str) -> tuple[Queue, ...]:
+        """The app's queues, including one that a task has named or defined."""
         queues = {each.name: each for each in self.queues}
         if isinstance(queue, str):
-            if queue in queues:
-                return
-            queues[queue] = Queue(queue, concurrency=CONCURRENCY)
-            self._default_queues |= {queue}
-        else:
-            if queues.get(queue.name, queue) != queue and queue.name not in self._default_queues:
-                raise InvalidInput(f"the app already has the queue {queue.name} with other limits")
+            queues.setdefault(queue, Queue(queue, concurrency=CONCURRENCY))
+        elif queues.get(queue.name, queue) == queue or queue.name in self._default_queues:
             queues[queue.name] = queue
-            self._default_queues -= {queue.name}
-        self._redeclare(queues.values(), self.schedules)
+        else:
+            raise InvalidInput(f"the app already has the queue {queue.name} with other limits")
+        return tuple(queues.values())
 
     def _host_tasks(self, framework: Framework | None = None) -> None:
         """Register the workflow of all tasks, unless the app has it."""
         if self._host is None:
-            self._host = AppTasks(self.tasks, framework)
+            self._host = AppTasks(self, self.tasks, framework)
             self._add_workflows([task_workflow(self._host)])
 
     def _offer_to_workers(self, label: str | None) -> None:
@@ -194,13 +202,12 @@ class App(engine.App):
 
     def _without_workflows(self) -> None:
         # Such an app is meant for tasks, even if their modules have not been imported yet.
-        self._add_queue(DEFAULT_QUEUE)
+        if all(queue.name != DEFAULT_QUEUE for queue in self.queues):
+            self._default_queues = frozenset({DEFAULT_QUEUE})
+            self._redeclare(self._queues_with(DEFAULT_QUEUE), self.schedules)
         self._host_tasks()
 
-    def is_at_most_once_task(self, call: Call | None) -> bool:
-        """For the relay of an outbox: True if the call may be a task with ``at_most_once``. Pass
-        None for a call that cannot be read.
-        """
+    def _is_at_most_once_task(self, call: Call | None) -> bool:
         return self._host is not None and self._host.is_at_most_once(call)
 
 

@@ -15,6 +15,7 @@ from flowactor._support.lazy_annotations import read_signature, set_annotations
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.guard import caller_role
 from flowactor.errors import ConfigurationError, InvalidInput
+from flowactor.tasks.jobs import JOB_INPUT
 from flowactor.workflow.engine.signatures import Signature
 
 _EMPTY: Final[dict[Any, object]] = {Parameter.VAR_POSITIONAL: (), Parameter.VAR_KEYWORD: {}}
@@ -62,6 +63,11 @@ class TaskArguments:
         return bound.args, bound.kwargs
 
     @functools.cached_property
+    def compared_by(self) -> Signature:
+        """Lets the replay of a workflow compare its call of the task with the recorded call."""
+        return _TaskCall(self._stored)
+
+    @functools.cached_property
     def _keywords(self) -> set[str]:
         kinds = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
         return {name for name, each in self._declared.parameters.items() if each.kind in kinds}
@@ -89,6 +95,20 @@ class TaskArguments:
         vars(stored)["__signature__"] = inspect.Signature(parameters)
         set_annotations(stored, hints)
         return Signature(stored, self._where).keeping_names()
+
+
+class _TaskCall(Signature):
+    """Reads a whole ``Job`` as a call of its task. The queue, the priority and the delay are left
+    out, because a deploy may change them, like the options of any child.
+    """
+
+    def __init__(self, stored: Signature) -> None:
+        super().__init__(stored.function, stored.where)
+        self._stored: Final = stored
+
+    def by_name(self, data: bytes) -> dict[str, Any]:
+        (job,) = payloads.decode_payload(data, JOB_INPUT, self.where)
+        return {"the task": job.task, **self._stored.by_name(job.args[0])}
 
 
 def _collected(parameter: Parameter, hint: Any) -> Any:

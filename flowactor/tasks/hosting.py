@@ -10,6 +10,7 @@ from flowactor.tasks.attempts import run_attempt
 from flowactor.tasks.jobs import JOB_INPUT, Job
 from flowactor.tasks.registry import DeclaredTask, Registry, run_task
 from flowactor.tasks.sources import BoundJob, TaskSource
+from flowactor.workflow import App
 from flowactor.workflow.starting.calls import Call
 
 
@@ -30,7 +31,10 @@ class Framework(TaskSource, Protocol):
 class AppTasks:
     """The ``TaskHost`` of an app."""
 
-    def __init__(self, tasks: Mapping[str, DeclaredTask], framework: Framework | None) -> None:
+    def __init__(
+        self, app: App, tasks: Mapping[str, DeclaredTask], framework: Framework | None
+    ) -> None:
+        self._app: Final = app
         self._tasks: Final = tasks
         self._registry: Final = Registry(tasks)
         self._framework: Final = framework
@@ -56,6 +60,10 @@ class AppTasks:
     def may_use_processes(self) -> bool:
         """See ``TaskHost``."""
         return self._framework is None or self._framework.may_use_processes()
+
+    def has_queue(self, name: str) -> bool:
+        """See ``TaskHost``."""
+        return any(queue.name == name for queue in self._app.queues)
 
     def is_at_most_once(self, call: Call | None) -> bool:
         """True for the call of a task with the option ``at_most_once``. If the call is unknown, or

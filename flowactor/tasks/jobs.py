@@ -21,6 +21,11 @@ MISFIT_KEY: Final = "flowactor.unchecked_task"
 """The context key that marks a call whose arguments did not fit when it was enqueued. Its value is
 the task's path, because the tasks that it enqueues inherit the context.
 """
+LATE_QUEUE_KEY: Final = "key in a queue that was not declared"
+"""A cluster refuses to start a run in a queue that only newer code has. So such a task starts
+outside any queue, with its key under this name in ``Job.kwargs``. Its run is parked until a node
+has the queue, and then its step waits in that queue.
+"""
 
 ReturnValue = Annotated[Any, JSON_LIKE]
 """The hint with which the result of a task is stored."""
@@ -31,7 +36,8 @@ class Job:
     """A task, given by its import path, with its arguments and options.
 
     ``backend`` is the alias of a Django backend. It is empty for a task of ``@app.task``, whose
-    ``args`` are a single encoded payload (``arguments``).
+    ``args`` are a single encoded payload (``arguments``), and whose ``kwargs`` are empty unless
+    they have ``LATE_QUEUE_KEY``.
     """
 
     task: str

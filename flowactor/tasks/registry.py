@@ -9,13 +9,15 @@ from typing import Annotated, Any, Final
 import attrs
 
 from flowactor.client.calls.typed import call
+from flowactor.codec.payloads.context_envelope import context_of, with_context, without_context
+from flowactor.codec.values import decode_value
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.extending import JSON_LIKE, as_async_body, encode_value, shared_asyncio_loop
 from flowactor.identity import TASK_TYPE
 from flowactor.steps.task_modules import import_module_of
 from flowactor.tasks.arguments import TaskArguments
 from flowactor.tasks.attempts import run_attempt
-from flowactor.tasks.jobs import FILLED_IN, Job, ReturnValue
+from flowactor.tasks.jobs import FILLED_IN, JOB_INPUT, LATE_QUEUE_KEY, Job, ReturnValue
 from flowactor.tasks.options import TaskOptions
 from flowactor.tasks.periodic import has_started, listed_schedules
 from flowactor.tasks.sources import BoundJob
@@ -98,6 +100,15 @@ def call_of(job: Job, queue: str, retention: Retention | None, key: str | None =
     )
     # Nodes list ``task_workflow`` under this name on purpose, so the modules must not be compared.
     return attrs.evolve(start, module="")
+
+
+def before_its_queue(start: Call) -> Call:
+    """Change the start of a task whose queue no node has declared. See ``LATE_QUEUE_KEY``."""
+    assert start.place is not None, "every task has a queue"
+    (job,) = decode_value(start.arguments, JOB_INPUT)
+    unqueued = call(run_task.run, replace(job, kwargs={LATE_QUEUE_KEY: start.place.key}))
+    arguments = with_context(without_context(unqueued.arguments), context_of(start.arguments))
+    return attrs.evolve(start, arguments=arguments, place=None)
 
 
 class _BoundTask(BoundJob):

@@ -144,6 +144,10 @@ class Task(DeclaredTask, Generic[P, R]):
         result: R = awaitable
         return result
 
+    def __flowactor_at_most_once__(self) -> bool:
+        """Lets ``AtMostOnceWork`` recognize the workflows that enqueue such a task."""
+        return bool(self.options.at_most_once)
+
     def __repr__(self) -> str:
         return f"<task {self.name}>"
 
@@ -177,7 +181,9 @@ class Task(DeclaredTask, Generic[P, R]):
         queue, priority = self._choices.queue, self._choices.priority
         job = Job(self.name, [arguments], {}, "", queue, priority, run_after, enqueued_at)
         call = call_of(job, queue, self._retention, self._choices.key)
-        return attrs.evolve(call, result_type=self.arguments.returns)
+        return attrs.evolve(
+            call, result_type=self.arguments.returns, compared_by=self.arguments.compared_by
+        )
 
 
 def stored_call(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:

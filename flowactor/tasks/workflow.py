@@ -32,6 +32,7 @@ from flowactor.extending import (
 from flowactor.identity import TASK_TYPE
 from flowactor.tasks.jobs import (
     FILLED_IN,
+    LATE_QUEUE_KEY,
     NOT_ENQUEUED,
     OUTDATED_KEY,
     PRESENT_TASK_KEY,
@@ -68,6 +69,9 @@ class TaskHost(TaskSource, Protocol):
     def may_use_processes(self) -> bool:
         """False while the option ``process`` must be ignored."""
 
+    def has_queue(self, name: str) -> bool:
+        """True if the app declares this queue."""
+
 
 def task_workflow(host: TaskHost) -> object:
     """Return the workflow that an app with tasks registers."""
@@ -99,6 +103,8 @@ def task_workflow(host: TaskHost) -> object:
             if is_scheduled:
                 current = current_job(host, job, workflow_id, checks_arguments=checks_arguments)
             found = step_for(host.bind(current, checks_arguments=checks_arguments))
+            if not job.backend and LATE_QUEUE_KEY in job.kwargs:
+                found = _in_late_queue(host, found, job)
             notes = {} if current is job else {OUTDATED_KEY: workflow_id}
             if current.task != job.task and not job.backend:  # a process has no app to search
                 notes[PRESENT_TASK_KEY] = current.task
@@ -117,6 +123,14 @@ def task_workflow(host: TaskHost) -> object:
 
     unknown_task = placed_step(host, None, process=False).options(retry=FAIL_ON_ERROR)
     return as_job(django_task, is_task=True)
+
+
+def _in_late_queue(host: TaskHost, run_task: JobStep, job: Job) -> JobStep:
+    """Let the step wait in the job's queue. Raises ``LookupError`` if this code lacks the queue."""
+    if not host.has_queue(job.queue):
+        raise LookupError(f"the app has no queue {job.queue!r} for the task {job.task}")
+    key = job.kwargs[LATE_QUEUE_KEY] or None
+    return run_task.options(queue=job.queue, key=key, priority=job.priority)
 
 
 def _with_times(job: Job) -> Job:

@@ -277,6 +277,10 @@ class App:
     def _without_workflows(self) -> None:
         """Called if ``workflows`` was omitted. ``flowactor.tasks.app`` then prepares for tasks."""
 
+    def _is_at_most_once_task(self, call: Call | None) -> bool:  # noqa: ARG002  # it has no tasks
+        """True if the call may be a task with ``at_most_once``. None stands for an unknown call."""
+        return False
+
     def _redeclare(self, queues: Iterable[Queue], schedules: Iterable[Schedule]) -> None:
         """Replace the app's queues and schedules. Raises ``InvalidInput``."""
         queues, schedules = listed(queues, Queue), listed(schedules, Schedule)

@@ -1,6 +1,7 @@
 """The tasks of ``@app.task`` run with the rules and the defaults of Django's tasks."""
 
 import os
+import sys
 from datetime import date
 from decimal import Decimal
 
@@ -9,7 +10,7 @@ import pytest
 import flowactor as fa
 from flowactor.client.views.json_shapes import payload
 from tests.tasks import shop
-from tests.tasks.conftest import until
+from tests.tasks.conftest import running, until
 from tests.tasks.shop import EVENTS, Line
 
 TEA = Line("tea", Decimal("1.10"))
@@ -89,3 +90,27 @@ def test_a_child_process_imports_its_task(node):
     """The process has no app to look it up in."""
     process_id, line = shop.process_id.enqueue(TEA).result()
     assert (process_id != os.getpid(), line) == (True, TEA)
+
+
+def test_a_module_that_the_app_does_not_import_is_imported_when_its_task_is_due(
+    tmp_path, monkeypatch
+):
+    """Its schedule could not run then, so that module is refused, and its task is parked."""
+    app = fa.App()
+    monkeypatch.setattr(shop, "bare_app", app, raising=False)
+    monkeypatch.syspath_prepend(tmp_path)
+    calls = []
+    for module, options in (("late_mails", ""), ("late_reports", "every=5")):
+        code = f"from tests.tasks import shop\n@shop.bare_app.task({options})\ndef run(): return 7"
+        (tmp_path / f"{module}.py").write_text(code)
+
+        def run(): ...
+
+        run.__module__, run.__qualname__ = module, "run"
+        calls.append(fa.call(fa.App().task(run)))
+    with running(app, tmp_path / "data") as node:
+        assert node.client.execute(calls[0]) == 7
+        handle = node.client.start(calls[1])
+        until(lambda: handle.describe().status is fa.RunStatus.PARKED)
+        assert "Import this module at the end of" in handle.describe().reason
+    del sys.modules["late_mails"]

@@ -57,7 +57,6 @@ def make_app(
             tables.listen,
             call_tables=tables.call_on_new_connection,
             route=route,
-            is_at_most_once=lambda call: app.is_at_most_once_task(call),  # noqa: PLW0108  # built below
         )
         # An async task that blocks the shared event loop must not stop the relay.
         vars(relay.function)["__flowactor_side_loop__"] = hooks_of_relay
@@ -70,7 +69,7 @@ def make_app(
         queues += [queue for queue in config.queues if queue.name not in replaced]
         schedules += task_schedules(config)
         config.tasks.import_errors()  # checks the exception classes that the task options name
-    app: fa.App = fa.App(
+    app = fa.App(
         workflows,
         queues=queues,
         schedules=schedules,

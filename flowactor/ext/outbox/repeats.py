@@ -14,9 +14,6 @@ from flowactor.ext.outbox.encryption import Encryption
 from flowactor.ext.outbox.rows import Row, Start
 from flowactor.extending import at_most_once_test
 
-IsAtMostOnce = Callable[[fa.Call | None], bool]
-"""Tells whether settings make a call at-most-once. None stands for a call that is unreadable."""
-
 DELIVERED_BEFORE: Final = (
     "Refused: this row was delivered before the cluster was restored, so its at-most-once work may"
     " have run already. If it has, delete this row of the outbox. Otherwise, set the row's columns"
@@ -27,32 +24,20 @@ DELIVERED_BEFORE: Final = (
 class Repeats:
     """Judges the rows that return to the outbox after a restore at the time ``now``."""
 
-    def __init__(
-        self,
-        client: fa.Client,
-        encryption: Encryption,
-        by_settings: IsAtMostOnce | None,
-        now: float,
-    ) -> None:
+    def __init__(self, client: fa.Client, encryption: Encryption, now: float) -> None:
         self._client: Final = client
         self._encryption: Final = encryption
-        self._by_settings: Final = by_settings
         self._now: Final = now
 
     @cached_property
-    def _by_code(self) -> Callable[[fa.Call | fa.Message | None], bool]:
+    def _is_at_most_once(self) -> Callable[[fa.Call | fa.Message | None], bool]:
         return at_most_once_test(self._client)
 
     def needs_decision(self, row: Row) -> bool:
         """True if delivering the row again may repeat an at-most-once step."""
         if isinstance(row, Start) and row.not_before > self._now:
             return False  # its run cannot have begun yet
-        content = self._content_of(row)
-        if self._by_code(content):
-            return True
-        if self._by_settings is None or not isinstance(row, Start):
-            return False
-        return self._by_settings(content if isinstance(content, fa.Call) else None)
+        return self._is_at_most_once(self._content_of(row))
 
     def _content_of(self, row: Row) -> fa.Call | fa.Message | None:
         """None if the row is damaged, or this node lacks its key."""

@@ -155,7 +155,8 @@ async def _child(
         child_id = checked_name(explicit_id, "child (its id)")
     sent = SentMessage(call.signature, has_reply=not start.on_end)
     if call.signature is None and scheduler.recorded is not None:
-        sent.compared_by = _imported_signature(start)
+        own = workflow.compared_by if isinstance(workflow, Call) else None
+        sent.compared_by = own or _imported_signature(start)
     # In the retry of a failed run, look for the same start in that run, and reuse its child. A
     # generated id differs between the two runs, so it matches any target.
     outbox.claim(task, key, ANY_TARGET if explicit_id is None else child_id, start, sent)

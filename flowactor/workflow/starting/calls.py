@@ -24,6 +24,7 @@ from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.attributes import Retention, encode_start_options
 from flowactor.workflow.contexts import attach_context
 from flowactor.workflow.engine.run_level import has_level
+from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.scopes import Span, timeout_ns
 from flowactor.workflow.starting.checks import checked_count
@@ -91,10 +92,12 @@ class Call:
     module: str = field(default="", repr=False, eq=False, kw_only=True)
     # Tells the node which function is meant (``namesakes.description_of_start``).
     declared: str = field(default="", repr=False, eq=False, kw_only=True)
+    # Reads the arguments for a replay that compares them, if the workflow's own signature cannot.
+    compared_by: Signature | None = field(default=None, repr=False, eq=False, kw_only=True)
 
     @property
     def task(self) -> str:
-        """The import path of its Django task, or an empty string if it calls something else."""
+        """The import path of its task, or an empty string if it calls something else."""
         return task_name(self.name, self.filing)
 
     def with_options(self, options: Mapping[str, Any]) -> "Call":
@@ -117,6 +120,7 @@ class Call:
             self.start_key,
             module=self.module,
             declared=self.declared if get("version") in (None, 0, self.version) else "",
+            compared_by=self.compared_by,
         )
 
     def in_current_context(self) -> "Call":

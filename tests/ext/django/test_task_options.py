@@ -19,6 +19,7 @@ from flowactor.ext.django.framework import task
 from flowactor.ext.django.jobs import TaskExpired, call_of, job_of
 from flowactor.ext.django.testing import local_node
 from flowactor.observability.events import StepAbandoned
+from flowactor.workflow.at_most_once_work import AtMostOnceWork
 from flowactor.workflow.steps import definition
 from tests.ext.conftest import HOST
 from tests.ext.django.conftest import until
@@ -129,7 +130,7 @@ def test_the_relay_recognizes_at_most_once_tasks():
         ({}, [False, False, False]),
     ):
         with with_tasks(entries):
-            assert list(map(make_app().is_at_most_once_task, calls)) == expected
+            assert list(map(AtMostOnceWork(make_app()).may_include, calls)) == expected
 
 
 def test_the_most_specific_entry_wins_for_each_option():

@@ -1,0 +1,158 @@
+"""A task waits for a node that has its code, and open runs survive edits of a task."""
+
+from dataclasses import dataclass
+
+import pytest
+import trio
+
+import flowactor as fa
+from flowactor.tasks.registry import before_its_queue
+from flowactor.testing.deployment import check_deployment
+from tests.cluster.harness import cluster
+
+DAY = 86_400
+CALLS = []
+
+
+@dataclass
+class Address:
+    street: str
+
+
+def declare(app, function, name="send", **options):
+    """Declare another version of the task with this name."""
+    function.__qualname__ = name
+    return app.task(**options)(function)
+
+
+def old_app(**options):
+    app = fa.App()
+    declare(app, _copy(_old_send), **options)
+    return app
+
+
+def _old_send(to: str) -> str:
+    CALLS.append(to)
+    return to
+
+
+def _new_send(to: str, language: str = "en", address: Address | None = None) -> str:
+    CALLS.append((to, language, address))
+    return to
+
+
+def _copy(function):
+    copy = type(function)(function.__code__, globals(), None, function.__defaults__)
+    copy.__annotations__ = function.__annotations__
+    return copy
+
+
+async def deploy(c, app):
+    await c.stop(1)
+    await c.start(1, app=app)
+    await c.settle()
+    await trio.sleep(2)
+
+
+@pytest.fixture(autouse=True)
+def _no_calls():
+    CALLS.clear()
+
+
+async def test_new_tasks_parameters_and_queues_wait_for_their_code(tmp_path, autojump_clock):
+    """They are parked, ``check`` knows which code can run them, and a queue keeps its limit."""
+    new = fa.App()
+    send = declare(new, _copy(_new_send))
+    invoice = declare(new, _copy(_old_send), "invoice")
+    report = declare(
+        new, _copy(_old_send), "report", queue=fa.Queue("reports", rate=fa.Rate(1, per=50))
+    )
+    async with cluster(tmp_path, old_app(), 1, seconds=2000) as c:
+        assert await c.client(1).execute(fa.call(send, "unchanged")) == "unchanged"
+        calls = [fa.call(send, "ann", address=Address("Elm")), fa.call(invoice, "bob")]
+        calls += [before_its_queue(fa.call(report, name)) for name in ("first", "second")]
+        ids = [(await c.client(1).start(call)).id for call in calls]
+        await trio.sleep(5)
+        assert await c.client(1).search("status=parked").count() == 4
+        assert len((await check_deployment(new, c.client(1))).could_resume) == 4
+        await deploy(c, new)
+        await trio.sleep(20)
+        assert len(CALLS) == 4
+        for each in ids:
+            await c.client(1).get_handle(each).result()
+    assert ("ann", "en", Address("Elm")) in CALLS
+
+
+async def test_a_stored_call_follows_the_names_of_its_parameters(tmp_path, autojump_clock):
+    """A keyword that ``**kwargs`` has collected reaches the parameter that replaces it."""
+
+    def before(to: str, subject: str, **extra: int) -> None: ...
+
+    def after(subject: str, to: str, copies: int = 1, **extra: int) -> list[object]:
+        return [to, subject, copies, extra]
+
+    old, new = fa.App(), fa.App()
+    call = fa.call(declare(old, before), "ann", "hello", copies=2, pages=3)
+    declare(new, after)
+    async with cluster(tmp_path, old, 1, seconds=2000) as c:
+        await c.client(1).start(call, id="mail", delay=100)
+        await deploy(c, new)
+        assert await c.client(1).get_handle("mail").result() == ["ann", "hello", 2, {"pages": 3}]
+
+
+def app_with_workflow(function, to, **options):
+    @fa.workflow
+    async def order() -> None:
+        await send(to)
+        await fa.sleep(DAY)
+
+    app = fa.App([order])
+    send = declare(app, _copy(function), **options)
+    return app
+
+
+async def test_a_workflow_replays_after_its_task_has_changed(tmp_path, autojump_clock):
+    """A new default, queue or priority is the same call, but another argument is not."""
+    async with cluster(tmp_path, app_with_workflow(_old_send, "ann"), 1) as c:
+        await c.client(1).start("order")
+        await trio.sleep(2)
+        assert CALLS == ["ann"]
+        edited = app_with_workflow(_new_send, "ann", queue="mails", priority=5)
+        assert (await check_deployment(edited, c.client(1))).is_safe
+        report = await check_deployment(app_with_workflow(_new_send, "bob"), c.client(1))
+        assert "to was 'ann', and is 'bob' now" in str(report)
+
+
+async def test_an_outdated_scheduled_call_is_taken_from_its_schedule(tmp_path, autojump_clock):
+    """Otherwise it would wait forever, and its schedule would skip all later times."""
+    old = old_app(schedule={"every": 10**7, "name": "daily", "args": ["ann"]})
+    new = fa.App()
+    declare(
+        new, _copy(_new_send), "moved", schedule={"every": 10**7, "name": "daily", "args": ["b"]}
+    )
+    async with cluster(tmp_path, old, 1, seconds=2000) as c:
+        await c.client(1).queues.pause("default")
+        await c.client(1).schedules.trigger("daily")
+        await deploy(c, new)
+        await c.client(1).queues.resume("default")
+        await trio.sleep(5)
+    assert CALLS == [("b", "en", None)]
+
+
+@pytest.mark.parametrize(
+    ("of_app", "of_task", "is_kept"),
+    [(None, None, True), (60, None, False), (None, 60, False), (60, 600, True)],
+)
+async def test_a_task_has_its_own_retention_or_the_apps(
+    tmp_path, autojump_clock, of_app, of_task, is_kept
+):
+    """Without either, it is kept for a week."""
+    app = fa.App(retention=of_app and fa.Retention(completed=of_app))
+    task = declare(app, _copy(_old_send), retention=of_task and fa.Retention(completed=of_task))
+    async with cluster(tmp_path, app, 1, seconds=2000) as c:
+        await c.client(1).execute(fa.call(task, "ann"))
+        await trio.sleep(200)
+        assert await c.client(1).search("type=django_task").count() == is_kept
+    if not (of_app or of_task):
+        keep = fa.call(task, "ann").filing.keep
+        assert (keep.completed_ns, keep.failed_ns) == (7 * DAY * 10**9, 30 * DAY * 10**9)
