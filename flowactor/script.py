@@ -237,7 +237,7 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     request = call(workflow, *args, **options)
     if if_running != "attach":
         named["if_running"] = if_running
-    check_keywords(workflow, args, named, may_refuse=options.keys() <= RunOptions.__optional_keys__)
+    check_keywords(workflow, args, named)
     if app is None:
         app = collect_app(sys.modules.get(definition.cls.__module__), workflow, schedules=False)
     script = getattr(sys.modules.get("__main__"), "__file__", None)

@@ -1,9 +1,11 @@
 """A workload in which several runs relay the same events as signals with ids.
 
 The receiver continues as new after every event. At node depth, each relay also queries the
-receiver, and hash slots migrate meanwhile.
+receiver, and hash slots migrate meanwhile. The receiver is also sent signals that it cannot handle,
+which would park it if they were accepted.
 """
 
+from contextlib import suppress
 from random import Random
 from typing import Final
 
@@ -77,6 +79,10 @@ class Webhooks:
         unseen = await fa.gather(
             *(fa.execute_child(HookRelay.run, receiver.id, queries) for _ in range(RELAYS))
         )
+        with suppress(fa.NotFound, fa.Overloaded):
+            await receiver.signal("unknown")
+        with suppress(fa.InvalidInput, fa.Overloaded):
+            await receiver.signal("event", "not a number")
         await receiver.signal(HookReceiver.close)
         return [await receiver.result(), *unseen]
 

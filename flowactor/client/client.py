@@ -330,7 +330,7 @@ class Client:
         creates the next run. Raises the same errors as ``start``.
         """
         named = {"id": id, "quiet": quiet, "at_latest": at_latest}
-        check_keywords(workflow, args, named, may_refuse=False)  # the caller has to pass an id
+        check_keywords(workflow, args, named)
         at_latest = value_of(at_latest)
         is_whole = isinstance(workflow, Call) and not (args or options)
         call: Call = workflow if is_whole else typed_calls.call(workflow, *args, **options)

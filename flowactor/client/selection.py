@@ -235,7 +235,7 @@ class Selection:
         self, signal: Callable[..., Any] | str, /, *args: Any, progress: Progress | None = None
     ) -> int:
         """Send a signal to each run."""
-        call = typed_calls.handler_call(HandlerKind.SIGNAL, signal, args)
+        call = typed_calls.handler_call(HandlerKind.SIGNAL, signal, args, progress=progress)
         return await self._act("signal", progress, name=call.name, arguments=call.arguments)
 
     async def _act(self, action: str, progress: Progress | None, **given: Any) -> int:

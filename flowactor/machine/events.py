@@ -15,6 +15,7 @@ from flowactor.identity import RunId, StepKey, TimerKey
 from flowactor.levels import (
     ACCOUNTED_RETRIES,
     CHECKED_RETRIES,
+    CHECKED_SIGNALS,
     CONTINUE_AS_NEW,
     CONTINUE_IN_NEW_VERSION,
     FAILED_MESSAGES,
@@ -412,6 +413,7 @@ class TimerFired:
 class SignalReceived:
     """``arguments`` is the payload of the handler's argument tuple. A signal has the ``id``
     that its sender gave it, or a ``cause`` (see ``call_identities``), or both if the id is reused.
+    It ``may_be_dropped`` if an older run has sent it, which expects that of a missing handler.
     """
 
     name: str
@@ -420,6 +422,7 @@ class SignalReceived:
     cause: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
     id: str = since(STABLE_KEYS, default="", eq=False)
     delivery: FailedDelivery | None = since(RETRIED_MESSAGES, default=None, eq=False)
+    may_be_dropped: bool = since(CHECKED_SIGNALS, default=False, eq=False)
 
 
 @record(550)

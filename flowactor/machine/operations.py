@@ -16,6 +16,7 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
 from flowactor.levels import (
     ATTEMPT_REASONS,
+    CHECKED_SIGNALS,
     ENDLESS_LOOPS_FAIL,
     KEPT_TASKS,
     OVERSTAYS,
@@ -179,7 +180,8 @@ class AnnounceNode:
 
     A new ``incarnation`` means that the node was restarted. ``disk`` identifies the data directory
     with which it votes and acknowledges; it never changes for a node. ``suspects`` are the runs
-    that may have killed earlier processes of the node.
+    that may have killed earlier processes of the node. ``signals`` is empty, or has the names of
+    the signals that each of the ``workflows`` handles.
     """
 
     node: NodeId
@@ -187,6 +189,7 @@ class AnnounceNode:
     workflows: tuple[tuple[str, int], ...]
     disk: str = ""
     suspects: tuple[Suspect, ...] = since(SUSPECTS, default=())
+    signals: tuple[tuple[str, ...], ...] = since(CHECKED_SIGNALS, default=())
 
 
 @record(56)

@@ -174,6 +174,7 @@ class _Turn(Wait):
     """A task that waits for its turn."""
 
     __slots__ = ("_waiting", "task")
+    is_turn = True
 
     def __init__(self, waiting: "dict[_Turn, None]", task: Task) -> None:
         self._waiting = waiting

@@ -19,6 +19,7 @@ from flowactor.workflow.engine.context import current
 from flowactor.workflow.guards.awaits import refuse_await
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.scopes import Span, span_ns
+from flowactor.workflow.starting.keywords import check_call_keywords
 
 Ts = TypeVarTuple("Ts")
 
@@ -72,6 +73,8 @@ def remind(
         if scheduler.task is not None and handling.definition.name not in BUILT_IN_TYPES:
             cause = scheduler.identity_of(scheduler.task, scheduler.task.next_key("", "reminder "))
         due_ns = min(scheduler.now_ns + max(0, span_ns(after)), INTEGER_MAX)
+        options = {"after": after, "key": key} if key else {"after": after}
+        check_call_keywords(found.signature, found.name, args, options)
         arguments = attach_context(found.signature.encode(args, {}))
         reminder = Reminder(found.name, key, arguments, due_ns, handling.number, cause=cause)
         value = records.encode(reminder)

@@ -239,6 +239,7 @@ RULES: Final = (
     "tokens_need_the_secret",
     "message_once_and_in_order",
     "signal_id_delivers_once",
+    "unhandled_signal_is_refused",
     "key_names_one_request",
     "ids_outlast_webhooks",
     "update_id_names_one_call",

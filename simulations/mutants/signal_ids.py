@@ -8,6 +8,7 @@ from attrs import evolve
 from flowactor.cluster.attempts import builtin_steps
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction import signal_ids
+from flowactor.machine.messages import unhandled_signals
 from flowactor.machine.migration import rows as slot_rows
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
@@ -41,3 +42,10 @@ async def query_gives_up_in_an_outage(original: Original, call: Any, serve: Any)
     """A query from a workflow fails when the other run is temporarily unreachable."""
     outcome = await original(call, serve)
     return evolve(outcome, retryable=False) if isinstance(outcome, Failure) else outcome
+
+
+@mutant(
+    unhandled_signals._code_of_receiver, rule="unhandled_signal_is_refused", workload=SIGNAL_IDS
+)
+def any_signal_is_accepted(original: Original, state: Any, send: Any) -> None:
+    """A run's signal reaches a receiver that cannot handle it."""

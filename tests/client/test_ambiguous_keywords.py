@@ -1,55 +1,107 @@
 """A keyword that names both an option and a parameter is never dropped silently."""
 
+# ruff: noqa: A002
+
+from functools import partial
+
 import pytest
 
 import flowactor as fa
+from flowactor.workflow.engine.interpreter import RefusedCall
+from tests.cluster.harness import cluster
+from tests.cluster.user_code.test_blocked_code import parked
 from tests.workflow.driver import Driver
 
 BOTH = "is both a parameter of .* and an option"
 
 
 @fa.workflow
-async def remind_all(id: str | None = "all", timeout: float | None = 30, data: str = "") -> str:  # noqa: A002
+async def remind_all(id: str | None = "all", timeout: int | None = 30, data: str = "") -> str:
     return f"{id} {timeout}{data}"
 
 
-@pytest.mark.long
-def test_the_starts_of_a_client(tmp_path):
-    """A start without any argument is refused. Others keep meaning the option, with a warning."""
-    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
-    with fa.sync.Node(fa.App([remind_all]), config) as node:
-        client = node.client
-        for start in (client.start, client.execute):
-            for keywords in ({"id": "acme"}, {"id": None}, {"timeout": 0}):
-                with pytest.raises(TypeError, match=BOTH):
-                    start(remind_all, **keywords)
-        with pytest.warns(RuntimeWarning, match=BOTH) as caught:
-            assert client.execute(remind_all, "acme", timeout=None) == "acme 30"
-        assert caught[0].filename == __file__
-        with pytest.warns(RuntimeWarning, match=BOTH):
-            assert client.start("remind_all", id="by name").id == "by name"
-        with pytest.warns(RuntimeWarning, match=BOTH):
-            client.debounce(remind_all, id="acme", quiet=1)
-        assert client.execute(remind_all, "acme", id="first") == "acme 30"
-        assert client.execute(fa.call(remind_all, id="acme"), id="second") == "acme 30"
+@fa.workflow
+async def numbered(id: int = 1) -> int:
+    return id
+
+
+@fa.actor
+class Mailer:
+    @fa.signal
+    def mute(self, id: str = "all") -> None: ...
+
+    @fa.update
+    def resend(self, id: str = "all", timeout: float = 5) -> str:
+        return id
+
+    @fa.signal
+    def expire(self, key: str = "all") -> None:
+        fa.remind(self.expire, after=1, key="ann")
+
+
+async def test_the_calls_of_a_client(tmp_path, autojump_clock):
+    """Each kind of start and message is refused, unless the keyword is unambiguous."""
+    async with cluster(tmp_path, fa.App([remind_all, numbered, Mailer]), 1) as c:
+        client = c.client(1)
+        mailer = client.get_actor(Mailer, "a")
+        calls = [
+            partial(client.start, remind_all, id="acme"),
+            partial(client.start, remind_all, id=None),
+            partial(client.start, "remind_all", id="acme"),
+            partial(client.start, remind_all, "acme", timeout=2.5),
+            partial(client.execute, remind_all, "acme", timeout=None),
+            partial(client.debounce, remind_all, id="acme", quiet=1),
+            partial(mailer.signal, Mailer.mute, id="ann"),
+            partial(mailer.update, Mailer.resend, id="ann"),
+            partial(mailer.update, Mailer.resend, "ann", timeout=9),
+        ]
+        for call in calls:
+            with pytest.raises(TypeError, match=BOTH):
+                await call()
+        assert await client.select().count() == 0
+        assert await client.execute(remind_all, "acme", id="first") == "acme 30"
+        assert await client.execute(remind_all, "acme", timeout=30) == "acme 30"
+        assert await client.execute(fa.call(remind_all, id="acme"), id="second") == "acme 30"
+        assert await client.execute(numbered, id="third") == 1
+        assert await mailer.update(Mailer.resend, "ann", id="fourth") == "ann"
+        await mailer.signal(Mailer.expire)
+        assert "'key' is both a parameter" in await parked(client.get_handle("Mailer/a"))
 
 
 def test_calls_and_scripts(tmp_path):
     """``fa.run`` has further options, such as ``data``."""
     with pytest.raises(TypeError, match=BOTH):
-        fa.call(remind_all, timeout=5)
+        fa.call(remind_all, "acme", timeout=5)
     with pytest.raises(TypeError, match=BOTH):
-        fa.run(remind_all, data=str(tmp_path))
-
-
-def test_children(caplog):
-    """A run of level 9 still starts its child, so that its history replays."""
-
-    @fa.workflow
-    async def parent() -> None:
-        await fa.start_child(remind_all, id="acme")
-
+        fa.run(remind_all, "acme", data=str(tmp_path))
     with pytest.raises(TypeError, match=BOTH):
-        Driver(parent).result()
-    assert Driver(parent, level=9).history[0].commands[0].target == "acme"
-    assert "'id' is both a parameter" in caplog.text
+        fa.run(remind_all, id="acme", version=1)
+
+
+CALLS = {
+    "child": lambda: fa.start_child(remind_all, id="acme"),
+    "child with an argument": lambda: fa.execute_child(remind_all, "acme", timeout=5),
+    "child by name": lambda: fa.start_child("remind_all", id="acme"),
+    "signal": lambda: fa.get_actor(Mailer, "a").signal(Mailer.mute, id="ann"),
+    "update": lambda: fa.get_actor(Mailer, "a").update(Mailer.resend, id="ann"),
+}
+
+
+@fa.workflow
+async def caller(name: str) -> None:
+    await CALLS[name]()
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_workflow_code_is_parked(name):
+    """A run of level 9 still makes its call, so that its history replays."""
+    with pytest.raises(RefusedCall, match=BOTH):
+        Driver(caller, name)
+    assert Driver(caller, name, level=9).history[0].commands[0].target
+
+
+def test_runs_of_level_12_keep_their_rule():
+    """Only a start without any argument gets an error."""
+    with pytest.raises(TypeError, match=BOTH):
+        Driver(caller, "child", level=12).result()
+    assert Driver(caller, "child with an argument", level=12).status == "running"

@@ -7,6 +7,7 @@ import pytest
 from attrs import frozen
 
 import flowactor as fa
+from flowactor.levels import CHECKED_SIGNALS
 from flowactor.machine.commands import ReadingKind
 from flowactor.machine.events import CancelRequested, RunStarted, SignalReceived
 from flowactor.workflow import Interpreter
@@ -182,10 +183,9 @@ def test_an_error_in_a_handler_fails_the_run(driver: Driver):
         driver.result()
 
 
-def test_unknown_and_malformed_signals_are_ignored(
-    driver: Driver, caplog: pytest.LogCaptureFixture
-):
+def test_older_runs_ignore_unknown_and_malformed_signals(caplog: pytest.LogCaptureFixture):
     """Signals that the API should have rejected are logged and ignored."""
+    driver = Driver(Notes, Order("o-1"), level=CHECKED_SIGNALS - 1)
     with caplog.at_level(logging.WARNING):
         for signal in (SignalReceived("nonsense", b"\x80"), SignalReceived("add", b"\x81\x01")):
             assert [mark.kind for mark in driver.activate(signal)] == [ReadingKind.DROPPED_SIGNAL]

@@ -39,6 +39,7 @@ from flowactor.workflow.starting.calls import (
     check_options,
 )
 from flowactor.workflow.starting.keywords import (
+    check_handler_keywords,
     check_keywords,
     value_of,
 )
@@ -149,15 +150,15 @@ def call_to_start(workflow: Any, args: tuple[Any, ...], given: Any, **named: obj
     """Like ``workflow_call``, but also accepts the result of ``call``. The workflow's keyword
     arguments are removed from the options in ``given``. ``named`` has the other options.
 
-    An option that has the name of one of the workflow's parameters causes a warning. It can raise
-    ``TypeError`` instead if the workflow would get no argument at all.
+    Raises:
+        TypeError: an option may be meant for the workflow's parameter of the same name.
     """
     if not isinstance(workflow, Call):
         used = {name: value for name, value in named.items() if value_of(value)} | given
         kwargs = take_keywords(workflow, args, used, {*named, *StartOptions.__annotations__})
         for name in kwargs:
             del given[name]
-        check_keywords(workflow, args, named | given, may_refuse=not kwargs)
+        check_keywords(workflow, args, named | given)
         return workflow_call(workflow, args, kwargs)
     if args:
         raise InvalidInput(
@@ -191,13 +192,15 @@ def workflow_call(
 
 
 def handler_call(
-    kind: HandlerKind, handler: Callable[..., Any] | str, args: tuple[Any, ...]
+    kind: HandlerKind, handler: Callable[..., Any] | str, args: tuple[Any, ...], **options: object
 ) -> Call:
     """Encode the call of a signal handler or query, given as a method or by name.
 
     Raises:
         InvalidInput: it is not a handler of this kind, or does not accept the arguments.
+        TypeError: one of the caller's ``options`` may be meant for a parameter of the same name.
     """
+    check_handler_keywords(kind, handler, args, **options)
     if isinstance(handler, str):
         return _untyped(handler, args, f"arguments of {kind.value} {handler}")
     found = handler_of(handler, kind)

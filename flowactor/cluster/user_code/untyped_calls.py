@@ -26,6 +26,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
+from flowactor.codec.changes.classes import collecting_doubts
 from flowactor.codec.changes.descriptions import description_of
 from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.changes.envelope import without_descriptions
@@ -59,6 +60,10 @@ class Receivers:
     ) -> None:
         self._app: Final = app
         self.searchable: Final = app.searchable
+        self._by_signal: Final[dict[str, list[WorkflowDefinition]]] = {}
+        for definition in app.definitions:
+            for name in definition.signals:
+                self._by_signal.setdefault(name, []).append(definition)
         self._machines: Final = machines
         self._code_of: Final[Callable[[str], WorkflowDefinition | None]] = in_engine(self._find)
 
@@ -67,6 +72,16 @@ class Receivers:
         runs = (machine.find(workflow_id, "") for machine in self._machines())
         run = next(filter(None, runs), None)
         return self._app.find(run.workflow_type, run.version) if run else None
+
+    def misfits(self, signal: SendSignal) -> tuple[tuple[str, int], ...]:
+        """The workflows whose signal of this name does not accept the arguments. This decodes
+        them, so it runs code of the users' classes.
+        """
+        return tuple(
+            (each.name, each.version)
+            for each in self._by_signal.get(signal.name, ())
+            if not _fits(signal.arguments, each.signals[signal.name].signature)
+        )
 
     def signature_of(self, send: Send) -> Signature | None:
         """The signature of the function that receives a message, if this node knows it."""
@@ -114,6 +129,36 @@ def completed(commands: Iterable[Command], receivers: Receivers | None) -> tuple
             message = evolve(message, arguments=named)
         result.append(evolve(command, message=message, given=recorded_original))
     return tuple(result)
+
+
+def with_misfits(commands: Iterable[Command], receivers: Receivers) -> tuple[Command, ...]:
+    """Tell the state machine for which receivers it must refuse each signal
+    (``machine.messages.unhandled_signals``).
+    """
+    result = []
+    for command in commands:
+        if (signal := checked_signal_of(command)) and (misfits := receivers.misfits(signal)):
+            assert isinstance(command, Send), "it has a signal"
+            result.append(evolve(command, message=evolve(signal, misfits=misfits)))
+        else:
+            result.append(command)
+    return tuple(result)
+
+
+def checked_signal_of(command: Command) -> SendSignal | None:
+    """The signal that a command sends, if its sender wants an error when it cannot be handled."""
+    if type(command) is Send and type(signal := command.message) is SendSignal:
+        return signal if signal.is_checked else None
+    return None
+
+
+def _fits(arguments: bytes, signature: Signature) -> bool:
+    try:
+        with collecting_doubts():  # the signature may belong to an unrelated workflow
+            signature.decode(arguments)
+    except Exception:  # noqa: BLE001  # user code may raise anything
+        return False
+    return True
 
 
 def _filled(data: bytes, signature: Signature) -> bytes | None:

@@ -106,7 +106,7 @@ def chat_class(agent_run: Any, idle_seconds: float) -> Any:
             while await fa.wait_condition(partial(self._has_prompt, self.answers), idle_seconds):
                 await fa.wait_condition(lambda: self.answers == self.prompts)
                 if self.answers >= _TURNS_IN_HISTORY:
-                    fa.continue_as_new(self.run, self.deps, self.conversation)
+                    fa.continue_as_new(self.run, arguments=lambda: (self.deps, self.conversation))
 
         def _has_prompt(self, answered: int) -> bool:
             return self.prompts > answered

@@ -27,6 +27,6 @@ that used a client could take effect twice after its session expired, and could 
 of a terminated run. Two-phase commit would let one failed group block others. Placing children in
 their parent's group would break routing by workflow id.
 
-**Costs.** A message between groups takes two extra log entries. The arguments of a message that is
-sent by name are not validated before it is recorded.
+**Costs.** A message between groups takes two extra log entries. The arguments of a child or an
+update that is given by name are not validated before they are recorded.
 """

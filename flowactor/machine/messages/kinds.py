@@ -14,6 +14,7 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId, StepKey
 from flowactor.levels import (
+    CHECKED_SIGNALS,
     CHILD_IDS_REUSED,
     CHILDREN_IN_TURN,
     DIGESTS_IN_ADVANCE,
@@ -144,12 +145,24 @@ class StartChild:
 @record(506)
 @frozen
 class SendSignal:
-    """Send a signal, as ``SignalRun`` does."""
+    """Send a signal, as ``SignalRun`` does.
+
+    If it ``is_checked``, it is refused when the receiver cannot handle it. The sender's owner then
+    fills in ``misfits``: the type and the version of each workflow whose signal of this name does
+    not accept the arguments.
+    """
 
     name: str
     arguments: Payload
     trace: str = since(TRACES, default="")
     id: str = since(REPEATABLE_SIGNALS, default="")
+    is_checked: bool = since(CHECKED_SIGNALS, default=False, eq=False)
+    misfits: tuple[tuple[str, int], ...] = since(CHECKED_SIGNALS, default=(), eq=False)
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group whose log may contain it."""
+        return CHECKED_SIGNALS if self.is_checked else 1
 
 
 @record(511)

@@ -10,7 +10,7 @@ from typing import assert_never
 
 from flowactor.codec import records
 from flowactor.identity import RunId
-from flowactor.levels import DUE_ORDER, REPAIRED_ANCESTORS, REPEATABLE_SIGNALS
+from flowactor.levels import CHECKED_SIGNALS, DUE_ORDER, REPAIRED_ANCESTORS, REPEATABLE_SIGNALS
 from flowactor.limits import DUE_ORDER_SKEW_NS_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
@@ -35,6 +35,7 @@ from flowactor.machine.messages.kinds import (
 )
 from flowactor.machine.messages.operations import Lane
 from flowactor.machine.messages.starts import cause_of_message, start_child, watch
+from flowactor.machine.messages.unhandled_signals import refusal_of_signal
 from flowactor.machine.replies import Done, Ending, Rejected, Reply, RunStatus
 from flowactor.machine.requests import CancelRun, SignalRun, TerminateRun, UpdateRun
 from flowactor.machine.requests.state import MachineState
@@ -178,11 +179,15 @@ def _note_fork(state: MachineState, fork: Address, send: Send, message: TellOrig
 
 
 def _signal(state: MachineState, sender: Address, send: Send, signal: SendSignal) -> Reply:
-    if signal.id and state.live.level < REPEATABLE_SIGNALS:  # the sender's group was upgraded first
+    needed = max(signal.level, REPEATABLE_SIGNALS if signal.id else 0)
+    if state.live.level < needed:  # the sender's group was upgraded first
         return Rejected("Overloaded", f"the group of {send.target!r} is being upgraded")
+    if refusal := refusal_of_signal(state, send, signal):
+        return refusal
+    may_be_dropped = not signal.is_checked and state.live.level >= CHECKED_SIGNALS
     return SignalRun(
         send.target, send.run_id, signal.name, signal.arguments, trace=signal.trace, id=signal.id
-    ).apply(state, cause_of_message(state.live.level, sender, send))
+    ).apply(state, cause_of_message(state.live.level, sender, send), may_be_dropped=may_be_dropped)
 
 
 def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate) -> Reply:

@@ -41,14 +41,16 @@ class RegisteredNodes(dict[NodeId, RegisteredNode]):
         super().__init__()
         self._changed: Final[dict[NodeId, None]] = {}
         for node, incarnation, alive, workflows, disk, draining in rows.scan(NODES.name):
+            stored = records.decode_plain(workflows)
             self[node] = RegisteredNode(
                 node,
                 incarnation,
-                records.decode_plain(workflows),
+                tuple((name, version) for name, version, *_ in stored),
                 disk,
                 alive=bool(alive),
                 draining=draining == 1,
                 is_finishing=draining == _FINISHING,
+                signals={(name, version): rest[0] for name, version, *rest in stored if rest},
             )
 
     def put(self, node: RegisteredNode) -> None:
@@ -82,6 +84,8 @@ class RegisteredNodes(dict[NodeId, RegisteredNode]):
 
 def _values(node: RegisteredNode) -> tuple[object, ...]:
     """The number of owned runs is not stored. It is counted again after a restart."""
-    workflows = records.encode_plain(node.workflows)
+    # Since level 13, the names of a workflow's signals follow its type and its version.
+    with_signals = tuple((*code, names) for code, names in node.signals.items())
+    workflows = records.encode_plain(with_signals or node.workflows)
     draining = _FINISHING if node.is_finishing else int(node.draining)
     return (node.incarnation, int(node.alive), workflows, node.disk, draining)

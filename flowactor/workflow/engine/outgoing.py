@@ -61,6 +61,7 @@ class SentMessage:
         note: what a later fork must know to recognize the message, besides its arguments.
         target: the receiver's workflow id, or ``ANY_TARGET`` for a child whose id is generated.
         has_reply: a reply is expected after the answer.
+        wants_answer: the sender waits for the answer, and not only for the reply.
         answer, reply: None until they arrive.
     """
 
@@ -74,12 +75,14 @@ class SentMessage:
         "signature",
         "target",
         "waiting",
+        "wants_answer",
     )
 
     def __init__(self, signature: Signature | None, *, has_reply: bool) -> None:
         self.signature: Final = signature
         self.compared_by = signature
         self.has_reply: Final = has_reply
+        self.wants_answer = False
         self.target = ANY_TARGET
         self.earlier: EarlierCall | None = None
         self.note: CallNote | None = None
@@ -110,6 +113,13 @@ class Queued(Wait):
     def abort(self) -> bool:
         del self._queue[self._task]
         return True
+
+
+class Delivering(Queued):
+    """A task waits until the target has its message."""
+
+    __slots__ = ()
+    is_work = True
 
 
 class RunOutbox:
@@ -168,6 +178,7 @@ class RunOutbox:
         ``wanted`` selects the answers that the run receives: ``NONE``, only a ``REFUSAL``, or
         ``ANY``. Each costs an activation, so a caller that awaits a reply can ask for fewer.
         """
+        sent.wants_answer = wanted is Wanted.ANY
         if self._unanswered < MESSAGES_UNANSWERED_MAX:
             self._unanswered += 1
         else:

@@ -8,6 +8,7 @@ tasks are cancelled and the run fails with the handler's error.
 from typing import Any, Final
 
 from flowactor.workflow.cancellation import Cancelled
+from flowactor.workflow.engine.late_changes import LateChanges
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.tasks import CancelStatus, Parent, Task
 from flowactor.workflow.guards.endless_loops import describe_loop
@@ -76,6 +77,16 @@ class RunTasks:
                 self.error = error
         elif error is not None and not isinstance(error, Cancelled):
             self.fail(error)
+        if self._scheduler.late_changes is not None and self.done:
+            self._conclude_continuation(self._scheduler.late_changes)
+
+    def _conclude_continuation(self, late_changes: LateChanges) -> None:
+        """The last handler has ended, so the arguments of ``continue_as_new`` are final."""
+        if self.error is None and not self._scheduler.root.called:
+            try:
+                late_changes.conclude()
+            except Exception as error:  # noqa: BLE001  # user code computes the arguments
+                self.error = error
 
     def fail(self, error: BaseException) -> None:
         """Fail the run because code outside the main task failed. The main task is cancelled and

@@ -14,13 +14,15 @@ If a previous attempt to send the update might still reach the log, the client r
 under the update's id, and whichever arrives first wins. A caller therefore never sees a refusal for
 an update that takes effect.
 
-Handlers that are still waiting when ``run`` returns are cancelled, because they could keep the run
-open forever.
+When ``run`` has returned, a handler may finish its work: it continues while it is in a step, or
+waits for a lock. It is cancelled as soon as it waits for anything else, because a long poll could
+keep the run open forever. So could a stream of new updates, which therefore fail from then on.
 
 ``UPDATES`` is the feature level that introduced updates. Results are encoded at that level, and
 ``Interpreter.reread`` must use the same one when a replay compares them.
 """
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from typing import Any, Final
@@ -35,7 +37,7 @@ from flowactor.errors import (
     WorkflowCancelled,
     WorkflowMisuse,
 )
-from flowactor.levels import UPDATES
+from flowactor.levels import FINISHED_UPDATES, UPDATES
 from flowactor.machine.commands import AnswerUpdate, Command
 from flowactor.machine.events import UpdateReceived
 from flowactor.machine.failures import Failure
@@ -52,7 +54,7 @@ from flowactor.workflow.engine.readings import (
 )
 from flowactor.workflow.engine.run_tasks import RunTasks
 from flowactor.workflow.engine.scheduler import Scheduler
-from flowactor.workflow.engine.tasks import CancelStatus, Task
+from flowactor.workflow.engine.tasks import CancelStatus, Task, Wait
 from flowactor.workflow.guards import foreign_awaits
 
 Refusals = Mapping[str, AnswerUpdate]
@@ -113,11 +115,14 @@ class RunUpdates:
         self._definition: Final = definition
         self._scheduler: Final = scheduler
         self._root: Final = root
-        self._scope: Final = CancelStatus(scheduler.root)  # handlers cancelled when the run ends
+        # In older runs, all handlers share one scope, and are cancelled together.
+        is_old = scheduler.level < FINISHED_UPDATES
+        self._shared_scope: Final = CancelStatus(scheduler.root) if is_old else None
         # The update id and the definition of each async handler in progress.
         self._running: Final[dict[Task, tuple[str, HandlerDefinition]]] = {}
-        # How many of them run in ``_scope``. The run waits for the others (``is_awaited``).
-        self._in_scope = 0
+        # The scopes of the handlers that the run's end may cancel. It waits for the others.
+        self._scopes: Final[dict[Task, CancelStatus]] = {}
+        self._is_closing = False  # these handlers have been all that keeps the run open
 
     def deliver(self, instance: Any, event: UpdateReceived, recorded: Refusals | None) -> None:
         """Reject an update or call its handler. In a replay, ``recorded`` decides instead of the
@@ -125,6 +130,10 @@ class RunUpdates:
         """
         if recorded is not None and event.id in recorded:
             self._emit(recorded[event.id])
+            return
+        if self._is_closing:
+            failure = encode_failure(AlreadyClosed(_RUN_ENDED), level=UPDATES)
+            self._emit(AnswerUpdate(event.id, failure=failure, name=event.name))
             return
         try:
             handler = self._definition.update_named(event.name)
@@ -165,18 +174,23 @@ class RunUpdates:
             # The update fails if the handler has made a call that lacks its ``await``.
             self._answer(event.id, handler, result, self._scheduler.forgotten.error(result))
             return
-        scope = self._scheduler.root if handler.is_awaited else self._scope
+        scope = self._scheduler.root
+        if not handler.is_awaited:
+            scope = self._shared_scope or CancelStatus(scope)
         site = call_sites.of_function(handler.function)
         task = self._root.start_handler(result, site, self, scope)
         self._running[task] = (event.id, handler)
         if not handler.is_awaited:
-            self._in_scope += 1
+            self._scopes[task] = scope
 
     def child_finished(self, task: Task, value: Any, error: BaseException | None) -> None:
         """Answer an update when the task of its handler ends. The scheduler calls this."""
         update_id, handler = self._running.pop(task)
-        if not handler.is_awaited:
-            self._in_scope -= 1
+        scope = self._scopes.pop(task, None)
+        if scope is not None and scope is not self._shared_scope:
+            scope.close()
+        if error is None and self._scheduler.late_changes:
+            self._scheduler.late_changes.has_succeeded(task)
         if isinstance(error, BaseExceptionGroup):
             _, other_errors = error.split(Cancelled)
             error = other_errors or Cancelled()
@@ -193,19 +207,38 @@ class RunUpdates:
         self._root.child_finished(task, None, None)
 
     def cancel_unfinished(self) -> bool:
-        """Cancel the handlers if nothing else keeps the run open. Call it when all tasks wait.
-        Returns True if it did so.
+        """If only handlers keep the run open, cancel those that it does not wait for. Call it when
+        all tasks wait. Returns True if it has cancelled any.
         """
-        if (
-            self._scope.called  # they are already cancelled
-            or not self._in_scope
-            or not self._root.waits_only_for(self._in_scope)
-        ):
+        if not self._scopes or not self._root.waits_only_for(len(self._scopes)):
             return False
-        self._scope.called = True
-        self._scope.reason = _RUN_ENDED
-        self._scheduler.deliver_cancellation(self._scope)
-        return True
+        self._is_closing = self._shared_scope is None
+        may_finish = self._is_closing and self._root.error is None
+        handlers = self._idle_handlers() if may_finish else list(self._scopes)
+        has_cancelled = False
+        for task in handlers:
+            scope = self._scopes[task]
+            if self._scheduler.late_changes:
+                self._scheduler.late_changes.cancelled(task)
+            if not scope.called:
+                scope.called = has_cancelled = True
+                scope.reason = _RUN_ENDED
+                self._scheduler.deliver_cancellation(scope)
+        return has_cancelled
+
+    def _idle_handlers(self) -> list[Task]:
+        """The handlers that neither work, nor wait for a lock that may still be released."""
+        depth = len(self._scheduler.root_path) + 1
+        waits: dict[tuple[int, ...], list[Wait]] = defaultdict(list)  # including those of branches
+        for task in self._scheduler.tasks:
+            if task.wait is not None:
+                waits[task.path[:depth]].append(task.wait)
+        not_working = [
+            task for task in self._scopes if not any(wait.is_work for wait in waits[task.path])
+        ]
+        idle = [task for task in not_working if not any(wait.is_turn for wait in waits[task.path])]
+        is_stuck = not idle and len(not_working) == len(self._scopes)  # all wait for a lock
+        return not_working if is_stuck else idle
 
     def _refuse(self, event: UpdateReceived, why: Failure) -> None:
         self._emit(AnswerUpdate(event.id, failure=why, refused=True, name=event.name))

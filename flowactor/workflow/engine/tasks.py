@@ -11,7 +11,7 @@ import contextvars
 from collections.abc import Coroutine, Generator, Iterator
 from random import Random
 from types import coroutine
-from typing import Any, Protocol
+from typing import Any, ClassVar, Protocol
 
 from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
 from flowactor.identity import StepKey
@@ -19,9 +19,16 @@ from flowactor.workflow.engine.causes import HandlerCause
 
 
 class Wait:
-    """The reason why a task is blocked; yielded by its coroutine."""
+    """The reason why a task is blocked; yielded by its coroutine.
+
+    Attributes:
+        is_work: the task waits for a step, or for the delivery of its message.
+        is_turn: it waits for a lock or a semaphore, which only another task can release.
+    """
 
     __slots__ = ()
+    is_work: ClassVar[bool] = False
+    is_turn: ClassVar[bool] = False
 
     def abort(self) -> bool:
         """Undo the wait because the task was cancelled. Returns False if the task must keep

@@ -1,6 +1,7 @@
-"""Warns of code that expects ``wait_condition`` to raise ``TimeoutError``, as Temporal's does.
+"""Parks a run whose code expects an error from a timeout that raises none.
 
-Ours returns False instead, so this workflow would pay a claim that nobody has approved::
+``wait_condition`` returns False when its time is up, so this workflow would pay a claim that nobody
+has approved::
 
     try:
         await fa.wait_condition(lambda: self.approved, timeout=3600)
@@ -8,54 +9,92 @@ Ours returns False instead, so this workflow would pay a claim that nobody has a
         return
     await pay()
 
-Discarding the result is not a mistake in itself, because that is how to write a sleep that a signal
-can interrupt. So a warning needs both a discarded result and a handler of ``TimeoutError`` around
-the call, possibly in a calling function. Both are read from the source code, once for each file.
-The warning comes when the wait begins, so a test sees it even if nothing times out.
+The same happens with ``move_on_after`` around the wait. Discarding the result is not a mistake in
+itself, because that is how to write a sleep that a signal can interrupt. So there must also be a
+handler around the wait, possibly in a calling function:
+
+- If its block awaits nothing else, a handler of any kind of timeout can never run. If the wait is
+  the block's only statement, neither can a handler of ``Exception``.
+- Otherwise, a handler of ``TimeoutError`` or ``TooSlowError`` may be meant for another call. It is
+  ignored if the code polls, or tests the condition itself afterwards.
+
+``TooSlowError`` never counts around ``fail_after``, which raises it.
+
+``timeout_sites`` reads all this from the source code, which a node may lack. The run is therefore
+parked rather than failed: no replay depends on the verdict, and a deploy of the fix lets the run
+continue. The check happens when the wait begins, so a test notices it even if nothing times out.
 """
 
 import ast
 import inspect
+import re
 from collections.abc import Iterator
 from types import FrameType
-from typing import Final, NamedTuple
+from typing import Final
 
 from flowactor._support.stack_frames import is_user
+from flowactor.levels import REFUSED_MISTAKES
+from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.errors.tracebacks import location_of
-from flowactor.workflow.guards.sources import versions_of
+from flowactor.workflow.guards.timeout_sites import Handler, Site, site_of
 from flowactor.workflow.logs import is_replaying, logger
 
-
-class _Lines(NamedTuple):
-    """The lines of a file that discard an awaited value, and those that expect ``TimeoutError``."""
-
-    discarding: set[int]
-    guarded: set[int]
-
-
-_FILES: Final[dict[str, _Lines]] = {}
+_USUAL: Final = frozenset({"TimeoutError", "TooSlowError"})
+"""The errors that timeouts raise in asyncio, Trio and Temporal."""
+_ANY_TIMEOUT: Final = re.compile("Timeout|TimedOut|TooSlow|Deadline|Expired")
+_GENERAL: Final = frozenset({"Exception", "BaseException", "FlowactorError"})
 _REPORTED: Final[set[str]] = set()
 
 
-def warn_if_timeout_is_ignored(waiting: FrameType | None) -> None:
+def check_timed_wait(waiting: FrameType | None) -> None:
     """Check the callers of ``wait_condition``, whose frame is ``waiting``."""
-    if is_replaying():
+    if not _is_new_activation():
         return
-    callers = list(_callers(waiting))
-    if not callers or callers[0].f_lineno not in _lines_of(callers[0]).discarding:
+    sites = [(frame, site_of(frame)) for frame in _callers(waiting)]
+    # A helper may return the result to a caller that discards it.
+    consumer = next(((frame, site) for frame, site in sites if not site.returns_result), None)
+    if consumer is None:
         return
-    if not any(caller.f_lineno in _lines_of(caller).guarded for caller in callers):
-        return
-    location = location_of(callers[0], callers[0].f_lineno)
-    if location not in _REPORTED:
-        _REPORTED.add(location)
-        logger.warning(
-            "%s discards the result of wait_condition inside a block that handles TimeoutError."
+    frame, site = consumer
+    if site.discards_result and (error := _expected_error(sites)):
+        _report(
+            frame,
+            f"discards the result of wait_condition inside a block that handles {error}."
             " wait_condition does not raise that error. It returns False, so after a timeout the"
-            " code continues as if the condition were true. Write instead: if not await"
+            " code would continue as if the condition were true. Write instead: if not await"
             " fa.wait_condition(...): ... If the timeout does not matter, assign the result to _",
-            location,
         )
+
+
+def check_moving_on(creating: FrameType | None) -> None:
+    """Check the caller of ``move_on_after`` or ``move_on_at``, whose frame is ``creating``."""
+    frame = creating and creating.f_back
+    if frame is None or not _is_new_activation() or not is_user(frame):
+        return
+    for handler in site_of(frame).handlers_of_scope:
+        if error := _name_among(handler, frame, is_alone=True):
+            _report(
+                frame,
+                f"moves on after a deadline, inside a block that handles {error}. That scope"
+                " raises no error, so after a timeout the code would continue as if the wait had"
+                " succeeded. Use fa.fail_after or fa.fail_at, and handle fa.TooSlowError",
+            )
+            return
+
+
+def _is_new_activation() -> bool:
+    return ACTIVE.scheduler is not None and ACTIVE.scheduler.recorded is None
+
+
+def _report(frame: FrameType, mistake: str) -> None:
+    scheduler = ACTIVE.scheduler
+    assert scheduler is not None, "only workflow code is checked"
+    location = location_of(frame, frame.f_lineno)
+    if scheduler.level >= REFUSED_MISTAKES:
+        scheduler.refuse(f"{location} {mistake}")
+    elif location not in _REPORTED and not is_replaying():  # an older run continues as it began
+        _REPORTED.add(location)
+        logger.warning("%s %s", location, mistake)
 
 
 def _callers(frame: FrameType | None) -> Iterator[FrameType]:
@@ -66,51 +105,60 @@ def _callers(frame: FrameType | None) -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def _lines_of(frame: FrameType) -> _Lines:
-    filename = frame.f_code.co_filename
-    if filename not in _FILES:
-        _FILES[filename] = _parse(next(versions_of(filename, frame.f_globals), ""))
-    return _FILES[filename]
+def _expected_error(sites: list[tuple[FrameType, Site]]) -> str:
+    """The name of an error that the code expects from the wait, or "" if there is none."""
+    is_alone = True  # the functions so far await nothing but this wait
+    is_sleep = False
+    may_be_too_slow = False
+    for depth, (frame, site) in enumerate(sites):
+        is_sleep |= site.tests_condition
+        for handler in site.handlers:
+            is_dead = is_alone and handler.block.awaits_nothing_else
+            # If a block that only suppresses ends with the wait, raising would change nothing.
+            is_harmless = handler.only_suppresses and (is_dead or not depth)
+            if is_harmless or (not is_dead and (is_sleep or handler.block.polls)):
+                continue
+            error = _name_among(
+                handler,
+                frame,
+                is_alone=is_dead,
+                is_only_statement=handler.has_one_statement and not depth,
+                may_be_too_slow=may_be_too_slow,
+            )
+            if error:
+                return error
+        is_alone &= site.function.awaits_nothing_else
+        is_sleep |= site.function.polls
+        may_be_too_slow |= site.function.has_deadline
+    return ""
 
 
-def _parse(source: str) -> _Lines:
-    lines = _Lines(set(), set())
-    try:
-        tree = ast.parse(source)
-    except (SyntaxError, ValueError, RecursionError):  # a warning must never fail the run
-        return lines
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Await):
-            lines.discarding.update(_span(node))
-        for statement in _guarded_by(node):
-            lines.guarded.update(_span(statement))
-    return lines
+def _name_among(
+    handler: Handler,
+    frame: FrameType,
+    *,
+    is_alone: bool,
+    is_only_statement: bool = False,
+    may_be_too_slow: bool = False,
+) -> str:
+    """The first error of a handler that must have been meant for the timeout, or ""."""
+    for error in handler.errors:
+        name = _class_name(error, frame)
+        if name == "TooSlowError" and (may_be_too_slow or handler.block.has_deadline):
+            continue
+        is_general = is_only_statement and name in _GENERAL and not handler.raises_again
+        if name in _USUAL or (is_alone and (is_general or _ANY_TIMEOUT.search(name))):
+            return name
+    return ""
 
 
-def _guarded_by(node: ast.AST) -> list[ast.stmt]:
-    """The statements of a ``try`` or a ``with suppress(...)`` that handles ``TimeoutError``."""
-    match node:
-        case ast.Try() | ast.TryStar():
-            handlers = [x for x in node.handlers if x.type and _mentions(x.type, "TimeoutError")]
-            if not handlers:
-                return []
-            only_suppresses = isinstance(handlers[0].body[0], ast.Pass) and not node.orelse
-        case ast.With() if any(
-            _mentions(item, "suppress") and _mentions(item, "TimeoutError") for item in node.items
-        ):
-            only_suppresses = True
-        case _:
-            return []
-    *others, last = node.body
-    # If the block ends with the wait, it makes no difference whether that returns or raises.
-    ends_with_wait = isinstance(last, ast.Expr) and _mentions(last, "wait_condition")
-    return others if only_suppresses and ends_with_wait else node.body
-
-
-def _mentions(node: ast.AST, name: str) -> bool:
-    """True if the code has this name, alone or as an attribute such as ``asyncio.TimeoutError``."""
-    return any(name in (getattr(x, "id", ""), getattr(x, "attr", "")) for x in ast.walk(node))
-
-
-def _span(statement: ast.stmt) -> range:
-    return range(statement.lineno, (statement.end_lineno or statement.lineno) + 1)
+def _class_name(error: ast.expr, frame: FrameType) -> str:
+    """The name of the class in an ``except`` clause, which may be imported under another name."""
+    if isinstance(error, ast.Attribute):
+        return error.attr
+    if not isinstance(error, ast.Name):
+        return ""
+    value = frame.f_globals.get(error.id)
+    classes = value if isinstance(value, tuple) else (value,)
+    names = [each.__name__ for each in classes if isinstance(each, type)] or [error.id]
+    return next((name for name in names if name in _USUAL), names[0])

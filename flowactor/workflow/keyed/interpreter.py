@@ -204,7 +204,7 @@ class ActorInterpreter:
         try:
             activation = yield from message.activate_in_slices(now_ns, events)
         except UnreadableValue as error:
-            raise self._rows.lost or UnreadableState(str(error)) from None
+            raise self._rows.lost or UnreadableState(str(error)) from error
         if self._rows.lost is not None:
             raise self._rows.lost
         if message.closed:

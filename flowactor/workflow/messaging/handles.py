@@ -20,6 +20,7 @@ from flowactor.errors import (
     WorkflowTerminated,
     WorkflowTimedOut,
 )
+from flowactor.levels import CHECKED_SIGNALS
 from flowactor.limits import TEXT_BYTES_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import ReplyReceived
@@ -39,11 +40,13 @@ from flowactor.workflow.engine.readings import (
     recorded_error,
     recorded_result,
 )
+from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.guards.awaits import must_await, refuse_await
 from flowactor.workflow.messaging import updates
 from flowactor.workflow.messaging.messages import answer_to, encoded_call, reply_to, send, sender
 from flowactor.workflow.messaging.queries import query_run
 from flowactor.workflow.names import checked_name, checked_signal_id
+from flowactor.workflow.starting.keywords import check_handler_keywords
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -109,14 +112,18 @@ class RunHandle(Generic[R]):
         delivered.
 
         Raises:
-            InvalidInput: an argument has the wrong type; the message contains its path.
-            NotFound, AlreadyClosed: the run does not exist, or has ended.
+            InvalidInput: the arguments do not fit the handler that the run's version has.
+            NotFound: the run does not exist, or its version has no such signal.
+            AlreadyClosed: the run has ended.
             AlreadyExists: the ``id`` was used for a signal with another name.
             Overloaded: the run's inbox stayed full for a minute.
         """
         await sender("signal")
         call = encoded_call(HandlerKind.SIGNAL, signal, args)
-        message = SendSignal(call.name, call.arguments, id=checked_signal_id(id))
+        check_handler_keywords(HandlerKind.SIGNAL, signal, args, id=id)
+        signal_id = checked_signal_id(id)
+        is_checked = has_level(CHECKED_SIGNALS)
+        message = SendSignal(call.name, call.arguments, id=signal_id, is_checked=is_checked)
         await answer_to(await send(self._to, message, call.signature))
 
     @overload
@@ -220,6 +227,7 @@ async def call_handler(
             "waiting for a message to itself", "call the method, or fa.remind"
         )
     call = encoded_call(kind, handler, args)
+    check_handler_keywords(kind, handler, args, id=call_id)
     given = "" if call_id is None else checked_name(call_id, "call (its id)")
     message = SendUpdate(call.name, call.arguments, given)
     reply = await reply_to(await send(to, message, call.signature, has_reply=True))

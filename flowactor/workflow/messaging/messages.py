@@ -16,7 +16,7 @@ from flowactor.machine.replies import Done, Rejected
 from flowactor.workflow.contexts import attach_context
 from flowactor.workflow.definition import HandlerKind, handler_of
 from flowactor.workflow.engine.context import current
-from flowactor.workflow.engine.outgoing import Queued, SentMessage
+from flowactor.workflow.engine.outgoing import Delivering, Queued, SentMessage
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import Task, suspend
@@ -119,4 +119,5 @@ async def reply_to(sent: SentMessage) -> ReplyReceived:
 async def _news_of(sent: SentMessage) -> None:
     """Suspend the calling task until the message's answer or reply arrives."""
     task = await current("a message").blocking_task("a message")
-    await suspend(Queued(sent.waiting, task))
+    wait = Delivering if sent.wants_answer and sent.answer is None else Queued
+    await suspend(wait(sent.waiting, task))

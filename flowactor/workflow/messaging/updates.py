@@ -68,8 +68,9 @@ def update(
     Args:
         function: the method, when used without parentheses.
         name: the name that callers use; defaults to the method's name.
-        unfinished: what happens if the handler is still waiting when ``run`` ends. With
-            ``"cancel"`` its caller gets ``UpdateFailed``; with ``"wait"`` the run stays open.
+        unfinished: what happens if the handler is still waiting when ``run`` ends. The run
+            always lets it finish its steps, and wait for locks. With ``"cancel"``, any other wait
+            is cancelled, and the caller gets ``UpdateFailed``. With ``"wait"`` the run stays open.
         may_change: parameters or fields that a deploy may change in the workflows that call this
             update. It works as in ``step``.
 

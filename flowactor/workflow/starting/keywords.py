@@ -1,23 +1,31 @@
-"""Reports a keyword that names both an option of a start and a parameter of its workflow.
+"""Refuses a keyword that names both an option of a call and a parameter of the called function.
 
-Such a keyword always means the option. Programs rely on that, so it usually gets only a warning.
-It is refused if the workflow would get no argument at all, although the value fits the parameter:
-``start(send_invoices.run, id="acme")`` would send the invoices of all customers.
+Such a keyword always means the option, so the parameter would silently take its default:
+``start(send_invoices.run, id="acme")`` would send the invoices of all customers. The keyword is
+accepted only if it cannot have been meant for the parameter, or if that makes no difference.
+
+In workflow code, the run is parked instead of getting an error. A deploy can add such a parameter
+to another workflow, and the history of its callers must still replay.
 """
 
-import inspect
-import warnings
 from collections.abc import Mapping
 from typing import Any, Final, TypeVar
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
-from flowactor.levels import AMBIGUOUS_KEYWORDS
-from flowactor.workflow.definition import definition_of, imported_definitions
-from flowactor.workflow.engine.context import inside
+from flowactor.levels import AMBIGUOUS_KEYWORDS, REFUSED_MISTAKES
+from flowactor.workflow.definition import (
+    HandlerKind,
+    WorkflowDefinition,
+    definition_of,
+    handler_of,
+    imported_definitions,
+)
+from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.run_level import has_level
-from flowactor.workflow.logs import logger
+from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.starting.calls import Call
 
 T = TypeVar("T")
@@ -44,40 +52,89 @@ def value_of(option: T) -> T:
     return value
 
 
-def check_keywords(
-    workflow: Any, args: tuple[Any, ...], options: Mapping[str, Any], *, may_refuse: bool = True
-) -> None:
-    """Warn about each option whose name is also a parameter that would take its default.
+def check_keywords(workflow: Any, args: tuple[Any, ...], options: Mapping[str, Any]) -> None:
+    """Check the options of a start.
 
     Raises:
-        TypeError: the workflow would get no argument at all, although the value fits its parameter.
+        TypeError: an option may be meant as an argument.
     """
     if isinstance(workflow, Call):
         return
-    is_named = isinstance(workflow, str)  # the node may have other code under this name
-    for definition in imported_definitions(workflow) if is_named else [definition_of(workflow)]:
-        signature = definition.run
-        for name in signature.names[len(args) :]:
-            value = options.get(name, OMITTED_NONE)
-            if isinstance(value, _Omitted):
-                continue
-            if name not in signature.defaults:
-                continue  # the missing argument is an error anyway
-            if signature.defaults[name] is value:
-                continue  # the parameter gets this value all the same
-            text = (
+    if not has_level(REFUSED_MISTAKES):
+        if has_level(AMBIGUOUS_KEYWORDS) and not (args or isinstance(workflow, str)):
+            _refuse_in_old_run(definition_of(workflow), options)
+        return
+    if isinstance(workflow, str):
+        version = value_of(options.get("version")) or 0
+        definitions = [x for x in imported_definitions(workflow) if version in (0, x.version)]
+    else:
+        definitions = [definition_of(workflow)]
+    # A name may stand for several versions. The clash is certain only if all of them have it.
+    clashes = [_swallowed(each.run, args, options) for each in definitions]
+    if clashes and all(clashes):
+        _refuse(clashes[0], definitions[0].name, "start")
+
+
+def check_handler_keywords(
+    kind: HandlerKind, handler: Any, args: tuple[Any, ...], **options: object
+) -> None:
+    """Like ``check_keywords``, for a signal or an update. An option that is None was omitted."""
+    given = {name: value for name, value in options.items() if value is not None}
+    if given and not isinstance(handler, str):
+        found = handler_of(handler, kind)
+        check_call_keywords(found.signature, found.name, args, given)
+
+
+def check_call_keywords(
+    signature: Signature, function: str, args: tuple[Any, ...], options: Mapping[str, Any]
+) -> None:
+    """Like ``check_keywords``, for any call of a function with this signature and name."""
+    if has_level(REFUSED_MISTAKES) and (name := _swallowed(signature, args, options)):
+        _refuse(name, function, "call")
+
+
+def _swallowed(signature: Signature, args: tuple[Any, ...], options: Mapping[str, Any]) -> str:
+    """The name of an option that may be meant for a parameter, or "" if there is none."""
+    for name in signature.names[len(args) :]:
+        value = options.get(name, OMITTED_NONE)
+        # Without a default, the missing argument is an error anyway.
+        if isinstance(value, _Omitted) or name not in signature.defaults:
+            continue
+        default = signature.defaults[name]
+        if default is value or (type(default) in (str, int, float) and default == value):
+            continue  # the parameter gets this value all the same
+        # Hints often say ``int`` where any number will do.
+        if _fits(value, signature.hints[name]) or (
+            type(value) is float and _fits(0, signature.hints[name])
+        ):
+            return name
+    return ""
+
+
+def _refuse(name: str, function: str, what: str) -> None:
+    text = (
+        f"{name!r} is both a parameter of {function} and an option of the {what}, so the parameter"
+        " would not get this value. Pass the argument by position, or rename the parameter. If you"
+        " mean the option, pass the parameter's default by position"
+    )
+    if ACTIVE.scheduler is None:
+        raise TypeError(text)
+    site = call_sites.described(call_sites.here(""))
+    ACTIVE.scheduler.refuse(f"{site}: {text}" if site else text)
+
+
+def _refuse_in_old_run(definition: WorkflowDefinition, options: Mapping[str, Any]) -> None:
+    """Raise the error that older runs get for a start without any argument. Replays compare it."""
+    signature = definition.run
+    for name, default in signature.defaults.items():
+        value = options.get(name, OMITTED_NONE)
+        is_given = not isinstance(value, _Omitted) and value is not default
+        if is_given and _fits(value, signature.hints[name]):
+            raise TypeError(
                 f"{name!r} is both a parameter of {definition.name} and an option of the start, so"
                 " the parameter does not get this value. Pass the argument by position, or rename"
                 " the parameter. If you mean the option, pass the parameter's default by position"
             )
-            # Older runs were not refused, and must replay that way.
-            is_strict = may_refuse and not args and not is_named and has_level(AMBIGUOUS_KEYWORDS)
-            if is_strict and _fits(value, signature.hints[name]):
-                raise TypeError(text)
-            if inside():  # a warning filter could raise an error on some nodes only
-                logger.warning("%s", text)
-            else:
-                warnings.warn(text, RuntimeWarning, stacklevel=_caller_level())
 
 
 def _fits(value: Any, hint: Any) -> bool:
@@ -86,13 +143,3 @@ def _fits(value: Any, hint: Any) -> bool:
     except InvalidInput:
         return False
     return True
-
-
-def _caller_level() -> int:
-    """The ``stacklevel`` of the first frame outside flowactor."""
-    level = 0
-    frame = inspect.currentframe()
-    while frame is not None and frame.f_globals.get("__name__", "").startswith("flowactor."):
-        level = level + 1
-        frame = frame.f_back
-    return level

@@ -82,7 +82,10 @@ class Flow(Mailbox):
             except Exception as error:
                 self.seen.append(isinstance(error, {p.error}))
         await make_calls(self.seen)
-        await fa.get_handle(fa.workflow_info().workflow_id).signal("stray", "text")
+        try:
+            await fa.get_handle(fa.workflow_info().workflow_id).signal("stray", "text")
+        except (fa.NotFound, fa.InvalidInput):
+            self.seen.append("refused")
         self.is_ready = True
         await fa.wait_condition(lambda: self.may_end)
         return self.seen
@@ -242,7 +245,7 @@ class Program:
         self.handlers.pop(self.rng.randrange(2))
         return False
 
-    def _edit_handler_for_the_dropped_signal(self, _: Method) -> bool:
+    def _edit_handler_for_the_refused_signal(self, _: Method) -> bool:
         self.stray_hint = "str"
         return True
 

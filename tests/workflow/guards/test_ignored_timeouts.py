@@ -1,87 +1,230 @@
-"""Code that expects ``wait_condition`` to raise ``TimeoutError`` gets a warning."""
+"""A run whose code expects an error from a timeout that raises none is parked."""
 
-# ruff: noqa: SIM105, UP041  # ported code is written like this
+# ruff: noqa: BLE001, UP041  # ported code is written like this
 
 import asyncio
 from contextlib import suppress
 
+import pytest
+
 import flowactor as fa
+from flowactor.levels import REFUSED_MISTAKES
+from flowactor.workflow.engine.interpreter import RefusedCall
 from flowactor.workflow.guards import ignored_timeouts
-from tests.cluster.harness import cluster
+from tests.workflow.driver import Driver
+
+Late = fa.TooSlowError
+TIMEOUTS = (KeyError, asyncio.TimeoutError)
+APPROVED = False
+DECISION = None
 
 
-async def ported():
-    try:
-        await fa.wait_condition(lambda: False, timeout=1)
-    except TimeoutError:
-        return
-
-
-async def approved_in_time():
-    try:
-        await fa.wait_condition(
-            lambda: True,
-            timeout=1,
-        )
-    except (KeyError, asyncio.TimeoutError):
-        pass
-    else:
-        await fa.sleep(1)
-
-
-async def skips_the_rest():
-    with suppress(TimeoutError):
-        await fa.wait_condition(lambda: False, timeout=1)
-        await fa.sleep(1)
-
-
-async def in_a_helper():
-    try:
-        await sleeps()
-    except TimeoutError:
-        return
+@fa.step
+async def pay() -> None: ...
 
 
 async def sleeps():
-    await fa.wait_condition(lambda: False, timeout=1)
+    await fa.wait_condition(lambda: APPROVED, timeout=1)
 
 
-async def sleeps_as_in_temporal():
-    with suppress(TimeoutError):
-        await fa.wait_condition(lambda: False, timeout=1)
-    try:
-        await fa.wait_condition(lambda: False, timeout=1)
-    except TimeoutError:
-        pass
+async def answer():
+    return await fa.wait_condition(lambda: APPROVED, timeout=1)
 
 
-async def uses_the_result():
-    try:
-        await fa.wait_condition(lambda: True)
-        _ = await fa.wait_condition(lambda: False, timeout=1)
-        if await fa.wait_condition(lambda: True, timeout=1):
-            raise TimeoutError  # noqa: TRY301
-    except TimeoutError:
-        await fa.wait_condition(lambda: False, timeout=1)
+class Wrong:
+    async def ported():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+        except TimeoutError:
+            return
+
+    async def approved_in_time():
+        try:
+            await fa.wait_condition(
+                lambda: True,
+                timeout=1,
+            )
+        except (KeyError, asyncio.TimeoutError):
+            pass
+        else:
+            await pay()
+
+    async def skips_the_rest():
+        with suppress(TimeoutError):
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+            await pay()
+
+    async def in_a_helper():
+        try:
+            await sleeps()
+        except TimeoutError:
+            return
+
+    async def discards_the_result_of_a_helper():
+        try:
+            await answer()
+        except TIMEOUTS:
+            return
+
+    async def expects_ours():
+        try:
+            await fa.wait_condition(lambda: APPROVED, 1)
+            await pay()
+        except fa.TooSlowError:
+            return
+
+    async def expects_an_alias():
+        try:
+            await fa.wait_condition(lambda: APPROVED, 0)
+        except* Late:
+            fa.logger.info("expired")
+
+    async def expects_another_timeout():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+        except fa.DeadlineExceeded:
+            return
+
+    async def expects_anything():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+        except Exception:
+            return
+
+    async def tests_something_else():
+        try:
+            await fa.wait_condition(lambda: DECISION is not None, timeout=1)
+            if DECISION != "rejected":
+                await pay()
+        except TimeoutError:
+            return
+
+    async def for_each_item():
+        try:
+            for _ in "ab":
+                await fa.wait_condition(lambda: APPROVED, timeout=1)
+                await pay()
+        except TimeoutError:
+            return
+
+    async def until_idle():
+        try:
+            while True:
+                await fa.wait_condition(lambda: APPROVED, timeout=1)
+        except TimeoutError:
+            return
+
+    async def moves_on():
+        try:
+            with fa.move_on_after(1):
+                await fa.promise(bool).wait()
+        except TimeoutError:
+            return
 
 
-RIGHT = (sleeps, sleeps_as_in_temporal, uses_the_result)
-WRONG = (ported, approved_in_time, skips_the_rest, in_a_helper)
+class Right:
+    async def sleeps_as_in_temporal():
+        with suppress(TimeoutError):
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+        try:
+            await pay()
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+        except TimeoutError:
+            pass
+
+    async def uses_the_result():
+        try:
+            await fa.wait_condition(lambda: True)
+            _ = await fa.wait_condition(lambda: APPROVED, timeout=1)
+            await fa.sleep(await answer())
+            if await fa.wait_condition(lambda: True, timeout=1):
+                raise TimeoutError  # noqa: TRY301
+        except TimeoutError:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+
+    async def sleeps_within_a_deadline():
+        try:
+            with fa.fail_after(10):
+                await sleeps()
+        except fa.TooSlowError:
+            return
+
+    async def polls():
+        try:
+            for _ in range(2):
+                await pay()
+                await sleeps()
+        except TimeoutError:
+            return
+
+    async def tests_the_condition():
+        try:
+            await fa.wait_condition(lambda: DECISION is not None, timeout=1)
+            if DECISION is None:
+                return
+            await pay()
+        except TimeoutError:
+            return
+
+    async def handles_the_errors_of_a_step():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+            await pay()
+        except (fa.DeadlineExceeded, Exception):
+            return
+
+    async def handles_a_cancellation():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+        except fa.Cancelled:
+            return
+        except BaseException:
+            fa.logger.info("stopped")
+            raise
+
+    async def moves_on_from_a_step():
+        try:
+            with fa.move_on_after(1):
+                await pay()
+        except TimeoutError:
+            return
+
+
+def functions(cls: type) -> list[str]:
+    return [name for name in vars(cls) if not name.startswith("_")]
 
 
 @fa.workflow
-async def waits_twice(number: int) -> None:
+async def claim(name: str) -> None:
     for _ in range(2):
-        await (RIGHT + WRONG)[number]()
+        await (vars(Wrong) | vars(Right))[name]()
 
 
-async def test_each_mistake_is_reported_once(tmp_path, autojump_clock, caplog, monkeypatch):
-    """The run still completes, and an interruptible sleep gets no warning."""
+@pytest.mark.parametrize("name", functions(Wrong))
+def test_a_mistake_parks_the_run_when_the_wait_begins(name):
+    """The reason has the line, and the code cannot catch it."""
+    with pytest.raises(RefusedCall, match=r"test_ignored_timeouts\.py:\d+ .* block that handles"):
+        Driver(claim, name)
+
+
+@pytest.mark.parametrize("name", functions(Right))
+def test_a_right_program_completes(name):
+    """An interruptible sleep is not taken for a mistake."""
+    assert Driver(claim, name).run() is None
+
+
+def test_a_mistake_that_is_deployed_during_the_wait(monkeypatch):
+    """The history replays, and the run is parked when its time is up."""
+    with monkeypatch.context() as earlier_code:
+        earlier_code.setattr(Wrong, "ported", sleeps)
+        driver = Driver(claim, "ported")
+    driver.fail_over()
+    with pytest.raises(RefusedCall, match="discards the result"):
+        driver.fire()
+
+
+def test_an_older_run_continues(caplog, monkeypatch):
+    """It logs one warning."""
     monkeypatch.setattr(ignored_timeouts, "_REPORTED", set())
-    async with cluster(tmp_path, fa.App([waits_twice]), 1) as nodes:
-        for number, function in enumerate(RIGHT + WRONG):
-            caplog.clear()
-            await (await nodes.client(1).start(waits_twice, number)).result()
-            warnings = [text for text in caplog.messages if "wait_condition" in text]
-            assert len(warnings) == (function in WRONG), function
-            assert all("test_ignored_timeouts.py:" in text for text in warnings)
+    assert Driver(claim, "ported", level=REFUSED_MISTAKES - 1).run() is None
+    assert sum("discards the result" in text for text in caplog.messages) == 1
