@@ -119,7 +119,7 @@ def continue_as_new(
     version = definition.version if moves else 0  # 0 keeps the current version
     scheduler.continuation = ContinueAsNew(encoded, site=site, version=version)
     if scheduler.open_handlers and arguments is not None:
-        renew = partial(task.context.copy().run, _renew_arguments, scheduler, encode)
+        renew = partial(_renew_arguments, scheduler, partial(task.context.copy().run, encode))
         scheduler.late_changes = LateChanges(None, scheduler.root_path, renew)
     elif scheduler.open_handlers and scheduler.level >= FINISHED_UPDATES:
         check = partial(_refuse_if_changed, scheduler, site)

@@ -135,7 +135,7 @@ def with_misfits(commands: Iterable[Command], receivers: Receivers) -> tuple[Com
     """Tell the state machine for which receivers it must refuse each signal
     (``machine.messages.unhandled_signals``).
     """
-    result = []
+    result: list[Command] = []
     for command in commands:
         if (signal := checked_signal_of(command)) and (misfits := receivers.misfits(signal)):
             assert isinstance(command, Send), "it has a signal"
