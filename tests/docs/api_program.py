@@ -206,7 +206,7 @@ class Visits:
 class Visit:
     async def run(self, visitor: str) -> int:
         if fa.workflow_info().history_is_long:
-            fa.continue_as_new(self.run, visitor)
+            fa.continue_as_new(self.run, arguments=lambda: (visitor,))
         visits: fa.ActorRef[Visits] = fa.get_actor(Visits, visitor)
         return await visits.update(Visits.add, "/tour")
 
