@@ -51,11 +51,11 @@ class OnDemand:
     """A shared ``sync.Node``, which each process starts when it first needs the node.
 
     Attributes:
-        start: starts the node, unless the program has stopped it.
+        start: starts the node, and returns True, unless the program has stopped it.
     """
 
     app: App
-    start: Callable[[], None]
+    start: Callable[[], bool]
 
 
 ON_DEMAND: Final[WeakSet[OnDemand]] = WeakSet()

@@ -92,17 +92,20 @@ class Connection(Client):
         """This process is a child. The thread and its connection belong to the parent."""
         self._thread, self._lock = None, Lock()
 
-    def _sender_if_open(self) -> RequestSender | None:
+    def _client_if_open(self) -> AsyncClient | None:
         notice_fork()
         thread = self._thread
         is_current = self._redirection is CLIENT_REDIRECTION.active
         if thread is None or thread.ended.is_set or not is_current:
             return None
-        return thread.value._sender  # noqa: SLF001  # its other half
+        return thread.value
 
     def _connected(self) -> RequestSender:
-        if (sender := self._sender_if_open()) is not None:
-            return sender
+        return self._async_client()._sender  # noqa: SLF001  # its other half
+
+    def _async_client(self) -> AsyncClient:
+        if (client := self._client_if_open()) is not None:
+            return client
         earlier = self._failure
         with self._lock:
             # Threads that have waited for an attempt share its failure. Otherwise each would wait
@@ -115,7 +118,7 @@ class Connection(Client):
                 self._failure = Unavailable(str(error))
                 raise
             self._failure = None
-        return thread.value._sender  # noqa: SLF001  # its other half
+        return thread.value
 
     def _open(self) -> OwnThread[AsyncClient]:
         if self._is_closed:

@@ -1,23 +1,50 @@
-"""Hands an enqueued task to its cluster."""
+"""Hands an enqueued task to its cluster (see ``clusters``), or to the outbox of its app.
 
-import os
-from datetime import datetime, timedelta
-from typing import Any
+With a session, a task always goes to the outbox. Without one, it goes straight to the cluster, and
+to the outbox only if a remote cluster cannot take it.
 
-import anyio.to_thread
+**Why not prefer the outbox, as Django's backend does.** Django knows the caller's connection. Here
+the row needs a connection of its own, which would wait for the caller's lock in SQLite.
+"""
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Any, Final, Protocol
+
 from attrs import frozen
 
 from flowactor._support.conversions import delay_until
 from flowactor._support.durations import duration_or_same
-from flowactor.client.connection.system import wall_time
-from flowactor.errors import InvalidInput
-from flowactor.sync.lazy_connection import connect
+from flowactor._support.under_test import is_test_runner
+from flowactor.client.client import Client
+from flowactor.client.connection.system import SystemEntropy
+from flowactor.client.handle import WorkflowHandle
+from flowactor.errors import (
+    NotFound,
+    Refused,
+    Unavailable,
+    UnknownWorkflowType,
+)
+from flowactor.sync.client import Client as BlockingClient
+from flowactor.sync.handle import WorkflowHandle as BlockingHandle
+from flowactor.sync.request_sender import BlockingSender
+from flowactor.sync.shared_connections import shared_connection
+from flowactor.tasks.clusters import async_client, blocking_client, find_cluster, in_thread
+from flowactor.tasks.handles import WaitingSender
 from flowactor.tasks.registry import DeclaredTask
+from flowactor.transport.contacts import Contact
 from flowactor.workflow import App
+from flowactor.workflow.namesakes import importable_name
+from flowactor.workflow.outboxes import astart_in_session, fallback_of, start_in_session
 from flowactor.workflow.starting.calls import Call
 from flowactor.workflow.starting.checks import checked_seconds
 
 Delay = float | timedelta | datetime | str
+
+_ENTROPY: Final = SystemEntropy()
 
 
 @frozen
@@ -39,24 +66,131 @@ class Submission:
     session: object | None
 
 
+class Runner(Protocol):
+    """Executes tasks in place of a cluster."""
+
+    def submit(self, submission: Submission) -> BlockingHandle[Any]: ...
+
+    async def asubmit(self, submission: Submission) -> WorkflowHandle[Any]: ...
+
+
+RUNNERS: Final[list[Runner]] = []
+"""Empty, except inside ``testing.run_tasks_at_once``."""
+
+
 def due_time(delay: Delay, now: datetime) -> datetime:
     """The time at which a task with this delay is due. Raises ``InvalidInput``."""
     if isinstance(delay, datetime):
-        return now + timedelta(seconds=delay_until(delay, now.timestamp()))
+        checked_seconds("delay", delay_until(delay, now.timestamp()))
+        return max(delay.astimezone(UTC), now)
     return now + timedelta(seconds=checked_seconds("delay", duration_or_same(delay)))
 
 
-def submit(submission: Submission) -> Any:
-    """Start the task's run, and return its handle."""
-    if submission.session is not None:
-        raise InvalidInput("a session needs an outbox, and the app has none")
-    delay = 0.0
-    if submission.not_before is not None:
-        delay = max(0.0, (submission.not_before - wall_time()).total_seconds())
-    client = connect(os.environ.get("FLOWACTOR_CONNECT", "127.0.0.1:7400"))
-    return client.start(submission.call, delay=delay)
+def submit(submission: Submission) -> BlockingHandle[Any]:
+    """Store the task, and return its handle."""
+    if RUNNERS:
+        return RUNNERS[-1].submit(submission)
+    call, delay = submission.call, submission.not_before
+    if (session := submission.session) is not None:
+        task_id = _ENTROPY.token_hex(16)
+        start_in_session(submission.app.steps, session, call, id=task_id, delay=delay)
+        return _waiting_sender(submission).blocking_handle(task_id, call.result_type)
+    cluster = find_cluster(submission.app, submission.task.name)
+    if start_or_keep := _with_fallback(submission, cluster):
+        return _waiting_sender(submission).blocking_handle(start_or_keep(), call.result_type)
+    with _explained(submission, cluster):
+        client = blocking_client(cluster)
+        with _unless_replaced(client):
+            return _start(client, submission)
+        return _start(blocking_client(cluster), submission)
 
 
-async def asubmit(submission: Submission) -> Any:
+async def asubmit(submission: Submission) -> WorkflowHandle[Any]:
     """Like ``submit``, without blocking the event loop."""
-    return await anyio.to_thread.run_sync(submit, submission)
+    if RUNNERS:
+        return await RUNNERS[-1].asubmit(submission)
+    call, delay = submission.call, submission.not_before
+    if (session := submission.session) is not None:
+        task_id = _ENTROPY.token_hex(16)
+        await astart_in_session(submission.app.steps, session, call, id=task_id, delay=delay)
+        return _waiting_sender(submission).handle(task_id, call.result_type)
+    cluster = find_cluster(submission.app, submission.task.name)
+    if start_or_keep := _with_fallback(submission, cluster):
+        return _waiting_sender(submission).handle(await in_thread(start_or_keep), call.result_type)
+    with _explained(submission, cluster):
+        client = await async_client(cluster)
+        with _unless_replaced(client):
+            return await client.start(call, delay=delay)
+        return await (await async_client(cluster)).start(call, delay=delay)
+
+
+def _start(client: Client, submission: Submission) -> BlockingHandle[Any]:
+    sender = client._sender  # noqa: SLF001  # both clients share one session
+    blocking = BlockingClient(BlockingSender(lambda: sender, sender.entropy))
+    return blocking.start(submission.call, delay=submission.not_before)
+
+
+def _waiting_sender(submission: Submission) -> WaitingSender:
+    return WaitingSender(partial(find_cluster, submission.app, submission.task.name))
+
+
+@contextmanager
+def _unless_replaced(client: Client) -> Iterator[None]:
+    """Continue after the block if nothing was sent, because a new cluster has the address."""
+    try:
+        yield
+    except Refused as error:
+        if error.outcome_unknown or not client._sender.is_refused:  # noqa: SLF001  # its own part
+            raise
+
+
+def _with_fallback(submission: Submission, cluster: Client | Contact) -> Callable[[], str] | None:
+    """Return a function that starts the task, or else keeps it in the app's outbox, and returns its
+    id. A test has no such fallback, because the app's own engine may lead to the real database.
+    """
+    if not isinstance(cluster, Contact) or is_test_runner():
+        return None
+    if (fallback := fallback_of(submission.app.steps)) is None:
+        return None
+
+    def start_or_keep() -> str:
+        task_id, connect = _ENTROPY.token_hex(16), partial(shared_connection, cluster)
+        fallback(
+            submission.call, cluster.addresses, connect, id=task_id, delay=submission.not_before
+        )
+        return task_id
+
+    return start_or_keep
+
+
+@contextmanager
+def _explained(submission: Submission, cluster: Client | Contact) -> Iterator[None]:
+    """Say what to do if no node answers, or if the nodes cannot take the task."""
+    task = submission.task.name
+    try:
+        yield
+    except Unavailable as error:
+        if not isinstance(cluster, Contact) or error.outcome_unknown:
+            raise
+        app = _path_of(submission)
+        raise Unavailable(
+            f"the task {task} was not enqueued, because no node at {cluster.addresses} could take"
+            f" it: {error}. While you develop, start a node with 'flowactor dev {app}'. In"
+            f" production, run 'flowactor node --app {app} --data flowactor-data --bootstrap'. If"
+            " your nodes have other addresses, set FLOWACTOR_CONNECT"
+        ) from None
+    except (NotFound, UnknownWorkflowType) as error:
+        error.add_note(
+            f"The task {task} was not enqueued. Restart the nodes with the app that declares the"
+            " task and its queue. If they belong to another project, set FLOWACTOR_CONNECT."
+        )
+        raise
+
+
+def _path_of(submission: Submission) -> str:
+    """``MODULE:NAME`` of the app, if the task's module has a variable for it."""
+    module = sys.modules.get(submission.task.function.__module__)
+    for name, value in vars(module).copy().items() if module else ():
+        if value is submission.app:
+            return f"{importable_name(submission.task.function.__module__)}:{name}"
+    return "MODULE:APP"

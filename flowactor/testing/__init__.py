@@ -30,6 +30,7 @@ if TYPE_CHECKING:
         fault_schedules,
         scenarios,
     )
+    from flowactor.testing.tasks_at_once import run_tasks_at_once
 else:
     import_on_first_use(public=True, extra=Extra("testing", frozenset({"hypothesis", "pytest"})))
 
@@ -60,6 +61,7 @@ __all__ = [
     "fault_schedules",
     "observe",
     "replay_histories",
+    "run_tasks_at_once",
     "scenarios",
     "simulate_test",
     "skipping_time",

@@ -229,6 +229,15 @@ def flowactor_client(
         yield node._node.client if is_async else node.client  # noqa: SLF001  # its async half
 
 
+@pytest.fixture
+def flowactor_tasks_at_once() -> Iterator[None]:
+    """Execute each task inside its ``enqueue``, as in ``flowactor.testing.run_tasks_at_once``."""
+    from flowactor.testing import run_tasks_at_once
+
+    with run_tasks_at_once():
+        yield
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Add the fixture ``flowactor_app`` to every simulated test. Set up ``flowactor_clock`` before
     all other fixtures, because one of them may start the node.

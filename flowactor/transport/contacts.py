@@ -40,10 +40,15 @@ class _Parent:
 PARENT: Final = _Parent()
 
 
+def named_addresses() -> str:
+    """The addresses in the environment, or an empty string."""
+    return os.environ.get(CONNECT_VARIABLE, "")
+
+
 def contact_from_environment() -> Contact:
     """The cluster that the command line uses if it is given no options."""
     return Contact(
-        os.environ.get(CONNECT_VARIABLE) or DEFAULT_ADDRESS,
+        named_addresses() or DEFAULT_ADDRESS,
         os.environ.get("FLOWACTOR_TLS") or None,
         os.environ.get("FLOWACTOR_TOKEN", ""),
     )

@@ -131,6 +131,29 @@ async def astart_in_session(
     return await start(last)
 
 
+def call_after_commit(
+    steps: Iterable[Step[..., Any]],
+    session: object,
+    function: Callable[[], None],
+    async_function: Callable[[], Awaitable[None]],
+) -> None:
+    """Call ``function`` once the session has committed, or ``async_function`` if it is async.
+
+    Raises:
+        ConfigurationError: the app has no database.
+        InvalidInput: ``session`` is not a session.
+    """
+    _databases(steps)[0]._call_after_commit(session, function, async_function)  # noqa: SLF001
+
+
+def fallback_of(steps: Iterable[Step[..., Any]]) -> Callable[..., None] | None:
+    """A function that starts a run, or else keeps it in the outbox of the app's first database.
+    None if the app has no database.
+    """
+    databases = _attached(steps, _DATABASE)
+    return databases[0]._start_or_keep if databases else None  # noqa: SLF001  # hidden from users
+
+
 def _databases(steps: Iterable[Step[..., Any]]) -> list[Any]:
     if databases := _attached(steps, _DATABASE):
         return databases

@@ -25,7 +25,13 @@ from flowactor.ext import home, outbox, system
 from flowactor.ext.django import conf, routing, under_test
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.outbox.tables import IS_WAITING, NEVER, load
-from flowactor.extending import is_sealed, on_change, reaches_outside, wait_for_starts
+from flowactor.extending import (
+    is_sealed,
+    on_change,
+    reaches_outside,
+    shared_client,
+    wait_for_starts,
+)
 
 R = TypeVar("R")
 
@@ -53,17 +59,22 @@ def get_client() -> "fa.sync.Client":
         return client
     config = conf.load()
     seconds = outbox.seconds_of("timeout", config.timeout)
-    return _shared_client(config.connect, config.tls, config.token, seconds)
+    return _project_client(config.connect, config.tls, config.token, seconds)
 
 
 def client_for_starts(seconds: float) -> "fa.sync.Client":
-    """Return the client for direct starts, which gives up after ``seconds``."""
+    """Return the client for direct starts, which gives up after ``seconds``. Raises in a test that
+    would reach the real cluster.
+    """
     config = conf.load()
-    return _starting_client(config.connect, config.tls, config.token, seconds)
+    _refuse_in_tests(config.connect)
+    return shared_client(config.connect, config.tls, config.token, seconds)
 
 
 @functools.cache
-def _shared_client(addresses: str, tls: str | None, token: str, seconds: float) -> "fa.sync.Client":
+def _project_client(
+    addresses: str, tls: str | None, token: str, seconds: float
+) -> "fa.sync.Client":
     def check_change() -> None:
         _refuse_in_tests(addresses)
         _warn_in_transaction()
@@ -73,17 +84,6 @@ def _shared_client(addresses: str, tls: str | None, token: str, seconds: float) 
     )
     on_change(client, check_change)
     wait_for_starts(client, _TASK_IDS, _where_task_waits, functools.partial(_hold_task, client))
-    return client
-
-
-@functools.cache
-def _starting_client(
-    addresses: str, tls: str | None, token: str, seconds: float
-) -> "fa.sync.Client":
-    client = fa.sync.connect(
-        addresses, tls=tls, token=token, connect_timeout=seconds, request_timeout=seconds
-    )
-    on_change(client, functools.partial(_refuse_in_tests, addresses))
     return client
 
 

@@ -19,22 +19,16 @@ from functools import partial
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
-from attrs import asdict, evolve
+from attrs import asdict
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from django.utils.asyncio import async_unsafe
 
 import flowactor as fa
-from flowactor.ext import outbox, system
+from flowactor.ext import outbox
 from flowactor.ext.django import clients, conf, destination, routing, under_test
-from flowactor.ext.outbox import keys, reading
+from flowactor.ext.outbox import direct_starts, keys, reading
 
-_PATIENCE_SECONDS: Final = 2
-"""How long a start outside a transaction waits for the cluster before it uses the outbox."""
-_BYPASS_SECONDS: Final = 10
-"""For this long afterwards, starts go straight to the outbox, so an outage slows few requests."""
-_LAST_OUTAGE: Final[dict[str, float]] = {}
-"""The time at which a start last failed to reach the cluster, by its addresses."""
 _LOCK_WAIT_MS: Final = 50
 """How long ``enqueue`` waits for the write lock of SQLite before it starts its task directly."""
 _MIGRATION: Final = ("flowactor", "0004_outbox_indexes")
@@ -128,8 +122,9 @@ def enqueue_row(row: outbox.Start) -> None:
         # The database may be locked, read-only, unreachable or not migrated. If the row has been
         # committed after all, the relay finds the run that it describes.
         with suppress(Error, ImproperlyConfigured), _impatiently(connections[databases[0]]):
-            connect = partial(clients.client_for_starts, _PATIENCE_SECONDS)
-            is_read = destination.reaches_cluster(databases[0], connect, _PATIENCE_SECONDS)
+            seconds = direct_starts.PATIENCE_SECONDS
+            connect = partial(clients.client_for_starts, seconds)
+            is_read = destination.reaches_cluster(databases[0], connect, seconds)
             if is_read and not _prefers_direct_start(row):
                 _insert(databases[0], "starts", asdict(row))
                 return
@@ -262,9 +257,8 @@ def _send_directly(
 ) -> outbox.Start | None:
     """Try to start the run now. Return None on success, or the row to insert into the outbox.
 
-    If the start may have arrived after all, the row says so, which keeps the relay from starting a
-    second run. ``is_behind`` means that the outbox has earlier starts of the same line. A project
-    without ``config.databases`` has no outbox to fall back on, so errors are raised there.
+    ``is_behind`` means that the outbox has earlier starts of the same line. A project without
+    ``config.databases`` has no outbox to fall back on, so errors are raised there.
     """
     if under_test.is_testing():
         if config.databases:
@@ -272,24 +266,17 @@ def _send_directly(
         if under_test.NODES:
             row.send(clients.get_client())
             return None
-    since_outage = system.now() - _LAST_OUTAGE.get(config.connect, 0)
-    if config.databases and 0 <= since_outage < _BYPASS_SECONDS:
-        return row
-    began = system.now()
-    try:
-        client = clients.client_for_starts(_PATIENCE_SECONDS)
-        if is_behind and _keeps_order(client, row.decoded()):
-            return row
-        obstacle = _start(client, row)
-    except fa.WorldError as error:
-        if not config.databases:
-            raise
-        _LAST_OUTAGE[config.connect] = system.now()
-        # ``attempted`` makes the relay check for a run from this attempt before it repeats it.
-        return evolve(row, attempted=began) if error.outcome_unknown else row
-    if obstacle and not config.databases:
-        raise obstacle
-    return row if obstacle else None
+    client = clients.client_for_starts(direct_starts.PATIENCE_SECONDS)
+    if not config.databases:
+        if obstacle := _start(client, row):
+            raise obstacle
+        return None
+
+    def send() -> bool:
+        must_follow = is_behind and _keeps_order(client, row.decoded())
+        return not must_follow and _start(client, row) is None
+
+    return direct_starts.try_directly(row, config.connect, send)
 
 
 def _keeps_order(client: fa.sync.Client, call: fa.Call) -> bool:

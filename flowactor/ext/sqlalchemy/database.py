@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session, scoped_session
 
 import flowactor as fa
 from flowactor.ext import outbox
-from flowactor.ext.sqlalchemy import sessions, tables, waking
+from flowactor.ext.sqlalchemy import after_commit, fallback, sessions, tables, waking
 from flowactor.ext.sqlalchemy.engine_source import EngineSource, check_engine
 from flowactor.ext.sqlalchemy.flask_site import FlaskSite, is_flask_sqlalchemy
 from flowactor.ext.sqlalchemy.once import Transactions
@@ -103,6 +103,19 @@ class Database:
 
     async def _use_tables(self, function: Callable[[outbox.Tables], R], /) -> R:
         return await self._source.access().use(function)
+
+    def _start_or_keep(
+        self,
+        call: fa.Call,
+        addresses: str,
+        connect: Callable[[float], "fa.sync.Client"],
+        **options: Any,
+    ) -> None:
+        """For ``enqueue`` without a session."""
+        row = outbox.Start.of(call, options["id"], options["delay"])
+        fallback.start_or_keep(self._source, row, addresses, connect)
+
+    _call_after_commit = staticmethod(after_commit.call_after_commit)
 
     def once(self, function: Callable[Concatenate[Any, P], R]) -> Callable[P, R]:
         """Make the writes of a step take effect exactly once. Put this below ``@fa.step``.

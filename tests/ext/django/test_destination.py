@@ -11,9 +11,10 @@ from django.db import connections, transaction
 from django.test import override_settings
 
 import flowactor as fa
-from flowactor.ext import outbox
-from flowactor.ext.django import clients, destination, make_app, models, once, start, starts
+from flowactor.ext import outbox, system
+from flowactor.ext.django import clients, destination, make_app, models, once, start
 from flowactor.ext.django.tables import Tables
+from flowactor.ext.outbox import direct_starts
 from tests.ext.conftest import HOST, create_mysql_database, free_port
 from tests.ext.django.conftest import exists, result_of, until
 from tests.ext.django.shop import tasks
@@ -57,7 +58,7 @@ def run_node(configure, tmp_path):
 @pytest.fixture
 def silent_address(monkeypatch):
     """An address at which no cluster answers."""
-    monkeypatch.setattr(starts, "_PATIENCE_SECONDS", 0.1)
+    monkeypatch.setattr(direct_starts, "PATIENCE_SECONDS", 0.1)
     with socket.socket() as reserved:
         reserved.bind((HOST, 0))
         yield f"{HOST}:{reserved.getsockname()[1]}"
@@ -142,7 +143,7 @@ def test_no_task_is_left_in_a_tenants_own_database(run_node, tmp_path, is_clone)
         result = tasks.export.enqueue("small")
         assert exists(node.client, result.id)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setitem(starts._LAST_OUTAGE, node.address, starts.system.now())
+            patch.setitem(direct_starts.LAST_OUTAGE, node.address, system.now())
             start(fa.call(tasks.export, "small"), id="after an outage")
         assert exists(node.client, "after an outage")
         assert not models.Start.objects.exists()

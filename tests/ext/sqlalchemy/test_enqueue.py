@@ -1,0 +1,148 @@
+"""Tasks of an app with a database: their handles, an outage, and tests that run them at once."""
+
+import asyncio
+import socket
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+import sqlalchemy as sql
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+import flowactor as fa
+from flowactor._support.under_test import OUTSIDE_VARIABLE
+from flowactor.ext.outbox import direct_starts
+from flowactor.ext.sqlalchemy import Database
+from flowactor.tasks import clusters, submitting
+from flowactor.testing import run_tasks_at_once, skipping_time
+
+
+@pytest.fixture
+def site(tmp_path):
+    engine, metadata = sql.create_engine(f"sqlite:///{tmp_path}/db"), sql.MetaData()
+    db = Database(engine, metadata)
+    metadata.create_all(engine)
+    app, sent = fa.App(databases=[db]), []
+
+    @app.task
+    def send(to: str) -> str:
+        sent.append(to)
+        return to
+
+    def count_rows():
+        with engine.connect() as connection:
+            return len(connection.execute(db.starts.select()).all())
+
+    config = fa.NodeConfig(data=tmp_path / "data", listen="127.0.0.1:0", bootstrap=True, drain=0)
+    yield SimpleNamespace(
+        engine=engine, db=db, send=send, sent=sent, rows=count_rows, node=fa.sync.Node(app, config)
+    )
+    engine.dispose()
+
+
+@pytest.fixture
+def outage(monkeypatch):
+    """The process believes that it is in production, and that its node is down."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        monkeypatch.setenv("FLOWACTOR_CONNECT", f"127.0.0.1:{reserved.getsockname()[1]}")
+        monkeypatch.setenv(OUTSIDE_VARIABLE, "")
+        monkeypatch.setattr(direct_starts, "PATIENCE_SECONDS", 0.1)
+        monkeypatch.setattr(submitting, "is_test_runner", lambda: False)
+        yield
+
+
+def test_a_handle_waits_for_the_outbox(site):
+    """Both kinds do, and both say why a task that was rolled back is not found."""
+
+    async def enqueue_and_wait():
+        with Session(site.engine) as session, session.begin():
+            handle = await site.send.using(session=session).aenqueue("bob")
+        return await handle.result(30)
+
+    with Session(site.engine) as session:
+        dropped = site.send.using(session=session).enqueue("nobody")
+        session.rollback()
+        handle = site.send.using(session=session).enqueue("ada")
+        session.commit()
+    with site.node:
+        assert [handle.result(30), asyncio.run(enqueue_and_wait())] == ["ada", "bob"]
+        with pytest.raises(fa.NotFound, match="transaction has committed"):
+            dropped.result(0.1)
+
+
+def test_a_task_without_a_session_waits_in_the_outbox_during_an_outage(site, outage, caplog):
+    """It runs once a node is back. The log names the outage once."""
+    site.send.enqueue("ada")
+    asyncio.run(site.send.aenqueue("bob"))
+    assert site.rows() == 2
+    assert caplog.text.count("tasks wait in the outbox") == 1
+    with skipping_time() as clock, site.node:
+        clock.skip_blocking()
+    assert sorted(site.sent) == ["ada", "bob"]
+
+
+def test_a_running_cluster_gets_the_task_directly(site, outage, monkeypatch):
+    """The database is not involved, so an open transaction cannot block the task."""
+    monkeypatch.setattr(clusters, "HOSTS", [])
+    monkeypatch.setattr(direct_starts, "PATIENCE_SECONDS", 30)
+    monkeypatch.setattr(site.db._source.access(), "call_on_new_connection", pytest.fail)
+    with site.node:
+        monkeypatch.setenv("FLOWACTOR_CONNECT", site.node.address)
+        assert site.send.enqueue("ada").result(30) == "ada"
+
+
+def test_enqueue_fails_without_a_node_and_without_tables(site, outage):
+    """The error names both remedies."""
+    site.db.starts.drop(site.engine)
+    with pytest.raises(fa.Unavailable, match=r"flowactor node.*migrations"):
+        site.send.enqueue("ada")
+
+
+def test_a_test_does_not_fall_back_to_the_outbox(site, outage, monkeypatch):
+    """The app's engine may lead to the developer's database."""
+    monkeypatch.setattr(submitting, "is_test_runner", lambda: True)
+    monkeypatch.setattr(clusters, "ENQUEUE_TIMEOUT_SECONDS", 0.1)
+    with pytest.raises(fa.Unavailable):
+        site.send.enqueue("ada")
+    assert site.rows() == 0
+
+
+def test_at_once_a_task_runs_when_its_session_commits(site):
+    """A rollback drops it, and so do a savepoint that is rolled back and a closed session."""
+    with run_tasks_at_once(), Session(site.engine) as session:
+        send = site.send.using(session=session)
+        send.enqueue("rolled back")
+        session.rollback()
+        with session.begin_nested():
+            send.enqueue("closed")
+        session.close()
+        handle = send.enqueue("ada")
+        with suppress(KeyError), session.begin_nested():
+            with session.begin_nested():
+                send.enqueue("savepoint")
+            raise KeyError
+        with session.begin_nested():
+            send.enqueue("bob")
+        with pytest.raises(fa.NotFound, match="commit its session"):
+            handle.result()
+        session.commit()
+        session.commit()
+    assert (site.sent, handle.result(), site.rows()) == (["ada", "bob"], "ada", 0)
+
+
+def test_at_once_with_an_async_session(site):
+    """The task has run when ``commit`` returns."""
+
+    async def view():
+        engine = create_async_engine("sqlite+aiosqlite://")
+        async with AsyncSession(engine) as session:
+            await site.send.using(session=session).aenqueue("ada")
+            assert site.sent == []
+            await session.commit()
+        await engine.dispose()
+
+    with run_tasks_at_once():
+        asyncio.run(view())
+    assert site.sent == ["ada"]
