@@ -86,6 +86,8 @@ class EarlierCall:
         has_checkpoints: it is an unfinished step that has recorded results.
         needs_decision: the retry asks before it reuses this closing call, or puts the items
             of this cleanup into another batch.
+        may_be_undone: it has finished, and nothing shows whether a saga has compensated it. The
+            retry asks about it as about a closing call.
     """
 
     number: int
@@ -104,6 +106,7 @@ class EarlierCall:
     has_checkpoints: bool = since(CHECKED_RETRIES, default=False)
     role: CallRole = since(ACCOUNTED_RETRIES, default=CallRole.NONE)
     needs_decision: bool = since(ACCOUNTED_RETRIES, default=False)
+    may_be_undone: bool = since(GUARDED_RETRIES, default=False)
 
     @property
     def is_message(self) -> bool:

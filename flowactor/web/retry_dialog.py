@@ -76,6 +76,7 @@ def _planned(origin: ExportedHistory, repair: str) -> RetryDialog:
     groups = (
         ("repeated", "Runs again", plan.repeated),
         ("doubtful", "May have been undone, so it asks you before it keeps the key", plan.doubtful),
+        ("unaccounted", "A saga may have undone it, so it asks you first", plan.unaccounted),
         (
             "cleanup",
             "Handled the error, so it asks you first, unless the step declares after_repair",

@@ -47,5 +47,7 @@ def _without_questions(event: RunEvent) -> RunEvent:
 
 
 def _unasked(call: EarlierCall) -> EarlierCall:
+    if call.may_be_undone:  # 0.9.0 repeats such a call
+        call = evolve(call, outcome=None, run_id="", role=CallRole.NONE, may_be_undone=False)
     role = CallRole.NONE if call.role is CallRole.CLEANUP_BATCH else call.role
     return evolve(call, role=role, needs_decision=False)

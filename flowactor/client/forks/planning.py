@@ -104,7 +104,7 @@ from flowactor.workflow import Activated, Step, members_of
 from flowactor.workflow.engine.replay import unread_events
 from flowactor.workflow.engine.retries.kept_keys import NEVER_ASKS
 from flowactor.workflow.engine.run_updates import refusals_in
-from flowactor.workflow.forks.cautions import cautions_at
+from flowactor.workflow.forks.cautions import cautions_about_kept, cautions_at
 from flowactor.workflow.forks.compensations import Compensations
 from flowactor.workflow.forks.effects import ForkPoint, check_repeats
 from flowactor.workflow.forks.finished_work import RunWork, names_of
@@ -378,7 +378,9 @@ def guarded_point(
     """Move the point of a retry back until it can ask its questions. Also return its cautions."""
     while True:
         cautions = (*cautions_at(work, unknown, point), *above.cautions)
-        moved = unknown.point_before(point, keeps_keys=keys == "keep", asks_first=bool(cautions))
+        # A step in ``redo`` would be executed before the retry could ask about it.
+        asks_first = bool(cautions) or not work.unaccounted.keys().isdisjoint(point.redo)
+        moved = unknown.point_before(point, keeps_keys=keys == "keep", asks_first=asks_first)
         if moved == point:
             return point, tuple(dict.fromkeys(cautions))
         point = moved
@@ -641,14 +643,16 @@ def _plan(
         chosen = retry_point(history, origin.status, work)
     cautions: tuple[events.Caution, ...] = ()
     if before or matching == "arguments":
-        point = unknown.point_before(chosen, keeps_keys=keys == "keep")
+        if matching == "strict":
+            cautions = cautions_about_kept(work, chosen)
+        point = unknown.point_before(chosen, keeps_keys=keys == "keep", asks_first=bool(cautions))
     else:
         point, cautions = guarded_point(work, unknown, chosen, keys, above)
     if matching == "strict":
         forked = evolve(forked, guards=events.Guards(cautions))
     if before:
         earlier = _calls_kept_by(work, chosen, point)
-        if undone := kept_but_compensated(history, origin.status, point):
+        if not cautions and (undone := kept_but_compensated(history, origin.status, point)):
             _warn(
                 "a fork of %r before %r keeps the result of %r, which a saga may have compensated."
                 " That call does not run again. To repeat it, fork before it",
@@ -807,10 +811,14 @@ def check_explained(origin: ExportedHistory) -> None:
 def _report(
     workflow_id: str, work: RunWork, point: ForkPoint, earlier: Sequence[events.EarlierCall]
 ) -> None:
-    """Tell the caller of a retry which finished calls it repeats without their own ``undo=``."""
+    """Tell the caller of a retry which finished calls it repeats, although it is unknown whether
+    they were undone. A strict retry asks about most of them instead.
+    """
     known = work.cleanup | {call.key for call in earlier if call.outcome is not None}
     others = [each for each in work.effects if each.key in work.outcomes and each.key not in known]
-    if repeated := [each.key for each in (*work.doubtful, *others) if not point.keeps(each)]:
+    unasked = work.unaccounted.keys() - known
+    doubtful = [each for each in work.every if each.key in unasked]
+    if repeated := [each.key for each in (*doubtful, *others) if not point.keeps(each)]:
         _warn(
             "the retry of %r repeats %s, which had finished, but may have been undone by a saga or"
             " by the restart of a child",

@@ -28,6 +28,7 @@ class RetryPreview:
         closing: the later calls that ran without the failed work.
         unexplained: the steps whose failed calls are only repeated with ``repair``.
         doubtful: the calls that may have been undone, so that the retry asks which key to use.
+        unaccounted: the finished calls that a saga may or may not have compensated.
     """
 
     kept: list[EarlierCall]
@@ -37,6 +38,7 @@ class RetryPreview:
     closing: list[EarlierCall]
     unexplained: list[str]
     doubtful: list[EarlierCall]
+    unaccounted: list[EarlierCall]
 
 
 def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
@@ -72,7 +74,10 @@ def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
         repeated,
         cleanup,
         reused=[call for call in finished if call.role is not CallRole.CLOSING],
-        closing=[call for call in finished if call.role is CallRole.CLOSING],
+        closing=[
+            call for call in finished if call.role is CallRole.CLOSING and not call.may_be_undone
+        ],
+        unaccounted=[call for call in finished if call.may_be_undone],
         unexplained=list(
             dict.fromkeys(name for _, name, _ in unexplained_failures(history, point))
         ),

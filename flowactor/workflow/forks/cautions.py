@@ -8,7 +8,8 @@ have, and the run made it in reaction to an error:
 - It is a closing call whose values all come from one finished call. Code can note an
   error in its ``except`` block, and call ``refund(receipt)`` later.
 
-The compensations of a saga do not count, because the retry repeats what they have undone.
+The compensations of a saga do not count, because the retry repeats what they have undone. A fork
+with ``before`` may keep such a call, and then it asks too.
 """
 
 from collections import defaultdict
@@ -19,7 +20,7 @@ from flowactor.machine.events import CallDecided, CallRole, Caution
 from flowactor.workflow.engine.retries.item_values import Values, values_of, values_of_payload
 from flowactor.workflow.engine.retries.kept_keys import as_call
 from flowactor.workflow.forks.effects import ForkPoint, RecordedEffect
-from flowactor.workflow.forks.finished_work import RunWork
+from flowactor.workflow.forks.finished_work import RunWork, names_of
 from flowactor.workflow.forks.unknown_outcomes import UnknownOutcomes
 
 
@@ -32,6 +33,17 @@ def cautions_at(work: RunWork, unknown: UnknownOutcomes, point: ForkPoint) -> tu
         *about(_reactions(work, point), "The failed run has called {} after its error."),
     )
     return tuple({(each.workflow_type, each.step): each for each in found}.values())
+
+
+def cautions_about_kept(work: RunWork, point: ForkPoint) -> tuple[Caution, ...]:
+    """The cautions of a fork whose caller has chosen a point after a compensated call. It would
+    ship an order that was refunded, unless somebody has repeated the payment by hand.
+    """
+    undone = (work.sagas.compensated_before(point) & work.completed) - work.unaccounted.keys()
+    names = names_of([each.key for each in work.every if each.key in undone])
+    if not names:
+        return ()
+    return (Caution(f"The fork keeps the result of {names}, which a saga has compensated."),)
 
 
 def cautions_for_child(

@@ -12,18 +12,20 @@ A retry must never keep a compensated call, so in doubt this module refuses
 """
 
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
 from flowactor.codec.payloads.api import decode_payload
+from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.errors import InvalidInput
 from flowactor.identity import StepKey, describe_key
-from flowactor.machine.commands import (
-    MarkUndo,
-)
-from flowactor.machine.events import ReplyReceived, StepCompleted
+from flowactor.machine.commands import MarkUndo, ScheduleStep
+from flowactor.machine.events import Outcome, ReplyReceived, StepCompleted
+from flowactor.machine.messages.kinds import payload_of
 from flowactor.workflow.engine.replay import Activated
+from flowactor.workflow.engine.retries.item_values import Values, values_of_payload
 from flowactor.workflow.forks.effects import ForkPoint, RecordedEffect, effects_in, issued_in
 from flowactor.workflow.steps.stopped_wait import wait_for_stopped_steps
 
@@ -80,6 +82,12 @@ def _is_within(key: StepKey, scope: tuple[int, ...], spawned: int) -> bool:
     if path[:depth] != scope:
         return False
     return len(path) == depth or path[depth] >= spawned
+
+
+def _argument_values(effect: RecordedEffect) -> Values:
+    call = effect.command
+    arguments = call.arguments if isinstance(call, ScheduleStep) else payload_of(call.message)
+    return frozenset(values_of_payload(without_context(arguments)))
 
 
 class Compensations:
@@ -204,6 +212,16 @@ class Compensations:
         )
         return next(kept, None)
 
+    def compensated_before(self, point: ForkPoint) -> set[StepKey]:
+        """The calls that a fork at ``point`` keeps, and that a later compensation covers."""
+        return {
+            effect.key
+            for saga in self._sagas
+            if not point.reaches(saga.failed)
+            for effect in self._between(saga.first, saga.failed + 1)
+            if point.keeps(effect) and saga.covers(effect)
+        }
+
     def undone(self, *, only_doubtful: bool = False) -> set[StepKey]:
         """The calls that a saga may have compensated. With ``only_doubtful``, a saga counts only if
         it has not recorded which calls it compensates.
@@ -215,6 +233,34 @@ class Compensations:
             for effect in self._between(saga.first, saga.failed + 1)
             if saga.covers(effect)
         }
+
+    def unaccounted(self, outcomes: Mapping[StepKey, Outcome]) -> set[StepKey]:
+        """The completed calls that an ``on_failure`` may or may not have compensated.
+
+        A call is accounted for if it has its own ``undo=``, or if a compensation got a value that
+        only this call has returned, as in ``on_failure(refund, receipt)``. Equal arguments prove
+        nothing, because most calls of a saga name the same order.
+        """
+        candidates = (self.undone(only_doubtful=True) & outcomes.keys()) - self.compensations()
+        if not candidates:
+            return set()
+        calls = [
+            effect
+            for effect in self._effects
+            if effect.key in candidates and not any(x.has_undo_for(effect) for x in self._sagas)
+        ]
+        returned_by = defaultdict[str, set[StepKey]](set)
+        for call in calls:
+            for value in set(values_of_payload(outcomes[call.key].result)) - _argument_values(call):
+                returned_by[value].add(call.key)
+        unaccounted = {call.key for call in calls}
+        compensations = self.compensations() - self.waits
+        for effect in self._effects:
+            if effect.key in compensations:
+                sources = {key for value in _argument_values(effect) for key in returned_by[value]}
+                if len(sources) == 1:
+                    unaccounted -= sources
+        return unaccounted
 
     def with_own_undo(self) -> set[StepKey]:
         """The calls that their own ``undo=`` has compensated."""

@@ -16,7 +16,7 @@ have needed the failed work.
 **A change must preserve** these rules (``tests/features/repair``):
 
 - A compensated call passes on neither its outcome nor its ``first_key``. Either would keep the
-  retry from really repeating it.
+  retry from really repeating it. If it is unknown whether a call was compensated, the retry asks.
 - Unclaimed results are passed on, or a second retry would repeat finished work.
 - Calls are numbered only once their list is final, because a fork claims them by that number.
 """
@@ -92,7 +92,8 @@ class RunWork:
         outcomes: the outcomes of the calls that have completed.
         every, completed: the same calls and keys, including compensations and undone calls.
         history, events, replies, sagas: what the run has recorded. ``events`` includes unread ones.
-        doubtful: completed calls that count as compensated only because they are in a saga's block.
+        unaccounted: the outcomes of the calls that count as compensated only because they are in
+            the block of a saga that uses ``on_failure``.
         cleanup: the completed calls that cleaned up after the run's error. A retry repeats them.
         checkpointed: the steps that have checkpoints.
         fork_position: if the run is a fork, the position of its first own activation; otherwise 0.
@@ -118,8 +119,7 @@ class RunWork:
         self.completed: Final = outcomes.keys()
         self.effects: Final = [each for each in every if each.key not in left_out]
         self.outcomes: Final = {k: v for k, v in outcomes.items() if k not in left_out}
-        in_doubt = sagas.undone(only_doubtful=True)
-        self.doubtful: Final = [e for e in every if e.key in in_doubt and e.key in outcomes]
+        self.unaccounted: Final = {key: outcomes[key] for key in sagas.unaccounted(outcomes)}
         end = history[-1].commands[-1] if history and history[-1].commands else None
         self.cleanup: Final = self.outcomes.keys() & _cleanup(end, events)
         self.checkpointed: Final = {
@@ -265,7 +265,7 @@ class RunWork:
         calls = {each.number: self._checked(each, joins, restarted) for each in self.calls()}
         calls |= self._with_roles(calls, point)
         later = [
-            calls[x.number]
+            self._with_doubt(calls[x.number])
             for x in self.every
             if x.position >= point.position and x.number in calls
         ]
@@ -310,6 +310,16 @@ class RunWork:
                     evolve(call, is_kept=True, first_key="", run_id="", has_checkpoints=False)
                 )
         return pending
+
+    def _with_doubt(self, call: EarlierCall) -> EarlierCall:
+        """Offer the result of a call that a saga may or may not have compensated."""
+        if (outcome := self.unaccounted.get(call.key)) is None:
+            return call
+        reply = self.replies.get(call.key)
+        run_id = reply.run_id if reply and _name_of(call).startswith("start ") else ""
+        return evolve(
+            call, outcome=outcome, run_id=run_id, role=CallRole.CLOSING, may_be_undone=True
+        )
 
     def _with_question(self, call: EarlierCall) -> EarlierCall:
         """Mark a call if this retry must ask the user about it.

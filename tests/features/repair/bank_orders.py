@@ -91,7 +91,7 @@ async def refund(receipt: str) -> None:
     BANK.undone.add(receipt)
 
 
-@fa.step
+@fa.step(after_repair="rerun")
 async def prepare(_order: str) -> None: ...
 
 

@@ -63,9 +63,10 @@ async def test_other_arguments_make_another_call_and_a_warning(node, autojump_cl
 
 @LONG
 async def test_calls_that_on_failure_may_have_undone_are_named(node, autojump_clock, caplog):
-    """It does not say which calls it compensates."""
+    """It does not say which calls it compensates, and this kind of retry never asks."""
     async with node() as client:
-        await (await (await failed(client, "b", with_fallback)).fork()).result()
+        run = await failed(client, "b", with_fallback)
+        await (await run.fork(matching="arguments", keys="new")).result()
         assert counts(["charge", "refund"]) == [2, 1]
         assert "repeats work, which had finished, but may have been undone" in caplog.text
 

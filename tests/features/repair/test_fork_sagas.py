@@ -49,6 +49,10 @@ async def retried(run, way):
         with pytest.raises(fa.DeterminismViolation, match="while it was handling an error"):
             await retry.result()
         await retry.decide("reuse")
+    if way == "registered_later":  # its step only returns its argument, which is no receipt
+        with pytest.raises(fa.DeterminismViolation, match="may or may not have compensated"):
+            await retry.result()
+        await retry.decide("rerun")
     return retry
 
 
@@ -183,7 +187,7 @@ def warnings_of_forks(caplog):
 @pytest.mark.long
 @pytest.mark.parametrize("is_old", [False, True])
 @pytest.mark.parametrize(
-    ("before", "effects", "is_warned"),
+    ("before", "effects", "skips"),
     [
         ("do#4", ["ship"], True),
         pytest.param("@failure", ["ship"], True, marks=LONG),
@@ -193,14 +197,22 @@ def warnings_of_forks(caplog):
     ],
 )
 async def test_an_explicit_point_is_kept(
-    node, tmp_path, autojump_clock, caplog, is_old, before, effects, is_warned
+    node, tmp_path, autojump_clock, caplog, is_old, before, effects, skips
 ):
-    """An operator may have repeated the payment by hand, so skipping it is only a warning."""
+    """A fork asks before it skips a compensated call, which an operator may have repeated by hand.
+    An old history does not say what was compensated, so it only causes a warning.
+    """
     async with old_saga(tmp_path, "plain") if is_old else node() as found:
         run = found if is_old else await compensated(found, "plain")
-        await (await run.fork(before, keys="new")).wait()
+        fork = await run.fork(before, keys="new")
+        if skips and not is_old:
+            with pytest.raises(fa.DeterminismViolation, match=r"do#2.*a saga has compensated"):
+                await fork.result()
+            assert EFFECTS == ["look", "validate"]
+            await fork.decide("reuse")
+        await fork.wait()
         assert ["look", "validate", *effects] == EFFECTS
-    assert len(warnings_of_forks(caplog)) == is_warned
+    assert len(warnings_of_forks(caplog)) == (skips and is_old)
 
 
 @pytest.mark.parametrize("way", ["plain", *(pytest.param(way, marks=LONG) for way in OLD_WAYS)])

@@ -21,7 +21,8 @@ The rules are:
 These rules assume that items are independent. Three more cover the work that spans items:
 
 4. A call that lists the repaired item beside finished ones is a doubt (``batch_calls``).
-5. So is a closing call (``call_roles``), unless its step declares what to do.
+5. So is a closing call (``call_roles``), unless its step declares what to do. A call that a saga
+   may have compensated counts as one, but its step can only declare that it is safe to repeat.
 6. A retry must not complete unasked if it has left out an item's finished call (``left_out``).
 
 **Why.** A repaired item makes calls that it never reached, so positions shift. Equal calls, such as
@@ -306,9 +307,11 @@ class Matching:
         """
         if match := self._equal_call(cursor, known):
             is_outdated = known.declared == "rerun" and match.role is not CallRole.NONE
-            must_ask = match.needs_decision and known.declared is None
+            must_ask = match.may_be_undone or (match.needs_decision and known.declared is None)
             if match.outcome and (is_outdated or must_ask):
                 why = "it first ran without the work that this retry has repaired"
+                if match.may_be_undone:
+                    why = "it had finished, and a saga may or may not have compensated it"
                 return Doubt(why, match, is_closing=True)
             return match
         following = self.next_call(cursor)

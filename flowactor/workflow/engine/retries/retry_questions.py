@@ -68,6 +68,11 @@ def explanation(
         if earlier_values != values:
             yield f"The earlier call had: {earlier_values}"
         yield f"What differs: {'; '.join(differences)}"
+    if rival and rival.may_be_undone:
+        yield "Rerun it if a compensation from saga.on_failure has undone the earlier call."
+        yield "Reuse it only if the effect of that call is still in place."
+        yield 'A step that is safe to repeat needs no answer if you give it after_repair="rerun".'
+        return
     if matching.repeated:  # the failed calls that the retry has made again
         yield f"The retry has repeated: {shown_calls(matching.repeated)}"
     if doubt.is_closing:
