@@ -1,5 +1,6 @@
-"""A workload of queued steps whose bodies keep running after their timeouts."""
+"""A workload of queued steps whose bodies keep running after their timeouts or cancellations."""
 
+import math
 from random import Random
 from typing import Final
 
@@ -36,7 +37,18 @@ async def deposit(first_seconds: float) -> bool:
     return await book_deposit.options(queue="accounts", key="ann")(first_seconds)
 
 
-app: Final = fa.App([deposit], name="deposits", queues=[fa.Queue("accounts", per_key=1)])
+@fa.workflow
+async def hasty_deposit(first_seconds: float) -> bool:
+    """Its deadline cancels the step, which may still be waiting in the queue."""
+    step = book_deposit.options(queue="accounts", key="ann", start_to_close=math.inf)
+    with fa.move_on_after(0.8):
+        await step(first_seconds)
+    return True
+
+
+app: Final = fa.App(
+    [deposit, hasty_deposit], name="deposits", queues=[fa.Queue("accounts", per_key=1)]
+)
 
 
 def check_booked(world: World) -> None:
@@ -62,8 +74,8 @@ def with_overstays(scenario: Scenario) -> Scenario:
     """Replace the scenario's workload with a few deposits into one account."""
     rng = Random(f"deposits {scenario.seed}")
     starts = [
-        Start(round(rng.uniform(0, 2), 3), "deposit", f"{PREFIX}{number}", (rng.choice((0, 1.5)),))
-        for number in range(5)
+        Start(round(rng.uniform(0, 2), 3), name, f"{PREFIX}{number}", (rng.choice((0, 1.5)),))
+        for number, name in enumerate(["deposit"] * 5 + ["hasty_deposit"] * 3)
     ]
     is_calm = not (scenario.faults or scenario.changes)
     return evolve(

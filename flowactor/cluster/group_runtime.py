@@ -180,6 +180,7 @@ class GroupRuntime:
             variables=self.variables,
             observer=self._news,
             calls=calls,
+            free_slot=self._runner.free_slot,
             idle=idle,
             young=young,
             unloader=Unloader(node, self.group, app, idle.unloading),

@@ -30,7 +30,7 @@ serves any number of keys, and a key that is not used leaves nothing behind.
 share of the rate, but still counts for its key. When it joins again, it is ahead of all runs of its
 key and priority that have never been admitted.
 
-**Overstays.** The thread of an attempt that has timed out may keep running. The attempt then
+**Overstays.** The thread of an attempt may outlive its timeout or cancellation. The attempt then
 reports ``overstays`` before it leaves, and its slot is *kept* until ``end_overstay`` arrives, from
 the node or as a reminder. The queue does this, because the step's run may have ended by then. Only
 the step's own retry may use the slot, so a thread that hangs does not delay that retry.
@@ -145,7 +145,7 @@ class QueueActor:
         expected, due_times: the runs that are delayed, or wait for one (``due_order``).
         deferred_until_ns: the latest due time of a run that was deferred, or 0 if the reminder
             ``look_for_missing`` is not set.
-        overstays: for each step, the attempts whose threads are running after a timeout. A negated
+        overstays: for each step, the attempts whose threads may still be running. A negated
             number is an attempt whose thread has ended before the queue heard of its overstay.
         kept: the key of each step that has left, but still has its slot for such a thread.
     """

@@ -69,6 +69,19 @@ class ProgressRecorded:
 
 
 @frozen
+class SlotKept:
+    """A running attempt was given up, and its queue keeps the slot until ``owner`` reports that the
+    body has ended. ``slot`` has the queue's actor, and the attempt's id in that queue.
+    """
+
+    run_id: RunId
+    owner: NodeId
+    step: StepKey
+    attempt: int
+    slot: tuple[str, str]
+
+
+@frozen
 class OwnerChanged:
     """The run has a new owner, which must start every running step with its new attempt."""
 
@@ -291,6 +304,7 @@ Notice = (
     | InboxGrew
     | StepsDue
     | ProgressRecorded
+    | SlotKept
     | OwnerChanged
     | RunParked
     | RunResumed

@@ -6,6 +6,7 @@ from attrs import evolve
 
 from flowactor.library import QueueActor
 from flowactor.machine.execution import holds, steps
+from flowactor.machine.queues import kept_slots
 from flowactor.machine.queues.declarations import Declarations
 from flowactor.machine.queues.queued_steps import QueuedSteps, name_in_queue
 from flowactor.simulation.faults import Crash
@@ -89,6 +90,11 @@ OVERSTAYS: Final = Workload(_overstaying)
 @mutant(QueuedSteps.overstay, rule="running_body_keeps_its_slot", workload=OVERSTAYS)
 def timeout_frees_the_slot(original: Original, queued: QueuedSteps, *_: Any, **__: Any) -> None:
     """The next step of a key begins beside a body that has timed out."""
+
+
+@mutant(kept_slots.keep_slot, rule="running_body_keeps_its_slot", workload=OVERSTAYS)
+def cancellation_frees_the_slot(original: Original, live: Any, run: Any, step: Any) -> None:
+    """The next step of a key begins beside a body that was cancelled."""
 
 
 POISONED: Final = scripted(a_poison_job_in_a_queue.STORY)

@@ -94,6 +94,7 @@ class RunActors:
         young: decides which new runs are not followed yet.
         unloader: decides which waiting runs become dormant.
         check: replays the dormant runs after a deploy.
+        free_slot: frees the queue slot of an attempt that a run of this node has given up.
         calls: knows the runs that must not start yet.
     """
 
@@ -111,6 +112,7 @@ class RunActors:
         young: YoungRuns,
         unloader: Unloader,
         check: BackgroundCheck,
+        free_slot: Callable[[notices.SlotKept], None],
         calls: TrackedCalls | None = None,
     ) -> None:
         self._tasks: Final = tasks
@@ -126,6 +128,7 @@ class RunActors:
         self._unloader: Final = unloader
         self.rest_ns: Final = unloader.rest_ns
         self._check: Final = check
+        self._free_slot: Final = free_slot
         self._actors: Final[dict[RunId, RunActor]] = {}
         self._at_work: Final[dict[RunId, RunActor]] = {}  # those not idle after their last turn
         # Open runs without an actor: those that sleep until a tick wakes them, those that were
@@ -206,6 +209,8 @@ class RunActors:
                     self._run_closed(notice)
                 case notices.StepsDue():
                     self._tell(notice.run_id, notice)
+                case notices.SlotKept():
+                    self._slot_kept(notice)
                 case notices.HoldChanged():
                     self._hold_changed(notice.run_id)
                 case notices.RunForked():
@@ -242,6 +247,11 @@ class RunActors:
                     pass
                 case _:
                     assert_never(notice)
+
+    def _slot_kept(self, notice: notices.SlotKept) -> None:
+        """The run's actor has not had its turn since this entry, so it still has the attempt."""
+        if notice.owner == self._node:
+            self._free_slot(notice)
 
     def _slots_left(self, notice: notices.SlotsLeft) -> None:
         """Wake all waiting requests after hash slots have moved to another group. Dormant runs

@@ -62,6 +62,7 @@ from flowactor.machine.messages.kinds import Admit
 from flowactor.machine.notices import ProgressRecorded
 from flowactor.machine.operations import FailAttempt, ReturnSlot
 from flowactor.machine.owners.stopped_bodies import note_stopped_body
+from flowactor.machine.queues.kept_slots import keep_slot, overstay
 from flowactor.machine.queues.queued_steps import QueuedStep, name_in_queue
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep, RunState, StepState
@@ -107,6 +108,7 @@ def cancel_step(live: LiveState, run: RunState, command: CancelStep) -> None:
     if step is None or not command.waits:
         if step is not None and step.state is StepState.RUNNING:
             note_stopped_body(live, run)
+            keep_slot(live, run, step)
         live.steps.drop(run, command.step)
     elif step.state is StepState.RUNNING:
         # A nonzero due time is what marks a running step as cancelled.
@@ -152,10 +154,8 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
     recorded = _for_history(step, failure) if live.level >= BRIEF_FAILURES else failure
     step.last_failure = failure
     live.failing.enter(run, step)
-    if operation.overstay_ns and step.command.place is not None:
-        live.queued_steps.overstay(run, key, step.attempt, operation.overstay_ns)
-    elif operation.overstay_ns:
-        live.queued.overstay(run, step.attempt, operation.overstay_ns)
+    if operation.overstay_ns:
+        overstay(live, run, step, operation.overstay_ns)
     if (place := step.command.place) is not None:
         if reported.retry_after_ns is not None:
             # The step has asked for a delay, which also applies to other work with its queue key.

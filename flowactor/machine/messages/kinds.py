@@ -224,8 +224,8 @@ class TellQueue:
 
     With ``step``, the event is about an attempt of that step (``queues.queued_steps``). An attempt
     ``withdrew`` if it left without beginning. If it was ``throttled``, its key must wait for
-    ``ticket`` nanoseconds. If the attempt with the number ``priority`` ``overstays``, its body is
-    still running after a timeout, and keeps the slot for at most ``ticket`` nanoseconds.
+    ``ticket`` nanoseconds. If the attempt with the number ``priority`` ``overstays``, its body may
+    outlive it, and keeps the slot for at most ``ticket`` nanoseconds.
     """
 
     what: str

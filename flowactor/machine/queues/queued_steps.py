@@ -108,7 +108,7 @@ class QueuedSteps:
             self._tell(run, queued, TellQueue("throttled", delay_ns, key))
 
     def overstay(self, run: RunState, step: StepKey, attempt: int, stay_ns: int) -> None:
-        """Ask the queue to keep the slot for a body that is still running after its timeout."""
+        """Ask the queue to keep the slot for a body that may outlive its attempt."""
         if (queued := self.of(run, step)) and queued.status == "running":
             self._tell(run, queued, TellQueue("overstays", stay_ns, priority=attempt))
 

@@ -393,6 +393,7 @@ class RunsChecker:
             case (
                 notices.InboxGrew()
                 | notices.VariableChanged()
+                | notices.SlotKept()
                 | notices.SlotsLeft()
                 | notices.MoveWentOn()
                 | notices.ActorHandled()

@@ -242,6 +242,7 @@ class NodeProcess:
             variables=self.variables,
             observer=self._observe,
             calls=self._calls,
+            free_slot=self.steps.free_slot,
             idle=idle,
             unloader=Unloader(self.node, self.group, self._context.app, idle.unloading),
             check=BackgroundCheck(

@@ -1,4 +1,4 @@
-"""A step that has timed out keeps its queue slot while its code is still running."""
+"""A step that has timed out or was cancelled keeps its queue slot while its code is running."""
 
 from contextlib import suppress
 
@@ -38,7 +38,17 @@ async def deposit(name: str, seconds: float, queue: str, attempts: int) -> None:
         await book.options(queue=queue, key="ann", retry=retry)(name, seconds)
 
 
-APP = fa.App([deposit, book, book_remotely], queues=QUEUES)
+transfer = fa.step(name="transfer")(book.function)
+transfer_remotely = fa.step(name="transfer_remotely", on="far")(book.function)
+
+
+@fa.workflow
+async def impatient(name: str, seconds: float, patience: float) -> None:
+    with fa.move_on_after(patience):
+        await transfer.options(queue="accounts", key="ann")(name, seconds)
+
+
+APP = fa.App([deposit, book, book_remotely, impatient, transfer, transfer_remotely], queues=QUEUES)
 
 
 def delay_of(name):
@@ -96,3 +106,53 @@ async def test_code_on_a_worker_keeps_the_slot(tmp_path, autojump_clock):
         await site.client.start(book_remotely.run, "slow", 20, queue="single")
         await site.client.execute(book_remotely.run, "other", 0, queue="single")
         assert 20 <= delay_of("other 1") < 23
+
+
+@pytest.mark.parametrize(
+    ("ending", "seconds", "wait"),
+    [
+        ("deadline", 20, 20),
+        ("terminate", 20, 20),
+        pytest.param("cancel", 20, 20, marks=pytest.mark.long),
+        pytest.param("cancel", 100, 60, marks=pytest.mark.long),
+    ],
+)
+async def test_a_cancelled_step_keeps_its_slot(tmp_path, autojump_clock, ending, seconds, wait):
+    """Its run ends at once, but the next step of the key waits for up to a minute."""
+    async with cluster(tmp_path, APP, 1, seconds=1000) as c:
+        patience = 1 if ending == "deadline" else 500
+        slow = await c.client(1).start(impatient, "slow", seconds, patience)
+        await trio.sleep(0.5)
+        other = await c.client(1).start(impatient, "other", 0, 500)
+        if ending != "deadline":
+            await getattr(slow, ending)()
+        with trio.fail_after(5):
+            await slow.wait()
+        await other.result()
+        assert wait <= delay_of("other 1") < wait + 3
+        await trio.sleep(50)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("step", [transfer, transfer_remotely])
+@pytest.mark.parametrize("ending", ["cancel", "terminate"])
+async def test_a_cancelled_job_keeps_the_slot_of_its_run(tmp_path, autojump_clock, step, ending):
+    """This holds on a node and on a worker."""
+    async with open_site(tmp_path, app=APP, seconds=1000) as site:
+        await site.start("w", fa.App([transfer_remotely]))
+        slow = await site.client.start(step.run, "slow", 20, queue="single")
+        await trio.sleep(1)
+        await getattr(slow, ending)()
+        await site.client.execute(step.run, "other", 0, queue="single")
+        assert 20 <= delay_of("other 1") < 23
+
+
+@pytest.mark.long
+async def test_an_attempt_without_a_body_frees_its_slot_at_once(tmp_path, autojump_clock):
+    """It was admitted, but was still waiting for a worker."""
+    async with cluster(tmp_path, APP, 1, seconds=1000) as c:
+        waiting = await c.client(1).start(transfer_remotely.run, "slow", 20, queue="single")
+        await trio.sleep(1)
+        await waiting.terminate()
+        with trio.fail_after(2):
+            await c.client(1).execute(transfer.run, "other", 0, queue="single")
