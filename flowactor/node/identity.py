@@ -4,8 +4,8 @@ A data directory always gets the same node id. The processes of ``--cores`` have
 (``shifted``), and the further ones join through the first.
 """
 
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Final
 
 import trio
@@ -23,13 +23,20 @@ from flowactor.cluster.bootstrap import (
     stored_identity,
 )
 from flowactor.concurrency import single_error
-from flowactor.errors import ConfigurationError, DeadlineExceeded, Forbidden, Refused, Unavailable
+from flowactor.errors import (
+    ConfigurationError,
+    DeadlineExceeded,
+    FlowactorError,
+    Forbidden,
+    Refused,
+    Unavailable,
+)
 from flowactor.identity import ClusterId
 from flowactor.levels import MACHINES
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, RESEND_SECONDS
 from flowactor.node.directories import LOST_DATA, foreign_files
 from flowactor.node.founding import check_outboxes
-from flowactor.node.key_checks import check_new_node
+from flowactor.node.key_checks import check_founder, check_new_node
 from flowactor.node_config import NodeConfig, World
 from flowactor.observability.events import ForeignFiles, JoinDelayed, JoinIgnored, Observer
 from flowactor.placement.operations import AdmitNode
@@ -58,6 +65,8 @@ from flowactor.workflow.outboxes import FoundingCheck
 
 _NAMED_FILES_MAX: Final = 5
 """How many foreign files the warning about a data directory names."""
+_PROBE_SECONDS: Final = 2.0
+"""How long a node that is a cluster of its own waits for the nodes in ``join`` to answer."""
 
 
 async def identify_node(
@@ -85,6 +94,7 @@ async def identify_node(
         check_peers(identity, config.peers, disk.describe())
         # The stored identity wins. Warn if ``--join`` names none of this cluster's members.
         if config.join and not {*config.join} & {*identity.addresses.values()}:
+            await _check_not_separate(disk, config, world, identity)
             observer(JoinIgnored(identity.node, identity.cluster, config.join))
         return _at_address(disk, identity, own_address)
     if config.core is not None and config.core.index:
@@ -93,6 +103,8 @@ async def identify_node(
     elif config.join:
         identity = await _join(disk, config, world, reachable(own_address), ring, labels={})
     elif config.bootstrap or config.peers:
+        if config.keys is not None:
+            check_founder(ring, config.keys)
         identity = new_cluster_identity(own_address, config.peers, world.entropy.token_hex(8))
         if outbox_checks:
             await check_outboxes(outbox_checks, config, identity.cluster)
@@ -111,6 +123,30 @@ async def identify_node(
     open_identity(disk, identity.cluster, identity.node, now_ns, fields)
     forget_disk_id(disk)
     return identity
+
+
+async def _check_not_separate(
+    disk: Disk, config: NodeConfig, world: World, identity: NodeIdentity
+) -> None:
+    """Raise ``ConfigurationError`` if this machine is a cluster of its own, and ``join`` reaches
+    another one. Both would accept the same workflow ids, and run the same schedules.
+
+    Nodes that do not answer prove nothing, because the last node of a cluster keeps its options.
+    A member of a larger cluster is never refused, which could cost that cluster its majority.
+    """
+    is_alone = identity.addresses.keys() <= (identity.cores or {identity.node: 0}).keys()
+    if not is_alone or (config.core is not None and config.core.index):
+        return
+    hellos: list[Hello] = []
+    with trio.move_on_after(_PROBE_SECONDS), suppress(FlowactorError), single_error():
+        async with _connector(config, world, hellos)():
+            pass
+    if hellos and hellos[0].cluster != identity.cluster:
+        raise ConfigurationError(
+            f"{disk.describe()} already has a cluster of its own, {identity.cluster}, so it cannot"
+            f" join the cluster {hellos[0].cluster} at {','.join(config.join)}. To join it, start"
+            " with an empty data directory. To keep both clusters, remove join (--join)"
+        )
 
 
 def own_labels(config: NodeConfig) -> dict[str, str]:
@@ -208,16 +244,24 @@ async def _join(
                     raise  # even a new id was refused
 
 
-@asynccontextmanager
-async def _seed(config: NodeConfig, world: World, ring: KeyRing | None) -> AsyncIterator[Client]:
-    """Connect to a seed node, and check that this node has its keys if it encrypts."""
+def _connector(
+    config: NodeConfig, world: World, hellos: list[Hello]
+) -> Callable[[], AbstractAsyncContextManager[Client]]:
+    """Return a function that connects to a seed node, and adds that node's hello to the list."""
     seeds = ",".join(config.join)
     options = checked_options(seeds, CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS)
     # ``NodeConfig.check`` has made sure that the node has TLS, stays on loopback, or accepts the
     # risk of an unencrypted network.
     options = evolve(options, token=checked_token(_join_token(config)))
+    return connector(options, world.transport, world.entropy, on_greeted=hellos.append)
+
+
+@asynccontextmanager
+async def _seed(config: NodeConfig, world: World, ring: KeyRing | None) -> AsyncIterator[Client]:
+    """Connect to a seed node, and check that this node has its keys if it encrypts."""
+    seeds = ",".join(config.join)
     hellos: list[Hello] = []
-    connected = connector(options, world.transport, world.entropy, on_greeted=hellos.append)
+    connected = _connector(config, world, hellos)
     try:
         with single_error():
             async with connected() as client:

@@ -28,11 +28,14 @@ See ``tests/processes/test_script_journal.py``.
 """
 
 import atexit
+import gc
 import hashlib
+import io
 import logging
 import os
 import sys
 import traceback
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from threading import Lock
@@ -43,7 +46,7 @@ from attrs import define, evolve
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.codec import records
 from flowactor.codec.sealing import Sealer
-from flowactor.errors import DeterminismViolation, KeyMissing
+from flowactor.errors import DeterminismViolation, KeyMissing, StorageRefused
 from flowactor.identity import RunId
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.values.sealed_records import opened, sealed
@@ -89,8 +92,8 @@ _RESUMED: Final = (
 _END: Final = 0
 """Takes the place of a call's number in a question about the end of the script."""
 _BUSY: Final = (
-    "another execution of this script is using {path}, so this one neither gets stored outcomes"
-    " nor stores its own. Give each execution its own directory with data="
+    "another execution of this script is using {path}. Without that file, this one could repeat"
+    " finished work. Wait until the other one has ended, or give each its own directory with data="
 )
 
 
@@ -142,7 +145,6 @@ class ScriptJournal:
         # None until ``_open`` succeeds. Until then, ``_earlier`` is empty and nothing is recorded.
         self._file: JournalFile | None = None
         # True if another execution has locked the file.
-        self._is_foreign = False
         self._choice = parse_variable(os.environ.get(VARIABLE, ""))
         self._question = ""  # empty until this execution asks a question, and never cleared
         # ``command`` in the encoded form that the journal's entries have.
@@ -178,6 +180,7 @@ class ScriptJournal:
         Raises:
             KeyMissing: the journal is encrypted with a key that the key file lacks.
             DeterminismViolation: this call, or an earlier one, needs a decision.
+            StorageRefused: another execution of the script is using the journal.
         """
         with self._mutex:
             if self._path.exists():
@@ -493,15 +496,13 @@ class ScriptJournal:
             _LOGGER.warning("%s", message)
 
     def _open(self, sealer: Sealer) -> None:
-        """Lock and read the file. If another execution is still using it, this one has none."""
-        if self._file is not None or self._is_foreign:
+        """Lock and read the file. Raises ``StorageRefused`` if another execution is using it."""
+        if self._file is not None:
             return
         try:
             file = JournalFile(self._path)
-        except Locked:
-            self._is_foreign = True
-            self._warn(_BUSY)
-            return
+        except Locked as error:
+            raise StorageRefused(_BUSY.format(path=self._path)) from error
         try:
             self._earlier = JournaledCalls(
                 with_claims(self._settled_entries(file, sealer), self._command),
@@ -566,6 +567,9 @@ def _finish_job(file: JournalFile, ended: ExecutionEnded) -> None:
         file.truncate(0)
 
 
+_BUFFERED_FILES: Final = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
+
+
 class _ExitHandler:
     """Closes a journal at Python's exit, and makes the script fail if that raises a question.
 
@@ -587,10 +591,18 @@ class _ExitHandler:
     def __del__(self) -> None:
         if self._has_question:
             try:
-                sys.stderr.flush()
-                sys.stdout.flush()
+                _flush_files()
             finally:
                 os._exit(1)
+
+
+def _flush_files() -> None:
+    """Flush all open files, including the standard streams, as a normal exit would."""
+    # ``isinstance`` would evaluate lazy objects.
+    files = [each for each in gc.get_objects() if issubclass(type(each), _BUFFERED_FILES)]
+    for file in (*files, sys.stderr, sys.stdout):
+        with suppress(OSError, ValueError):  # it is closed, or its disk is full
+            file.flush()
 
 
 _JOURNALS: Final[dict[Path, ScriptJournal]] = {}

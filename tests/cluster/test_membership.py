@@ -196,3 +196,22 @@ async def test_foreign_files_in_a_new_directory_are_reported(tmp_path, foreign):
     reported = [event.names for event in events if isinstance(event, ForeignFiles)]
     assert reported == ([("customers.db", "uploads")] if foreign else [])
     assert all((tmp_path / name).read_text() == "precious" for name in foreign)
+
+
+async def test_a_cluster_of_its_own_does_not_pretend_to_join(tmp_path, autojump_clock):
+    """Its directory was first used with ``bootstrap``. It still starts without ``join``."""
+    network = MemoryNetwork()
+
+    def node(number, **how):
+        address = f"memory:{number}"
+        config = fa.NodeConfig(data=tmp_path / str(number), listen=address, insecure=True, **how)
+        return fa.Node(fa.App([]), config, fa.World(transport=MemoryTransport(network, address)))
+
+    async with node(2, bootstrap=True) as separate:
+        own = separate.cluster_id
+    async with node(1, bootstrap=True) as first:
+        with pytest.raises(ConfigurationError, match=f"cannot join the cluster {first.cluster_id}"):
+            async with node(2, join=("memory:1",)):
+                pass
+        async with node(2) as separate:
+            assert separate.cluster_id == own

@@ -393,7 +393,7 @@ async def test_a_queue_works_again_after_a_partial_restore(tmp_path, autojump_cl
 )
 async def test_groups_that_disagree_about_a_move(tmp_path, autojump_clock, old_group, phase):
     """One group is a copy from before or during a move, and the other from after it. The command
-    warns, each slot ends up in exactly one group, and only slots that are in no copy are lost.
+    needs ``--partial``. Each slot ends up in one group, and only slots in no copy are lost.
     """
     async with cluster(tmp_path, APP, 3) as c:
         await add_second_group(c, (2,))
@@ -415,7 +415,8 @@ async def test_groups_that_disagree_about_a_move(tmp_path, autojump_clock, old_g
         await kill_all(c)
         shutil.rmtree(c.members[old_group].data)
         (tmp_path / "copy").rename(c.members[old_group].data)
-        _, told, warnings = await restore_with_command(*folders(c, 1, 2))
+        assert (await restore_with_command(*folders(c, 1, 2)))[0] == 4
+        _, told, warnings = await restore_with_command(*folders(c, 1, 2), "--partial")
         assert told["nodes_behind"] == [old_group]
         assert "different moments" in warnings
         is_lost = old_group == 2 and phase is not MovePhase.ACTIVATE

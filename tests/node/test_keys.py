@@ -82,3 +82,16 @@ def test_processes_that_share_a_node_need_the_same_keys(tmp_path):
         with process(file) as third:
             assert third.client.status().keys.nodes[0].in_use == "k1"
     assert "no keys were given" in refusal(None)
+
+
+async def test_a_new_cluster_needs_a_key_in_use(tmp_path):
+    """Somebody who forgets ``keys use`` would otherwise store plain values."""
+    file = tmp_path / "keys"
+    change_ring(file, lambda _: KeyRing(b"h" * 32).add("k1", b"1" * 32))
+    config = fa.NodeConfig(data=tmp_path / "data", listen="127.0.0.1:0", bootstrap=True, keys=file)
+    with pytest.raises(fa.ConfigurationError, match=r"plain text: run `flowactor keys use"):
+        async with fa.Node(fa.App([]), config):
+            pass
+    change_ring(file, lambda ring: ring.use("k1"))
+    async with fa.Node(fa.App([]), config) as node:
+        assert node.cluster_id

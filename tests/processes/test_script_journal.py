@@ -294,3 +294,30 @@ except KeyboardInterrupt:
     assert (script("signal.raise_signal(signal.SIGINT)"), script("1")) == ("ab", "")
     assert "may have undone" in script.errors
     assert script(FLOWACTOR_RETRY="reuse") == ""
+
+
+def test_a_second_execution_at_the_same_time_is_refused(tmp_path):
+    """It starts between two calls of the first, and would send the first mail again."""
+    second = "subprocess.run([sys.executable, __file__], env=os.environ | {'END': 'pass'})"
+    script = Script(tmp_path, f"import subprocess\n{LOOP.format('a')}exec(END)\n{LOOP.format('b')}")
+    assert script(second) == "ab"
+    assert "another execution of this script is using" in script.errors
+
+
+def test_a_question_at_the_exit_loses_no_output(tmp_path):
+    """The script has left its report open, and no longer makes the call for ``c``."""
+    code = """
+report, errors = open("report", "w"), []
+for to in ("azc" if "raise" in END else "az"):
+    try:
+        fa.run(welcome, Mail(to=to))
+        report.write(to)
+    except fa.WorkflowFailed as error:
+        errors.append(error)
+if errors:
+    raise errors[0]
+"""
+    script = Script(tmp_path, code)
+    assert (script(FAIL), script("pass")) == ("ac", "z")
+    assert "which this one has left out" in script.errors
+    assert (tmp_path / "report").read_text() == "az"

@@ -27,6 +27,7 @@ from flowactor.storage import IDENTITY_FILE, DirectoryDisk
 from flowactor.transport.addresses import shifted
 
 CLUSTER_BYTES = 8
+_BETWEEN_GROUPS = "messages between runs in different groups can be lost or ignored as duplicates"
 
 
 @click.command(
@@ -48,8 +49,8 @@ Example:
 @click.option(
     "--partial",
     is_flag=True,
-    help="Continue even if some groups are missing. Their runs and variables are lost, and their"
-    " workflow ids can be used again.",
+    help="Continue even if some groups are missing, or are older copies than the others. The runs"
+    " and variables of a missing group are lost, and their workflow ids can be used again.",
 )
 @click.option(
     "--addresses",
@@ -88,6 +89,12 @@ def restore(
                 raise ConfigurationError(
                     f"none of these directories has group {', '.join(map(str, missing))}: its runs"
                     " would be lost. Give more directories, or accept the loss with --partial"
+                )
+            if (outdated := _outdated_groups(directories, plan)) and not (partial or dry_run):
+                raise ConfigurationError(
+                    "these directories are copies from different moments, and only an older copy"
+                    f" has group {', '.join(map(str, outdated))}: {_BETWEEN_GROUPS}. Restore a"
+                    " backup instead, or accept the loss with --partial"
                 )
             if not as_json:
                 _show(output, directories, plan, missing)
@@ -155,24 +162,30 @@ def _missing_groups(directories: Sequence[Directory], plan: Plan) -> list[GroupI
     return sorted(expected - plan.sources.keys())
 
 
+def _outdated_groups(directories: Sequence[Directory], plan: Plan) -> list[GroupId]:
+    """The groups of runs that would continue from an old copy, beside others that would not."""
+    old = {directory.identity.node for directory in old_copies(directories)}
+    current = [directory for directory in directories if directory.identity.node not in old]
+    groups = plan.sources.keys() - {MANAGEMENT_GROUP}
+    outdated = {group for group in groups if not any(group in each.replicas for each in current)}
+    return sorted(outdated) if outdated != groups else []
+
+
 def _warnings(directories: Sequence[Directory], plan: Plan) -> list[str]:
     """Explain what may be lost although every group has a log."""
     warnings = []
     has_several_groups = len(plan.sources) > 2  # not counting the management group
-    between_groups = (
-        "messages between runs in different groups can be lost or ignored as duplicates"
-    )
     # From the strongest evidence to the weakest: a node is known to have run after its directory
     # was copied, a directory lacks committed entries, or the sources merely differ.
     if old := ", ".join(directory.where for directory in old_copies(directories)):
-        harm = f" Each group continues from its latest copy, so {between_groups}."
+        harm = f" Each group continues from its latest copy, so {_BETWEEN_GROUPS}."
         warnings.append(
             f"these directories are copies from different moments: the cluster kept running after"
             f" {old} had been copied.{harm if has_several_groups else ''} Prefer a backup made with"
             " `flowactor backup create`."
         )
     elif early := ", ".join(directory.where for directory in behind(directories)):
-        harm = between_groups if has_several_groups else "the latest copy counts"
+        harm = _BETWEEN_GROUPS if has_several_groups else "the latest copy counts"
         warnings.append(
             f"these directories are from different moments: the others have newer changes than"
             f" {early}. This is normal if the nodes stopped one after another. If they are copies"
@@ -181,10 +194,10 @@ def _warnings(directories: Sequence[Directory], plan: Plan) -> list[str]:
     elif len(set(plan.sources.values())) > 1 and has_several_groups:
         warnings.append(
             "the groups come from different directories. If these are copies from different"
-            f" moments, {between_groups}."
+            f" moments, {_BETWEEN_GROUPS}."
         )
     if has_several_groups and not all(each["majority_here"] for each in _groups(directories, plan)):
-        warnings.append(f"if a group has lost recent changes, {between_groups}.")
+        warnings.append(f"if a group has lost recent changes, {_BETWEEN_GROUPS}.")
     return warnings
 
 
