@@ -6,6 +6,8 @@ import sys
 import time
 from typing import Final
 
+from flowactor._support.under_test import is_test_runner
+
 _LATEST: Final = [0.0]
 
 
@@ -22,14 +24,11 @@ def increasing_time() -> float:
 
 def is_disposable() -> bool:
     """True if the nodes of this process belong to ``flowactor dev`` or to a test."""
-    # The processes that a test starts inherit pytest's variable, but are configured like real ones.
-    is_in_pytest = "PYTEST_VERSION" in os.environ or "PYTEST_CURRENT_TEST" in os.environ
+    # The processes that a test starts are configured like real ones, so they do not count.
+    if "FLOWACTOR_DEV_NODE" in os.environ or is_test_runner():
+        return True
     redirection = sys.modules.get("flowactor.node.redirection")  # a web server need not import it
-    return (
-        "FLOWACTOR_DEV_NODE" in os.environ
-        or (is_in_pytest and "pytest" in sys.modules)
-        or (redirection is not None and redirection.REDIRECTIONS.active is not None)
-    )
+    return redirection is not None and redirection.REDIRECTIONS.active is not None
 
 
 def random_bytes(count: int) -> bytes:
