@@ -183,7 +183,7 @@ def draw_replaced_members(seed: int) -> Scenario:
         faults=(Crash(stays, crash_at, crash_at + 1),),
         acts=tuple(Start(INSPECTED_AT, "inspection", name) for name in INSPECTIONS),
         seconds=INSPECTED_AT + 1,
-        horizon_seconds=60,  # the departed schedule still exists, but must not start a run
+        horizon_seconds=60,  # the departed schedule may still exist, but must not start a run
         invariants=(partial(check_like_fresh, _fresh_decisions()),),
         sockets=False,
     )

@@ -122,9 +122,9 @@ class QueueActor:
     """One shard of a queue. Its key is the queue's name, or ``NAME/1`` and so on for other shards.
 
     Attributes:
-        is_withdrawn: a later release lacks the queue, so a rollback restores its limits.
-        changed, changed_in: the names of the limits that an operator has set, separated by spaces,
-            and the release at that time. Only a higher release replaces these limits.
+        declared: the latest limits from an app, without an operator's changes.
+        changed: the names of the limits that an operator has set, separated by spaces.
+        is_withdrawn, changed_in: for the signals of older levels (``machine.queues.old_deploys``).
         pause_note: None unless it is paused.
         places, lines, arrivals: the waiting runs: by run id, by key, and by age.
         turns: the keys whose first run may begin, in their order.
@@ -152,6 +152,7 @@ class QueueActor:
 
     shard: str
     queue: Queue | None = None
+    declared: Queue | None = None
     # Here and in ``changed_in``, -1 means none.
     release: int = -1
     is_withdrawn: bool = False
@@ -187,6 +188,21 @@ class QueueActor:
     kept: Map[str, str] = field(default_factory=Map)
 
     # -- settings ---------------------------------------------------------------------------------
+
+    @signal
+    async def follow(self, queue: Queue, release: int) -> None:
+        """Adopt the declaration in force. An operator's change lasts until it is another one."""
+        self.release = release
+        self.is_withdrawn = False
+        if queue != self.declared or self.queue is None:
+            self.declared, self.actors = queue, max(self.actors, queue.shards)
+            self.changed = ""
+            self.changed_in = -1
+            await self._configure(queue)
+
+    @signal
+    def recall(self, queue: Queue, release: int) -> None:  # noqa: ARG002  # as for ``follow``
+        self.declared = queue
 
     @signal
     async def declare(self, queue: Queue, release: int) -> None:

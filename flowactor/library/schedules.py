@@ -7,8 +7,17 @@ or skips it. The run's workflow id contains the time.
 A schedule has one reminder, and handles one scheduled time per message. When it is changed or
 paused, it first handles the times that were already due under the old calendar.
 
-The signals from ``declare`` to ``retire`` follow the app's releases, and the updates come from
+The signals follow the app's deploys (``machine.queues.declarations``), and the updates come from
 operators.
+
+**Late starts.** By default, the newest missed time starts however late it is. After a restore, the
+lost cluster may have started it already, so the usual limit applies. The signal ``restored`` can
+arrive behind a reminder that was already in the inbox. So a late time first moves to ``overdue``,
+and is judged again by the next message.
+
+**Missing time zones.** A handler that raised would leave the schedule without a reminder. So
+``_plan`` and ``go_on`` first check that this node can compute the times. If it cannot, they note
+the ``problem`` for ``flowactor status``, and try again later.
 """
 
 import datetime as dt
@@ -20,7 +29,13 @@ from typing import Any, Final
 
 from flowactor.errors import AlreadyExists, FlowactorError, InvalidInput, NotFound, Refused
 from flowactor.identity import SCHEDULE_TYPE
-from flowactor.levels import APP_ROLLBACKS, DUE_TIMES_STAY, NEWEST_TIME_ONLY, SCHEDULE_BOUNDS
+from flowactor.levels import (
+    APP_ROLLBACKS,
+    DUE_TIMES_STAY,
+    LATE_STARTS,
+    NEWEST_TIME_ONLY,
+    SCHEDULE_BOUNDS,
+)
 from flowactor.workflow import (
     Log,
     Map,
@@ -32,6 +47,7 @@ from flowactor.workflow import (
     built_in,
     get_handle,
     has_level,
+    has_same_settings,
     logger,
     now,
     query,
@@ -48,6 +64,8 @@ BUFFERED_MAX: Final = 10_000
 MISSED_AT_ONCE_MAX: Final = 500
 ON_TIME_SECONDS: Final = 1
 """No reminder is exact, so even ``catch_up=0`` allows this much."""
+RETRY_SECONDS: Final = 10
+"""How often a schedule tries again while it cannot compute its times."""
 _SUPERSEDED: Final = "a later time has come"
 
 
@@ -74,12 +92,14 @@ class ScheduleActor:
     """The actor that starts the runs of one schedule. Its key is the name of the schedule.
 
     Attributes:
-        schedule: None once it is deleted. ``release`` stays, so a restart does not bring it back.
-        is_withdrawn: a later release lacks the schedule, so a rollback does bring it back.
-        changed_in: the release under which an operator has replaced or deleted the schedule. Only a
-            higher release undoes that.
+        schedule: None once it is deleted, or a deploy has removed it.
+        declared: the latest settings from an app, until a deploy removes them.
+        is_withdrawn: a deploy has removed the schedule, so a rollback brings it back.
+        changed_in: the release under which an operator has replaced or deleted the schedule.
         next: the first time that has not been dealt with.
         overdue: times before ``next`` that were due at a change or a pause, oldest first.
+        strict_until: the latest restore or resumption. Earlier times never exceed ``catch_up``.
+        problem, problem_since: why the times cannot be computed, and since when.
         counted: the runs that it has started at their times while it had the limit ``runs``.
         running: the workflow ids of its open runs, by run id.
         buffer, backlog: times that wait: those that have come, and times from backfills.
@@ -87,6 +107,7 @@ class ScheduleActor:
 
     name: str
     schedule: Schedule | None = None
+    declared: Schedule | None = None
     # Here and in ``changed_in``, -1 means none.
     release: int = -1
     is_withdrawn: bool = False
@@ -95,6 +116,9 @@ class ScheduleActor:
     note: str = ""
     next: dt.datetime | None = None
     overdue: list[DueTimes] = field(default_factory=list)
+    strict_until: dt.datetime | None = None
+    problem: str = ""
+    problem_since: dt.datetime | None = None
     # The number of manual triggers, which makes their workflow ids unique.
     triggers: int = 0
     counted: int = 0
@@ -105,7 +129,45 @@ class ScheduleActor:
     backlog: Log[dt.datetime] = field(default_factory=Log)
     recent: Log[ScheduleEvent] = field(default_factory=Log)
 
-    # -- what users ask for -----------------------------------------------------------------------
+    # -- deploys ----------------------------------------------------------------------------------
+
+    @signal
+    def follow(self, schedule: Schedule, release: int) -> None:
+        """Adopt the declaration in force. An operator's change lasts until it is another one."""
+        is_edited = self.declared is None or not has_same_settings(self.declared, schedule)
+        if is_edited or self.is_withdrawn or self.changed_in == -1:
+            self.changed_in = -1
+            self._replace(schedule, paused=False)
+        self.declared, self.release = schedule, release
+        self.is_withdrawn = False
+
+    @signal
+    def recall(self, schedule: Schedule, release: int) -> None:  # noqa: ARG002  # as for ``follow``
+        self.declared = schedule
+        if self.schedule is None or not has_same_settings(self.schedule, schedule):
+            self._note_change()  # the earliest releases did not note it
+
+    @signal
+    def suspend(self) -> None:
+        """A deploy has removed the schedule. It keeps its pause and its counts for a rollback."""
+        if self.is_withdrawn:
+            return  # the signal is repeated after a move, and an operator may have put it since
+        if self.schedule is not None:
+            logger.info("schedule %s has stopped, because no app declares it any more", self.name)
+        self._stop()
+        self.declared = None
+        self.is_withdrawn = True
+
+    @signal
+    def restored(self) -> None:
+        self.strict_until = now()
+
+    @signal
+    def replan(self) -> None:
+        if self.schedule is not None:
+            self._plan()
+
+    # -- deploys below level 13 (``machine.queues.old_deploys``) -----------------------------------
 
     @signal
     def declare(self, schedule: Schedule | None, release: int) -> None:
@@ -150,6 +212,8 @@ class ScheduleActor:
             self.remove()
             self.is_withdrawn = True
 
+    # -- what operators ask for -------------------------------------------------------------------
+
     @update
     def put(self, schedule: Schedule, paused: bool) -> None:
         if schedule.has_bounds and not has_level(SCHEDULE_BOUNDS):
@@ -157,11 +221,23 @@ class ScheduleActor:
                 f"since, until, runs and skip need level {SCHEDULE_BOUNDS}: upgrade all nodes of"
                 " the cluster first"
             )
+        if self.schedule is None:
+            self._forget()  # what a removed schedule has kept for a rollback
         self._replace(schedule, paused)
         self._note_change()
 
+    @update
+    def reset(self) -> bool:
+        # Clients send this only from the level ``FOLLOWED_DEPLOYS`` on.
+        if self.declared is None:
+            raise NotFound(f"no app declares a schedule {self.name!r}")
+        was_changed = self.changed_in != -1
+        self.changed_in = -1
+        self._replace(self.declared, paused=False)
+        return was_changed
+
     def _note_change(self) -> None:
-        """Protect an operator's change from the declarations of this and earlier releases."""
+        """Protect an operator's change from a repetition of the same declaration."""
         if has_level(APP_ROLLBACKS):
             self.changed_in = max(self.changed_in, self.release)
 
@@ -182,6 +258,8 @@ class ScheduleActor:
     def pause(self, paused: bool, note: str) -> bool:
         if paused:
             self._save_due_times()
+        elif self.paused:
+            self.strict_until = now()
         before = self.paused
         self.paused = paused
         self.note = note
@@ -226,18 +304,28 @@ class ScheduleActor:
     @update
     def remove(self) -> bool:
         before = self.schedule
+        self._stop()
+        self._forget()
+        self._note_change()
+        return before is not None
+
+    def _stop(self) -> None:
+        """Drop the settings and the waiting times. ``running`` stays, because the open runs
+        continue and will report their ends.
+        """
         self.schedule = None
         self.next = None
+        self.overdue = []
+        self.buffer, self.backlog = Log(), Log()
+        self.problem, self.problem_since = "", None
+        remind(self.go_on, after=None)
+
+    def _forget(self) -> None:
         self.counted = 0
         self.paused = False
         self.note = ""
         self.counts = {}
-        self.overdue = []
-        # ``running`` stays, because the open runs continue and will report their ends.
-        self.buffer, self.backlog, self.recent = Log(), Log(), Log()
-        self._note_change()
-        remind(self.go_on, after=None)
-        return before is not None
+        self.recent = Log()
 
     @query
     def view(self) -> ScheduleView | None:
@@ -254,6 +342,9 @@ class ScheduleActor:
             tuple(self.recent),
             release=self.release,
             runs_left=self._runs_left,
+            declared=self.declared is not None,
+            changed=self.changed_in != -1,
+            problem=self.problem,
             **self.counts,
         )
 
@@ -269,6 +360,9 @@ class ScheduleActor:
     @signal
     async def go_on(self) -> None:
         """Deal with one time, so that a pause or the end of a run never waits long."""
+        if self.problem or _problem_of(self._schedule):
+            self._plan()
+            return
         # ``serve`` makes the identity of the start depend on the scheduled time, rather than on the
         # message that happens to handle it.
         ready = self._ready()
@@ -304,10 +398,17 @@ class ScheduleActor:
         has_ended = self._runs_left == 0
         if has_ended:
             self.overdue, self.buffer = [], Log()
-        if self.paused or has_ended:
+        is_active = not (self.paused or has_ended)
+        since = self.problem_since or now()
+        self.problem = _problem_of(self._schedule)
+        self.problem_since = since if self.problem and is_active else None
+        if not is_active:
             self.next = None
-        else:
-            self.next = self.next or self._after(now())
+        if self.problem:
+            remind(self.go_on, after=RETRY_SECONDS)
+            return
+        if is_active:
+            self.next = self.next or self._after(since)
         wait = None if self.next is None else self._due(self.next, self._schedule) - now()
         is_busy = self._has_overdue or self._ready() is not None
         remind(self.go_on, after=0 if is_busy else wait)
@@ -349,6 +450,8 @@ class ScheduleActor:
                 break
             if event := self._verdict_on_next():
                 left_out.append(event)
+            elif self._is_late(self._due(self.next, self._schedule), self._schedule.catch_up):
+                self.overdue.append(DueTimes(self._schedule, self.next, self.next))
             else:
                 taken = self.next
             self.next = self._after(self.next)
@@ -360,6 +463,8 @@ class ScheduleActor:
         reach past the first time of the new schedule.
         """
         times = self.overdue[0]
+        if _problem_of(times.schedule):  # as when a deploy has replaced a zone that is gone
+            times.schedule = self._schedule
         left_out = list[ScheduleEvent]()
         taken = None
         while taken is None and len(left_out) < MISSED_AT_ONCE_MAX:
@@ -396,13 +501,19 @@ class ScheduleActor:
     def _verdict(
         self, time: dt.datetime, due: dt.datetime, catch_up: float, *, is_newest: bool
     ) -> ScheduleEvent | None:
-        late = (now() - due).total_seconds()
-        if late > max(catch_up, ON_TIME_SECONDS):
-            return ScheduleEvent(time, "missed", f"{late:.0f} s late")
+        if self._is_late(due, catch_up) and not (is_newest and self._may_start_late(time)):
+            return ScheduleEvent(time, "missed", f"{(now() - due).total_seconds():.0f} s late")
         # Otherwise it would depend on the speed of the runs how many of these times get one.
         if not is_newest and self._schedule.overlap == "skip" and has_level(NEWEST_TIME_ONLY):
             return ScheduleEvent(time, "skipped", _SUPERSEDED)
         return None
+
+    def _is_late(self, due: dt.datetime, catch_up: float) -> bool:
+        return (now() - due).total_seconds() > max(catch_up, ON_TIME_SECONDS)
+
+    def _may_start_late(self, time: dt.datetime) -> bool:
+        is_ruled_out = self.strict_until is not None and time <= self.strict_until
+        return self._schedule.has_default_catch_up and has_level(LATE_STARTS) and not is_ruled_out
 
     def _leave_out(self, events: list[ScheduleEvent]) -> None:
         """Record times that get no run. A long outage takes several messages, and only the last of
@@ -487,6 +598,15 @@ class ScheduleActor:
         self.counts[event.what] = self.counts.get(event.what, 0) + 1
         self.recent.append(event)
         self.recent.drop(len(self.recent) - RECENT_MAX)
+
+
+def _problem_of(schedule: Schedule) -> str:
+    """Why this node cannot compute the times of a schedule. Empty if it can."""
+    try:
+        next(schedule.times_after(now()), None)
+    except InvalidInput as error:
+        return str(error)
+    return ""
 
 
 def _is_left_out(event: ScheduleEvent) -> bool:

@@ -6,7 +6,6 @@ execution.
 
 import datetime as dt
 import re
-import warnings
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from typing import Final
@@ -14,7 +13,7 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.errors import ConfigurationError, InvalidInput
-from flowactor.levels import FAITHFUL_VALUES, ONE_CRON
+from flowactor.levels import FAITHFUL_VALUES, ONE_CRON, STRICT_CRON
 from flowactor.workflow import Cron, checked_cron, has_level, old_timer_time, span_seconds, worded
 
 _TIME: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)")
@@ -119,9 +118,6 @@ def cron(expression: str, timezone: str = "UTC") -> Timetable:
     """Fire at the times of a cron expression. The syntax and behavior are the same as in
     ``fa.Schedule``.
 
-    Note that ``*/90`` in the minute field matches only minute 0, so it fires hourly. Use ``every``
-    for an interval.
-
     Raises:
         ConfigurationError: the expression or the time zone is invalid.
     """
@@ -133,14 +129,14 @@ def cron(expression: str, timezone: str = "UTC") -> Timetable:
         timetable = _Calendar(Cron(checked_cron(meant, "cron"), timezone))
     except InvalidInput as error:
         raise ConfigurationError(str(error)) from None
-    if is_malformed:
-        warnings.warn(f"cron {expression!r} is malformed, and is read as {meant!r}", stacklevel=2)
+    if is_malformed and has_level(STRICT_CRON):
+        raise ConfigurationError(f"cron {expression!r} is malformed: write {meant!r}")
     return timetable
 
 
 def _regular_term(term: str) -> str:
     """Translate the terms that earlier releases accepted in flows, such as ``5-`` and ``*/+2``.
-    Refusing them would stop the import of a flow that has open runs.
+    Their open runs may still use them, and otherwise the error suggests the translation.
     """
     span, _, step = term.partition("/")
     first, _, last = span.partition("-")

@@ -15,7 +15,7 @@ from typing import Final, Literal, assert_never
 from attrs import evolve
 
 from flowactor._support.lazy_classes import frozen
-from flowactor.identity import TASK_TYPE, NodeId
+from flowactor.identity import BUILT_IN_TYPES, TASK_TYPE, NodeId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.protocol.disk_space import FREE_SPACE, full_disks
@@ -439,17 +439,16 @@ def _problem(found: Finding) -> Problem:
         case Cause.RELAY_PAUSED | Cause.RELAY_DELETED | Cause.RELAY_BLOCKED:
             return _of_relay(found)
         case Cause.IGNORED:
-            summary = f"the new settings of {name} are ignored, because the release is unchanged"
-            advice = (
-                f"Set `release` to {detail}, in `fa.App` or in the Django settings, and deploy."
-            )
-            return Problem("declaration_ignored", name, count, summary, advice)
+            summary = f"the settings that a node declares for {name} are ignored"
+            return Problem("declaration_ignored", name, count, summary, ignored_advice(found))
         case Cause.FAILED_MESSAGES:
             noun = "message" if count == 1 else "messages"
             summary = f"actors of type {name} have {count} failed {noun}"
+            # Lists leave out the built-in actors unless their type is given.
+            selection = f"--failing --type {word}" if name in BUILT_IN_TYPES else "--failing"
             advice = (
-                "See `flowactor list --failing`. Fix the cause, then use `flowactor redeliver ID`"
-                " or `flowactor discard ID`."
+                f"See `flowactor list {selection}`. Fix the cause, then use"
+                " `flowactor redeliver ID` or `flowactor discard ID`."
             )
             return Problem("failed_messages", name, count, summary, advice)
         case Cause.QUEUE_PAUSED:
@@ -527,6 +526,14 @@ def _of_clock(seconds: int) -> Problem:
     return Problem("clock_ahead", "", 1, summary, advice)
 
 
+def ignored_advice(found: Finding) -> str:
+    """What to do about a finding with the cause ``IGNORED``."""
+    return (
+        "If two apps declare it, remove it from one of them. If the cluster is being upgraded,"
+        f" finish the upgrade, or set `release` to {found.detail} and deploy."
+    )
+
+
 def _of_schedule(found: Finding) -> Problem:
     name = found.name
     word = shlex.quote(found.name)
@@ -557,7 +564,7 @@ def _of_relay(found: Finding) -> Problem:
     advice = f"Resume it with `flowactor schedules resume {shlex.quote(found.name)}`."
     if found.cause is Cause.RELAY_DELETED:
         why = "its schedule was deleted"
-        advice = "Increase `release`, in `fa.App` or in the Django settings, and deploy."
+        advice = f"Bring it back with `flowactor schedules reset {shlex.quote(found.name)}`."
     elif found.cause is Cause.RELAY_BLOCKED:
         why = f"its run {found.detail} is paused"
         advice = f"Resume it with `flowactor resume {shlex.quote(found.detail)}`."

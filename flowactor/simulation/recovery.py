@@ -40,8 +40,8 @@ from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import is_actor_message
 from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.machine.level import level_awaited
-from flowactor.machine.queues.declarations import LAST_RELEASE, Declare
-from flowactor.machine.queues.declared import Declaration
+from flowactor.machine.queues.declarations import Declare
+from flowactor.machine.queues.declared import LAST_RELEASE, Declaration
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState, RunSummary, StepState
 from flowactor.simulation.checks.checkers import FIRST_GROUP, Checkers

@@ -13,7 +13,7 @@ from flowactor.client.connection.request_sender import expect
 from flowactor.client.views.starting import backfill_span
 from flowactor.errors import InvalidInput, NotFound, Refused, UnknownWorkflowType
 from flowactor.identity import SCHEDULE_TYPE
-from flowactor.levels import STOPPED_BACKFILLS
+from flowactor.levels import FOLLOWED_DEPLOYS, STOPPED_BACKFILLS
 from flowactor.protocol.run_views import SelectedRuns
 from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.sync.built_in_actors import BuiltInActors
@@ -37,8 +37,8 @@ class Schedules:
 
     def put(self, schedule: Schedule, *, paused: bool = False) -> None:
         """Create a schedule, or replace the schedule with the same name. A replaced schedule keeps
-        its paused state, counters and open runs. The change lasts until an app with a higher
-        ``release`` declares the schedule.
+        its paused state, counters and open runs. The change lasts until a deploy edits or removes
+        the app's declaration of the schedule.
 
         Raises:
             UnknownWorkflowType, NotFound: no node has the workflow, or its queue.
@@ -102,7 +102,7 @@ class Schedules:
 
     def backfill_left(self, schedule: Schedule | str) -> int:
         """Return how many times of the schedule's backfills have not been started yet."""
-        self._check_backfill_level()
+        self._check_level(STOPPED_BACKFILLS, "inspecting a backfill")
         view = self.describe(schedule)
         return int(self._actors.query(view.name, "backfill_left"))
 
@@ -110,15 +110,25 @@ class Schedules:
         """Drop the times of the schedule's backfills that have not been started yet, and return
         their number. Open runs continue.
         """
-        self._check_backfill_level()
+        self._check_level(STOPPED_BACKFILLS, "stopping a backfill")
         return int(self._update(schedule, "stop_backfill"))
 
-    def _check_backfill_level(self) -> None:
-        if (Cluster(self._sender).view()).level < STOPPED_BACKFILLS:
-            raise Refused(
-                f"inspecting or stopping a backfill needs level {STOPPED_BACKFILLS}: upgrade all"
-                " nodes of the cluster first"
-            )
+    def _check_level(self, level: int, action: str) -> None:
+        if (Cluster(self._sender).view()).level < level:
+            raise Refused(f"{action} needs level {level}: upgrade all nodes of the cluster first")
+
+    def reset(self, schedule: Schedule | str) -> bool:
+        """Return to the settings that the app declares, after a ``put`` or a ``delete``. Returns
+        False if the schedule already has them.
+
+        Raises:
+            NotFound: no app declares the schedule.
+        """
+        self._check_level(FOLLOWED_DEPLOYS, "resetting a schedule")
+        name = schedule_name(schedule)
+        if name not in self._actors.names(name):  # an update would make an actor
+            raise NotFound(f"no app declares a schedule {name!r}")
+        return bool(self._actors.update(name, "reset"))
 
     def delete(self, schedule: Schedule | str) -> bool:
         """Delete the schedule. Its open runs continue. Returns False if there is no such

@@ -8,6 +8,7 @@ from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overloa
 
 from flowactor.client.hosts import HOSTS
 from flowactor.errors import ConfigurationError, InvalidInput
+from flowactor.identity import TASK_TYPE
 from flowactor.tasks.hosting import AppTasks, Framework
 from flowactor.tasks.options import (
     CONCURRENCY,
@@ -206,6 +207,13 @@ class App(engine.App):
             self._default_queues = frozenset({DEFAULT_QUEUE})
             self._redeclare(self._queues_with(DEFAULT_QUEUE), self.schedules)
         self._host_tasks()
+
+    @property
+    def is_blank(self) -> bool:
+        """True if it was given nothing to run. Its nodes change no queue and remove no schedule."""
+        workflows = [name for name, _ in self.registered if name != TASK_TYPE]
+        queues = [queue for queue in self.queues if queue.name not in self._default_queues]
+        return not (workflows or queues or self.schedules or self.tasks)
 
     def _is_at_most_once_task(self, call: Call | None) -> bool:
         return self._host is not None and self._host.is_at_most_once(call)

@@ -65,9 +65,7 @@ def task_schedule(
         raise InvalidInput("'args' must be a list, and 'kwargs' a dict")
     if timezone and "cron" in settings:
         settings.setdefault("timezone", timezone)
-    # This attribute lets any deploy change or remove the schedule, without a higher ``release``.
-    call = call_of(args, kwargs).with_options({"attributes": {"follows_deploys": True}})
-    schedule = Schedule(name_of(path, given), call, **settings)
+    schedule = Schedule(name_of(path, given), call_of(args, kwargs), **settings)
     # A task's wait counts from its scheduled time, so the jitter alone could make it expire.
     if options.expires is not None and schedule.jitter >= (limit := span_seconds(options.expires)):
         raise InvalidInput(

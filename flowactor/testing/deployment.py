@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from os import PathLike
-from typing import Final
+from typing import Final, NamedTuple
 
 from attrs import define, evolve, field, frozen
 
@@ -32,7 +32,8 @@ from flowactor.codec.escaping import escaped
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import Forbidden, InvalidInput, NotFound, UnknownWorkflowType, UnsealError
-from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, RunId, describe_version
+from flowactor.identity import ACTOR_VERSION, RunId, describe_version
+from flowactor.levels import FOLLOWED_DEPLOYS
 from flowactor.limits import LEVEL
 from flowactor.machine.actors.lifecycle import IDLE
 from flowactor.machine.actors.rows import PAST_ALL, REMINDER, StatePage
@@ -86,6 +87,7 @@ class DeploymentReport:
         warnings: what could not be checked, and changes that may be harmless.
         unstable: new fields whose default factory would give a stored value another content in
             every replay. Each names one run or schedule that has such a value.
+        removed_schedules: the declared schedules that the app lacks. The deploy would stop them.
     """
 
     checked: int
@@ -98,6 +100,7 @@ class DeploymentReport:
     ambiguous: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     unstable: tuple[str, ...] = ()
+    removed_schedules: tuple[str, ...] = ()
 
     @property
     def is_safe(self) -> bool:
@@ -116,8 +119,10 @@ class DeploymentReport:
         for name, code in self.stopped_schedules.items():
             yield (
                 f"schedule {escaped(name)} starts {escaped(code)}, which is not in this app:"
-                " declare it with a higher release, put it again, or delete it"
+                " reset it, put it again, or delete it"
             )
+        for name in self.removed_schedules:
+            yield f"would remove the schedule {escaped(name)}, which this app does not declare"
         for name, problem in islice(self.unreadable.items(), _SHOWN):
             yield escaped(f"{name}: {problem}")
         if len(self.unreadable) > _SHOWN:
@@ -209,7 +214,7 @@ async def check_deployment(
             if progress is not None:
                 progress(checked, max(checked, open_counts.total()))
     parked = [result for result in notable if result.status == RunStatus.PARKED.value]
-    schedules = await _schedules(client, types)
+    schedules, removed, maybe_removed = await _schedules(app, client, types)
     variables = VariableFindings() if types else await check_variables(client)
     unreadable = _unreadable_schedules(app, schedules, notes)
     unreadable |= {f"variable {name}": text for name, text in variables.unreadable.items()}
@@ -226,8 +231,14 @@ async def check_deployment(
         stopped_schedules=_stopped_schedules(app, schedules),
         unreadable=unreadable,
         ambiguous=losses,
-        warnings=(*(x for x in suspected if x not in losses), *warnings, *variables.warnings),
+        warnings=(
+            *(x for x in suspected if x not in losses),
+            *warnings,
+            *variables.warnings,
+            *maybe_removed,
+        ),
         unstable=tuple(unstable),
+        removed_schedules=removed,
     )
 
 
@@ -327,22 +338,37 @@ async def _check(
     return result
 
 
-async def _schedules(client: Client, types: tuple[str, ...]) -> list[ScheduleView]:
+class _Schedules(NamedTuple):
+    """What a deploy would do to the cluster's schedules.
+
+    Attributes:
+        staying: those that it might neither replace nor remove.
+        removed: the names of those that it would remove.
+        warnings: about those that it may remove. An older cluster does not say which are declared.
+    """
+
+    staying: Sequence[ScheduleView] = ()
+    removed: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+
+async def _schedules(app: App, client: Client, types: tuple[str, ...]) -> _Schedules:
     try:
         views = await client.schedules.list()
     except Forbidden:  # the account is limited to types
-        return []
-    return [view for view in views if not types or view.schedule.call.name in types]
-
-
-def _staying(app: App, views: Iterable[ScheduleView]) -> Iterator[ScheduleView]:
-    """The schedules that the app would neither replace nor remove."""
-    # Any deploy changes or removes a schedule that ``follows_deploys``, whatever its release.
-    revised = {schedule.name for schedule in app.schedules if schedule.follows_deploys}
-    views = (x for x in views if not (x.schedule.follows_deploys or x.name in revised))
-    # The app replaces a stored schedule only with a higher release. -1 means "not declared".
-    releases = {each.actor: each.release for each in app.declarations}
-    return (x for x in views if releases.get(f"{SCHEDULE_TYPE}/{x.name}", -1) <= x.release)
+        return _Schedules()
+    views = tuple(view for view in views if not types or view.schedule.call.name in types)
+    names = {schedule.name for schedule in app.schedules}
+    # An operator's change stays if the deploy leaves the declaration as it is.
+    changed = [view for view in views if view.name in names and view.changed and view.declared]
+    lacking = [view for view in views if view.name not in names]
+    if lacking and (await client.cluster.view()).level < FOLLOWED_DEPLOYS:
+        text = (
+            "this app lacks the schedule {}. If the running app declares it, the deploy may stop it"
+        )
+        return _Schedules(lacking, warnings=tuple(text.format(view.name) for view in lacking))
+    removed = tuple(view.name for view in lacking if view.declared and not app.is_blank)
+    return _Schedules([*changed, *(view for view in lacking if view.name not in removed)], removed)
 
 
 def _stopped_schedules(app: App, views: Iterable[ScheduleView]) -> dict[str, str]:
@@ -350,7 +376,7 @@ def _stopped_schedules(app: App, views: Iterable[ScheduleView]) -> dict[str, str
     # Version 0 asks for the newest version, so any version of the type will do.
     startable = {*app.registered, *((name, 0) for name, _ in app.registered)}
     stopped = {}
-    for view in _staying(app, views):
+    for view in views:
         call = view.schedule.call
         if not view.paused and (call.name, call.version) not in startable:
             stopped[view.name] = f"{call.name} v{call.version}" if call.version else call.name
@@ -360,7 +386,7 @@ def _stopped_schedules(app: App, views: Iterable[ScheduleView]) -> dict[str, str
 def _unreadable_schedules(app: App, views: Iterable[ScheduleView], notes: _Notes) -> dict[str, str]:
     """Map each schedule whose stored arguments the new code cannot decode to the error."""
     unreadable = {}
-    for view in _staying(app, views):
+    for view in views:
         call = view.schedule.call
         name = f"schedule {view.name}"
         try:

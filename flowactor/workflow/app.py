@@ -179,7 +179,7 @@ class App:
         workflows: functions and classes decorated with ``@workflow``; may contain several versions
             of a type. A step in the list can be started as a run by itself (``Step.run``).
             Tasks are not listed here: declare them with ``@app.task``.
-        name: a display name for the app.
+        name: the app's name. If nodes of one cluster run different apps, give each its own name.
         loop: the async library that the app's steps are written for, ``"trio"`` or ``"asyncio"``.
             Individual steps can override it.
         lifespan: a function that returns an async context manager, which opens and closes resources
@@ -188,10 +188,10 @@ class App:
         retention: how long finished runs are kept. It applies to runs started from now on. By
             default, runs are kept forever, except for tasks.
         queues: the queues in which runs can be started.
-        schedules: the app's schedules. They become active when the app's first node is up.
-        release: the app's release number. Queues and schedules follow the highest release that a
-            live node runs, so they change with a deployment and with a rollback. Restarting a node
-            with the same release does not revert a change made at runtime.
+        schedules: the app's schedules. They become active when the app's first node is up. Like the
+            queues, they follow each deploy and rollback.
+        release: an optional release number. The queues and schedules of a higher release apply as
+            soon as one node runs it, rather than at the end of a rolling deploy.
         values: additional classes that callers may pass even though no type hint mentions them. A
             node never runs the constructor or validators of any other class on behalf of a caller.
         backups: a ``Backups`` object, to back up the cluster on a schedule.
@@ -333,6 +333,11 @@ class App:
     def registered(self) -> tuple[tuple[str, int], ...]:
         """All (type, version) pairs, sorted."""
         return tuple(self._definitions)
+
+    @property
+    def is_blank(self) -> bool:
+        """True if it was given nothing to run. Its nodes change no queue and remove no schedule."""
+        return not (self._definitions or self.declarations)
 
     @cached_property
     def housekeeping_types(self) -> frozenset[str]:

@@ -7,7 +7,6 @@ from attrs import evolve
 from flowactor.library import QueueActor
 from flowactor.machine.execution import holds, steps
 from flowactor.machine.queues import kept_slots
-from flowactor.machine.queues.declarations import Declarations
 from flowactor.machine.queues.queued_steps import QueuedSteps, name_in_queue
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth, Pause, Scenario
@@ -124,13 +123,3 @@ def backoff_blocks_the_queue(original: Original, live: Any, run: Any) -> None:
 def task_is_retried_without_a_slot(original: Original, live: Any, run: Any, key: Any) -> None:
     """The next attempt of a task is due although its queue has not admitted it."""
     steps.retry(live, run, key)
-
-
-@mutant(
-    Declarations._is_revised,
-    rule="schedule_follows_deploys",
-    test="tests/features/queues/test_task_deploys.py::test_a_schedule_follows_rolling_deploys",
-)
-def edited_schedule_is_ignored(original: Original, declarations: Any, known: Any, new: Any) -> bool:
-    """A periodic task keeps its old times until the release is increased."""
-    return False

@@ -161,30 +161,13 @@ async def test_a_schedule_that_keeps_skipping(tmp_path, autojump_clock, overlap)
         assert await found(c.client(1)) == []
 
 
-@pytest.mark.parametrize(("names", "release"), [(["new"], 0), (["new"], 1), ([], 0)])
-async def test_a_schedule_that_the_app_has_dropped(tmp_path, autojump_clock, names, release):
+async def test_a_schedule_that_no_app_declares(tmp_path, autojump_clock):
     """It is reported until it is deleted. A schedule that an operator has made is not."""
-    async with cluster(tmp_path, app(schedule("old")), 1, seconds=1000) as c:
-        await c.client(1).schedules.put(schedule("manual"))
+    old, own = (fa.Schedule(name, fa.call(take_time, 1), every=10**6) for name in ("old", "own"))
+    async with cluster(tmp_path, app(old), 1) as c:
+        await c.client(1).schedules.put(own)
         assert await found(c.client(1)) == []
-        await deploy(c, app(*map(schedule, names), release=release))
+        await deploy(c, fa.App([]))
         assert await found(c.client(1)) == [("schedule_undeclared", "old", 1)]
         await c.client(1).schedules.delete("old")
-        assert await found(c.client(1)) == []
-        await c.client(1).schedules.put(schedule("old"))
-        assert await found(c.client(1)) == []
-
-
-@pytest.mark.long
-async def test_a_limit_that_lacks_a_higher_release(tmp_path, autojump_clock):
-    """It is reported until a release applies it."""
-
-    def with_limit(limit, release):
-        return fa.App([], queues=[fa.Queue("q", concurrency=limit)], release=release)
-
-    async with cluster(tmp_path, with_limit(1, 0), 1, seconds=1000) as c:
-        assert await found(c.client(1)) == []
-        await deploy(c, with_limit(2, 0))
-        assert await found(c.client(1)) == [("declaration_ignored", "queue q", 1)]
-        await deploy(c, with_limit(2, 1))
         assert await found(c.client(1)) == []

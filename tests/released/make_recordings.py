@@ -28,7 +28,7 @@ async def make(recording: Recording, folder: Path) -> None:
 
 
 def make_missing(module: str) -> None:
-    for value in vars(import_module(module)).values():
+    for value in list(vars(import_module(module)).values()):
         for each in value.values() if isinstance(value, dict) else [value]:
             if isinstance(each, Recording) and not each.archive.exists():
                 with TemporaryDirectory() as folder:

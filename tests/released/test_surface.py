@@ -38,6 +38,7 @@ from tests.released.surface import (
 from tests.released.surface.intended import (
     BLOB_ENCODING,
     DRAIN_BY_DEFAULT,
+    LATE_STARTS,
     ONE_RETRY,
     PROBLEM_KINDS,
 )
@@ -88,6 +89,7 @@ def test_python_names_and_signatures(release, plugin_surface):
     found = [each for each in compare.breaks(old, new) if not each.startswith(intended)]
     found = [each for each in found if not DRAIN_BY_DEFAULT.search(each)]
     found = [each for each in found if not ONE_RETRY.search(each)]
+    found = [each for each in found if not LATE_STARTS.search(each)]
     for each in [each for each in found if each.startswith(PROBLEM_KINDS)]:
         before, after = (set(re.findall(r"'\w+'", part)) for part in each.split(" and gives "))
         if before <= after:
@@ -101,6 +103,7 @@ def test_command_lines(release):
     old = released(release, "command_line")
     found = command_line.breaks(old, command_line.describe(main))
     found = (each for each in found if not ONE_RETRY.search(each))
+    found = (each for each in found if not LATE_STARTS.search(each))
     assert_works(each for each in found if not DRAIN_BY_DEFAULT.search(each))
 
 

@@ -53,8 +53,9 @@ async def check(
     """Report which open runs the new code would park.
 
     Replays the history of each open run with the App MODULE:ATTR, and reads the stored values of
-    actors, schedules and variables with its classes. Executes no steps and changes nothing. Exit
-    code 1 if something that works now could not continue, or would lose a stored value.
+    actors, schedules and variables with its classes. Lists the schedules that the deploy would
+    remove. Executes no steps and changes nothing. Exit code 1 if something that works now could not
+    continue, or would lose a stored value.
     """
     app = load_app(app_path)
     shows_progress = sys.stderr.isatty()
@@ -81,6 +82,7 @@ async def check(
                 **{name: list(map(document, getattr(report, name))) for name in lists},
                 "missing_actors": report.missing_actors,
                 "stopped_schedules": report.stopped_schedules,
+                "removed_schedules": list(report.removed_schedules),
                 "unreadable": report.unreadable,
                 "ambiguous": list(report.ambiguous),
                 "unstable": list(report.unstable),

@@ -71,7 +71,7 @@ async def change(
 ) -> None:
     """Change the limits of a queue; 'none' removes a limit.
 
-    The new limits apply until an app with a higher release declares the queue. The limits of a
+    The new limits apply until a deploy changes the declaration of the queue. The limits of a
     single key apply until you reset them.
     """
     if not (limits := starting.parse_limits(**texts)):

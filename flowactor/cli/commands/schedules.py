@@ -97,7 +97,10 @@ async def show(client: Client, output: Output, name: str) -> None:
     help="What to do if an earlier run is still open.",
 )
 @click.option(
-    "--catch-up", metavar="SPAN", default="1h", callback=_span, help="How late a run may start."
+    "--catch-up",
+    metavar="SPAN",
+    callback=_span,
+    help="How late a run may start. By default an hour, or any time for the newest missed run.",
 )
 @click.option(
     "--jitter",
@@ -140,7 +143,7 @@ async def put(
         workflow_type, arguments_json, queue=queue, key=queue_key, priority=priority
     )
     # ``settings`` has NAME and the other options, which are named like the fields of ``Schedule``.
-    schedule = Schedule(start=start, **settings)
+    schedule = Schedule(start=start, **{name: x for name, x in settings.items() if x is not None})
     await client.schedules.put(schedule, paused=paused)
     _show(output, await client.schedules.describe(schedule))
 
@@ -219,11 +222,21 @@ async def delete(client: Client, output: Output, name: str) -> None:
     print_change(output, name, await client.schedules.delete(name), "deleted", "no such schedule")
 
 
+@schedules.command()
+@name_argument
+@client_command
+async def reset(client: Client, output: Output, name: str) -> None:
+    """Return a replaced or deleted schedule to the settings that its app declares."""
+    print_change(output, name, await client.schedules.reset(name), "reset", "was not changed")
+
+
 def _show(output: Output, view: ScheduleView) -> None:
     if output.as_json:
         output.document(starting.schedule(view))
         return
     _print(output, [view])
+    if view.problem:
+        output.text(f"cannot compute its times: {view.problem}")
     if bounds := starting.bounds(view):
         output.text(f"bounds: {bounds}")
     if rows := [(starting.time_text(each.time), each.what, each.detail) for each in view.recent]:

@@ -24,7 +24,6 @@ from flowactor.stores import open_store
 from flowactor.workflow import Retention, RetryPolicy, Schedule, logger, step, workflow
 from flowactor.workflow.functions import WorkflowType
 from flowactor.workflow.scopes import Span
-from flowactor.workflow.starting.schedules import DEFAULT_ZONE
 
 _RETRY: Final = RetryPolicy(initial_interval=5, maximum_attempts=5)
 """Outlasts a failover or a short outage of the store. After that, the next scheduled run tries."""
@@ -59,7 +58,7 @@ class Backups:
         *,
         cron: str | Sequence[str] = (),
         every: Span | None = None,
-        timezone: str = DEFAULT_ZONE,
+        timezone: str = "UTC",
         keep: int | None = None,
         blobs: BlobLocations = (),
         blob_grace: Span | None = None,

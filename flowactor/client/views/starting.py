@@ -12,7 +12,7 @@ from flowactor.client.views.json_shapes import payload
 from flowactor.errors import InvalidInput
 from flowactor.workflow import QueueKeyView, QueueView, Rate, Schedule, ScheduleView
 from flowactor.workflow.starting.cron import zone_named
-from flowactor.workflow.starting.schedules import YEARS, first_moment, last_moment
+from flowactor.workflow.starting.schedules import CATCH_UP_SECONDS, YEARS, first_moment, last_moment
 
 
 def time_text(time: datetime | None) -> str | None:
@@ -40,12 +40,15 @@ def schedule(view: ScheduleView) -> dict[str, Any]:
     """A schedule's settings and state as one flat object. Only a queued call has a ``place``."""
     shown = asdict(view.schedule) | asdict(view)
     call = view.schedule.call
+    is_default = view.schedule.has_default_catch_up
     del shown["schedule"], shown["start"]
     return shown | {
         "type": call.name,
         "version": call.version,
         "arguments": payload(call.arguments),
         "queue": None if call.place is None else call.place.queue,
+        "catch_up": CATCH_UP_SECONDS if is_default else view.schedule.catch_up,
+        "has_default_catch_up": is_default,
         "since": time_text(view.schedule.since),
         "until": time_text(view.schedule.until),
         "skip": [day.isoformat() for day in view.schedule.skip],
@@ -55,9 +58,11 @@ def schedule(view: ScheduleView) -> dict[str, Any]:
 
 
 def activity(view: QueueView | ScheduleView) -> str:
-    """``active``, ``paused``, or ``ended`` for a schedule that has no further time."""
+    """``active``, ``paused``, or for a schedule also ``failing`` or ``ended``."""
     if view.paused:
         return "paused"
+    if isinstance(view, ScheduleView) and view.problem:
+        return "failing"
     return "ended" if isinstance(view, ScheduleView) and view.next is None else "active"
 
 

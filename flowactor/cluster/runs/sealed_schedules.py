@@ -12,8 +12,8 @@ from attrs import evolve
 from flowactor.codec.sealing import Sealer, key_id_of
 from flowactor.errors import UnsealError
 from flowactor.identity import SCHEDULE_TYPE
-from flowactor.machine.queues.declarations import Declarations, DeclareApp, Reseal
-from flowactor.machine.queues.declared import Declaration
+from flowactor.machine.queues.declarations import Declarations, Reseal
+from flowactor.machine.queues.declared import Declaration, DeclareApp
 from flowactor.security.keys import KeyRing
 
 _PREFIX: Final = f"{SCHEDULE_TYPE}/"

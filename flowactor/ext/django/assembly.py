@@ -1,7 +1,6 @@
 """Builds the ``App`` of a Django project."""
 
 import functools
-import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from datetime import datetime
@@ -33,10 +32,11 @@ def make_app(
     Besides ``workflows``, the app runs the project's tasks and starts the runs in the outbox of
     each database. It closes the database connections of a step when the step ends. Its async steps
     run under asyncio, unless you pass ``loop``. A queue in ``queues`` replaces the task queue of
-    the same name. If ``TIME_ZONE`` is not UTC, a cron schedule without a zone gets a warning.
+    the same name.
 
     Raises:
-        ConfigurationError: as for ``fa.App``.
+        ConfigurationError: as for ``fa.App``, or a cron schedule lacks its time zone although
+            ``TIME_ZONE`` is not UTC.
         ImproperlyConfigured: a setting is invalid.
     """
     config = conf.load()
@@ -80,7 +80,7 @@ def make_app(
         from flowactor.ext.django.jobs import DjangoTasks  # needs ``django.tasks``
 
         add_framework(app, DjangoTasks())
-    _warn_of_utc(app.schedules)
+    _check_zones(app.schedules)
     return app
 
 
@@ -105,18 +105,17 @@ def _call_of_task(target: object, args: tuple[Any, ...], kwargs: dict[str, Any])
     return task_call(task, args, kwargs)
 
 
-def _warn_of_utc(schedules: Iterable[fa.Schedule]) -> None:
-    """Warn about schedules that default to UTC although the project has another ``TIME_ZONE``.
+def _check_zones(schedules: Iterable[fa.Schedule]) -> None:
+    """Refuse schedules that default to UTC although the project has another ``TIME_ZONE``.
     Following that setting instead would move the schedules that already exist.
     """
     zone = settings.TIME_ZONE
     for schedule in schedules:
         if schedule.has_default_timezone and zone and not _is_utc(zone):
-            warnings.warn(
-                f"the schedule {schedule.name} has no timezone, so it follows UTC, although"
-                f" TIME_ZONE is {zone!r}. For local time, pass timezone=settings.TIME_ZONE and"
-                " increase the option 'release'. To keep UTC, pass timezone=\"UTC\"",
-                stacklevel=3,
+            raise fa.ConfigurationError(
+                f"the schedule {schedule.name} has no timezone, so it would follow UTC, although"
+                f" TIME_ZONE is {zone!r}. For local time, pass timezone=settings.TIME_ZONE. To"
+                ' keep UTC, pass timezone="UTC"'
             )
 
 

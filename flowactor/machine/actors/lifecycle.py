@@ -90,7 +90,7 @@ from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
 from flowactor.machine.operations import Advance, DeleteDebounces, InboxRef
 from flowactor.machine.owners.ownership import Ownership
-from flowactor.machine.queues.counts import SCHEDULE_COUNTS, new_outcomes
+from flowactor.machine.queues.counts import SCHEDULE_COUNTS, SCHEDULE_PROBLEM, new_outcomes
 from flowactor.machine.queues.watch import ADMITTED, BuiltInWatch
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Filing
@@ -416,6 +416,8 @@ class KeyedActors:
                 self._live.records.tally["schedule_times", name, what] += count
                 if count and what in ("refused", "skipped"):
                     self.watch.started_no_run(run.run_id, name)
+        elif key == SCHEDULE_PROBLEM and run.workflow_type == SCHEDULE_TYPE:
+            self.watch.started_no_run(run.run_id, actor_of(run.workflow_id)[1])
         elif run.workflow_type == QUEUE_TYPE and value and key.startswith(ADMITTED):
             self.watch.admitted(run.run_id, self._live.clock_ns)
         self.rows.put(run.run_id, key, value)

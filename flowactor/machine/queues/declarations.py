@@ -2,34 +2,28 @@
 level 4.
 
 A *declaration* holds the settings from an ``fa.App``. During a rolling deploy, nodes disagree about
-them, so each declaration carries the app's ``release`` number.
+them. ``deploys`` decides which one is in force, and ``old_deploys`` does so below level 13. Only
+voters count, because the report of a learner may arrive after the learner has left the group.
 
 Every group knows all declarations, so it can refuse a start that names an unknown queue and can
 choose the queue's shard. The group that serves an actor forwards the declaration to that actor.
 A new group cannot learn them all from the running apps, because a queue continues to exist after
 the apps have dropped it. So since level 11, every move of hash slots brings the declarations along.
 
-A declaration replaces one of a lower release immediately. Since level 6, a lower release applies
-again once no live node runs the higher one, which is what happens in a rollback of the app. Only
-voters count, because the report of a learner may arrive after the learner has left the group.
-
-Since level 10, a schedule with a *revision*, which is a hash of its settings, also changes within a
-release. It is replaced once no node that takes runs has the known revision, and deleted once no
-voter declares it. So it changes once, at the end of a rolling deploy or a rollback.
-
 Since level 13, the arguments of a schedule are encrypted if the nodes have keys. Equal schedules
 then have different bytes. ``Reseal`` replaces their stored form, without any signal.
 
 The actors get these signals, whose handlers are in ``library``:
 
-- ``declare``: use these settings if their release is higher.
-- ``redeclare``: use these settings even if their release is lower.
-- ``withdraw``: no app declares the actor any more. It is only marked, not deleted.
-- ``revise``, ``retire``: replace or delete a schedule that has a revision.
-- ``confirm``: repeats the settings of such a schedule after it has moved to this group.
+- ``follow``: these settings are in force. It may be repeated, because the actor compares them with
+  the previous ones before it undoes an operator's change.
+- ``recall``: these were the previous settings, which older levels did not make the actor keep.
+- ``suspend``: a deploy has removed the schedule. A removed queue gets no signal, and keeps working.
+- ``replan``, ``restored``: see ``revive_schedules`` and ``note_restore``.
 - ``hear``: a batch of events for a queue, such as runs that have joined or left it.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from typing import Any, Final
@@ -42,17 +36,24 @@ from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload
 from flowactor.codec.record_layouts import record
-from flowactor.codec.sealing import is_sealed
-from flowactor.identity import QUEUE_TYPE, NodeId, RunId, actor_of, shard_id
-from flowactor.levels import DUE_ORDER
+from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE, NodeId, RunId, actor_of, shard_id
+from flowactor.levels import DUE_ORDER, FOLLOWED_DEPLOYS, LATE_STARTS
 from flowactor.limits import QUEUE_KEY_BYTES_MAX, QUEUE_NEWS_MAX, QUEUE_PRIORITY_MAX
 from flowactor.machine.actors.lifecycle import KeyedActors
+from flowactor.machine.actors.rows import reminder_key
 from flowactor.machine.events import SignalReceived
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Address, TellQueue
 from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.owners.ownership import Ownership
-from flowactor.machine.queues.declared import Declaration
+from flowactor.machine.queues import deploys, old_deploys
+from flowactor.machine.queues.declared import (
+    LAST_RELEASE,
+    Declaration,
+    DeclareApp,
+    Shard,
+    shards_of,
+)
 from flowactor.machine.queues.turns import TURNS, in_turn
 from flowactor.machine.replies import Done, Rejected
 from flowactor.machine.rows.chained import ChainedRows
@@ -65,9 +66,9 @@ DECLARATIONS: Final = declare_table(
 )
 APPS: Final = declare_table("apps", (("node", "INTEGER"),), (("app", "BLOB"),))
 
-LAST_RELEASE: Final = 2**62
-"""A simulation pauses its schedules with this release in order to end. It is never rolled back."""
 _NO_ARGUMENTS: Final = records.encode_plain(())
+_REMOVALS: Final = ("suspend", "withdraw", "retire")
+"""The signals that take no arguments."""
 
 
 @record(763)
@@ -76,22 +77,6 @@ class Declare:
     """A node reports the declarations of its app."""
 
     declarations: tuple[Declaration, ...]
-
-
-@record(1132)
-@frozen
-class DeclareApp:
-    """A process reports the release and all declarations of its app. Since level 6."""
-
-    node: NodeId
-    incarnation: str
-    release: int
-    declarations: tuple[Declaration, ...]
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether this is the same as no report."""
-        return not self.release and not self.declarations
 
 
 @record(2641)
@@ -152,19 +137,44 @@ class Declarations:
     def declare(self, operation: Declare) -> None:
         for declaration in self.new_among(operation.declarations):
             self._store(declaration)
-            self._tell(_shards(declaration), "declare")
+            self._tell(shards_of(declaration), "declare")
 
     def declare_app(self, app: DeclareApp) -> None:
         """Record what a node runs. A late report of an earlier process is ignored. A learner can
         add queues and schedules, and changes the existing ones once it is a voter.
         """
         node = self._live.nodes.get(app.node)
-        if node is not None and node.incarnation == app.incarnation:
-            self._set_app(app.node, None if app.is_empty else app)
-            is_voter = app.node in self._owners.voters
-            wanted = [each for each in app.declarations if is_voter or each.actor not in self.known]
-            self.declare(Declare(tuple(wanted)))
-            self.follow_apps()
+        if node is None or node.incarnation != app.incarnation:
+            return
+        if app.name and not app.is_blank:
+            self._claim(app)
+        self._set_app(app.node, None if app.is_empty else app)
+        is_voter = app.node in self._owners.voters
+        for each in self.new_among(app.declarations):
+            if each.actor not in self.known or (is_voter and not self._follows_deploys):
+                self._apply(each, "follow" if each.app else "declare")
+        self.follow_apps()
+
+    def _claim(self, app: DeclareApp) -> None:
+        """Give an app the declarations of its node's previous report, and its own that belong to no
+        app. So even a deploy that upgrades flowactor or renames the app can remove a schedule.
+        """
+        previous = self.apps.get(app.node)
+        claims = [(each.actor, "") for each in app.declarations]
+        if previous is not None:
+            claims += [(each.actor, previous.name) for each in previous.declarations]
+        for actor, former_app in claims:
+            known = self.known.get(actor)
+            if known is None or known.app != former_app or known.release == LAST_RELEASE:
+                continue
+            if not known.app:
+                self._tell(shards_of(known), "recall")
+            if known.app != app.name:
+                self._store(evolve(known, app=app.name))
+
+    @property
+    def _follows_deploys(self) -> bool:
+        return self._live.level >= FOLLOWED_DEPLOYS
 
     def reseal(self, operation: Reseal) -> None:
         for actor, digest, arguments in operation.changes:
@@ -175,15 +185,17 @@ class Declarations:
     def adopt(self, declaration: Declaration) -> None:
         """Take over a declaration from the source of a move.
 
-        A group without hash slots knows only what the apps declare now. That may be an edit without
-        a new release, which the other groups have ignored, so the source's declaration replaces it.
-        A group that serves slots has followed the same deploys as the source, and only fills gaps.
+        Until an app of level 13 has declared it, a group without hash slots may know an edit that
+        the other groups have ignored, so the source's declaration replaces it. Otherwise the group
+        has followed the same deploys as the source, and only fills gaps.
         """
         known = self.known.get(declaration.actor)
-        if known is None or (not self._slots.served() and known.release <= declaration.release):
+        if known is None or (
+            not known.app and not self._slots.served() and known.release <= declaration.release
+        ):
             self._store(declaration)
             if not declaration.withdrawn:
-                self._tell(_shards(declaration), "declare")
+                self._tell(shards_of(declaration), "follow" if declaration.app else "declare")
 
     def configure(self, voters: Sequence[NodeId]) -> None:
         """Forget the apps of nodes that may have left. Remaining learners report again."""
@@ -196,52 +208,35 @@ class Declarations:
         self._set_app(node, None)
 
     def follow_apps(self) -> None:
-        """Give each queue and schedule the highest release among the live nodes that declare it.
-
-        For each actor, ``known`` is the declaration in force. ``wanted`` is the best one on a node
-        that takes runs, or None. ``declared`` also includes the apps of lost and draining voters,
-        so a queue is not withdrawn just because its nodes are down.
-        """
+        """Replace and remove the declarations that the apps of the voters no longer have."""
         apps = self.voters_apps()
         # Decide nothing until each restarted node has reported the app that it runs now.
         if not apps or any(map(self._is_outdated, apps)):
             return
-        running = self._running()
-        declared = {each.actor for app in apps for each in app.declarations}
-        newest_release = max(app.release for app in apps)
+        if not self._follows_deploys:
+            for declaration, signal in old_deploys.changes(self.known, apps, self._serving_apps()):
+                self._apply(declaration, signal)
+            return
+        reported, serving = _by_actor(apps), _by_actor(self._serving_apps())
+        names = [app.name for app in apps]
         for actor, known in sorted(self.known.items()):
-            wanted = running.get(actor)
-            if known.revision and actor not in declared:
-                # A deploy has removed a schedule that has a revision.
-                if not known.withdrawn:
-                    self._store(evolve(known, withdrawn=True))
-                    self._tell([(actor, _NO_ARGUMENTS)], "retire")
-            elif wanted is not None and self._is_revised(known, wanted):
-                self._store(wanted)
-                self._tell(_shards(wanted), "revise")
-            elif wanted is not None and known.release != LAST_RELEASE:
-                # This covers an upgrade, a rollback, and a withdrawn declaration that is back.
-                if known.withdrawn or wanted.release != known.release:
-                    self._store(wanted)
-                    # If the number of shards has shrunk, the surplus shards are told too.
-                    shards = max(wanted.shards, known.shards)
-                    self._tell(_shards(evolve(wanted, shards=shards)), "redeclare")
-            elif actor not in declared and known.release < newest_release and not known.withdrawn:
-                # A later release no longer has this queue or schedule.
-                self._store(evolve(known, withdrawn=True))
-                self._tell([(shard, _NO_ARGUMENTS) for shard, _ in _shards(known)], "withdraw")
+            if known.release == LAST_RELEASE:
+                continue
+            is_active_schedule = actor_of(actor)[0] == SCHEDULE_TYPE and not known.withdrawn
+            if wanted := deploys.preferred(known, serving[actor], reported[actor]):
+                self._apply(wanted, "follow")
+            elif is_active_schedule and deploys.is_removed(known, reported[actor], names):
+                self._apply(evolve(known, withdrawn=True), "suspend")
 
-    def _is_revised(self, known: Declaration, wanted: Declaration) -> bool:
-        """True if a schedule should change to ``wanted``, because no serving node still has the
-        known revision, or because it was deleted and is declared again.
-        """
-        if not (known.revision or wanted.revision) or known.release == LAST_RELEASE:
-            return False
-        return known.withdrawn or not any(
-            (each.actor, each.revision) == (known.actor, known.revision)
-            for app in self._serving_apps()
-            for each in app.declarations
+    def _apply(self, declaration: Declaration, signal: str) -> None:
+        """Store a declaration, and send a signal to its actors."""
+        before = self.known.get(declaration.actor, declaration)
+        self._store(declaration)
+        # If the number of shards has shrunk, the surplus shards are told too.
+        shards = (
+            declaration.shards if signal == "declare" else max(before.shards, declaration.shards)
         )
+        self._tell(shards_of(evolve(declaration, shards=shards)), signal)
 
     def _serving_apps(self) -> list[DeclareApp]:
         """The apps of the nodes that take runs."""
@@ -249,19 +244,15 @@ class Declarations:
         return [app for node, app in nodes if node.alive and not node.draining]
 
     def voters_apps(self) -> list[DeclareApp]:
-        """The reported apps of the voters. ``apps`` may also have a node that has left."""
-        return [self.apps[node] for node in self._owners.voters if node in self.apps]
+        """The voters' apps that have a say. ``apps`` may also have a node that has left."""
+        apps = (self.apps.get(node) for node in self._owners.voters)
+        return [app for app in apps if app is not None and not app.is_blank]
 
     def _is_outdated(self, app: DeclareApp) -> bool:
-        """Whether its node has just restarted, and has not yet said which release it runs now."""
+        """Whether its node has yet to report again, after its restart or the rise to level 13."""
         node = self._live.nodes[app.node]
-        return node.alive and node.incarnation != app.incarnation
-
-    def _running(self) -> dict[str, Declaration]:
-        """For each actor, the declaration with the highest release on a node that takes runs."""
-        # Later items overwrite earlier ones, so the highest release wins, then the lowest node id.
-        apps = sorted(self._serving_apps(), key=lambda app: (app.release, -app.node))
-        return {each.actor: each for app in apps for each in app.declarations}
+        is_of_old_level = self._follows_deploys and not app.name
+        return node.alive and (node.incarnation != app.incarnation or is_of_old_level)
 
     def _store(self, declaration: Declaration) -> None:
         self.known[declaration.actor] = declaration
@@ -273,36 +264,52 @@ class Declarations:
             self.apps[node] = app
         self._rows.put(APPS.name, (node,), None if app is None else (records.encode(app),))
 
-    def away(self) -> list[tuple[str, bytes]]:
+    def away(self) -> list[Shard]:
         """The shards that this group does not serve. During a migration neither group sends them
         declarations, so the caller gives this list to ``pass_on`` afterwards.
         """
-        shards = (shard for _, each in sorted(self.known.items()) for shard in _shards(each))
+        shards = (shard for _, each in sorted(self.known.items()) for shard in shards_of(each))
         return [(actor, arguments) for actor, arguments in shards if self._slots.elsewhere(actor)]
 
-    def pass_on(self, shards: Sequence[tuple[str, bytes]]) -> None:
-        """Send declarations to the actors that have moved to this group. They ignore the release
-        that they have, and take a lower one only if it is what the nodes here run.
-        """
-        wanted = self._running()
-        running = {shard for each in wanted.values() for shard in _shards(each)}
+    def pass_on(self, shards: Sequence[Shard]) -> None:
+        """Send declarations to the actors that have moved to this group."""
+        running = old_deploys.running_declarations(self._serving_apps())
+        by_shard = {actor: each for each in self.known.values() for actor, _ in shards_of(each)}
         for shard in shards:
             actor, _ = shard
-            known = self.known.get(actor)
-            if known is None or not known.revision:
-                # A shard is (actor id, arguments), so this also compares the settings.
-                is_running = shard in running or _is_same_release(known, wanted.get(actor))
-                self._tell([shard], "redeclare" if is_running else "declare")
-            elif known.withdrawn:
-                self._tell([(known.actor, _NO_ARGUMENTS)], "retire")
+            if self._slots.elsewhere(actor):
+                continue
+            if (known := by_shard.get(actor)) and known.app:
+                self._tell([(actor, known.arguments)], "suspend" if known.withdrawn else "follow")
             else:
-                self._tell([shard], "confirm")
+                self._tell([shard], old_deploys.signal_after_move(shard, self.known, running))
+        if self._follows_deploys:
+            self.follow_apps()  # the nodes here may have dropped what the move has brought along
 
-    def _tell(self, shards: Sequence[tuple[str, bytes]], signal: str) -> None:
+    def _tell(self, shards: Sequence[Shard], signal: str) -> None:
         """Send a signal to those shards that this group serves."""
         for actor, arguments in shards:
             if self._slots.elsewhere(actor) is None:
-                self._signal(actor, signal, arguments)
+                self._signal(actor, signal, _NO_ARGUMENTS if signal in _REMOVALS else arguments)
+
+    def revive_schedules(self) -> None:
+        """Make each schedule without a reminder plan its next time. Below level 13, an error such
+        as a missing time zone could leave it without one.
+        """
+        for run_id, actor in self._schedules():
+            if not self._actors.rows.get(run_id, reminder_key("go_on", "")):
+                self._signal(actor, "replan", _NO_ARGUMENTS)
+
+    def note_restore(self) -> None:
+        """Tell each schedule that the lost cluster may have started its missed times."""
+        if self._live.level >= LATE_STARTS:
+            for _, actor in self._schedules():
+                self._signal(actor, "restored", _NO_ARGUMENTS)
+
+    def _schedules(self) -> list[tuple[RunId, str]]:
+        """The run id and the actor id of each schedule in this group."""
+        stored = self._actors.watch.stored_schedules()
+        return [(run_id, f"{SCHEDULE_TYPE}/{name}") for run_id, name in stored]
 
     def served_queues(self) -> Iterator[tuple[str, RunId]]:
         """The name of the queue and the run id, for each shard in this group."""
@@ -310,7 +317,7 @@ class Declarations:
             kind, name = actor_of(declaration.actor)
             if kind != QUEUE_TYPE:
                 continue
-            for actor, _ in _shards(declaration):
+            for actor, _ in shards_of(declaration):
                 if not self._slots.elsewhere(actor) and (run := self._live.find(actor, "")):
                     yield name, run.run_id
 
@@ -400,14 +407,9 @@ class Declarations:
         self._live.enqueue(run, SignalReceived(name, arguments))
 
 
-def _is_same_release(known: Declaration | None, wanted: Declaration | None) -> bool:
-    """True if their settings cannot be compared because of encryption, and their releases agree."""
-    if known is None or wanted is None:
-        return False
-    is_encrypted = is_sealed(known.arguments) or is_sealed(wanted.arguments)
-    return is_encrypted and known.release == wanted.release
-
-
-def _shards(each: Declaration) -> list[tuple[str, bytes]]:
-    """The actor id of each shard of a declaration, with the arguments to send to it."""
-    return [(shard_id(each.actor, shard), each.arguments) for shard in range(each.shards)]
+def _by_actor(apps: Iterable[DeclareApp]) -> defaultdict[str, list[Declaration]]:
+    found = defaultdict[str, list[Declaration]](list)
+    for app in apps:
+        for each in app.declarations:
+            found[each.actor].append(each)
+    return found

@@ -1,7 +1,7 @@
 """Tracks which schedules have failed to start a run, and when each queue last admitted one. The
 cluster's status uses this to find problems without reading every schedule and queue.
 
-Nothing here is replicated, and no rule depends on it.
+Nothing here is replicated. Rules use only ``stored_schedules``, which reads nothing but rows.
 """
 
 from collections.abc import Iterator, Mapping
@@ -10,7 +10,12 @@ from typing import Final
 from flowactor.identity import SCHEDULE_TYPE, RunId, actor_of
 from flowactor.machine.actors.rows import ENTRY, ActorRows
 from flowactor.machine.migration.slots import SlotPlacements, SlotState
-from flowactor.machine.queues.counts import SCHEDULE_COUNTS, new_outcomes
+from flowactor.machine.queues.counts import (
+    SCHEDULE_COUNTS,
+    SCHEDULE_PROBLEM,
+    new_outcomes,
+    schedule_problem,
+)
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.tables import WORKFLOWS
 
@@ -66,11 +71,12 @@ class BuiltInWatch:
     def schedules(self) -> Mapping[RunId, str]:
         """The names of all schedules. Only the first call after ``reset`` reads rows."""
         if self._schedules is None:
-            self._schedules = dict(self._stored_schedules())
+            self._schedules = dict(self.stored_schedules())
             for run_id, name in self._schedules.items():
                 # The increase since an empty row gives the totals.
                 counts = dict(new_outcomes(b"", self._actors.get(run_id, SCHEDULE_COUNTS)))
-                if counts.get("refused") or counts.get("skipped"):
+                problem = schedule_problem(self._actors.get(run_id, SCHEDULE_PROBLEM))
+                if counts.get("refused") or counts.get("skipped") or problem:
                     self._suspects[run_id] = name
         return self._schedules
 
@@ -80,7 +86,7 @@ class BuiltInWatch:
         self.schedules()
         return sorted(self._suspects.items(), key=lambda item: item[1])
 
-    def _stored_schedules(self) -> Iterator[tuple[RunId, str]]:
+    def stored_schedules(self) -> Iterator[tuple[RunId, str]]:
         """Yield the run id and name of each schedule. Workflow ids are sorted within each hash
         slot, so this seeks to the schedules' prefix in every slot that has rows.
         """

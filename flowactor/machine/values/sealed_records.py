@@ -32,7 +32,7 @@ from flowactor.machine.entries import ClientOperation
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.operations import Advance, FailAttempt, KeepResult, ParkRun
-from flowactor.machine.queues.counts import SCHEDULE_COUNTS
+from flowactor.machine.queues.counts import SCHEDULE_COUNTS, SCHEDULE_PROBLEM
 from flowactor.machine.values.record_values import Conversion, converted
 from flowactor.machine.values.sealed_failures import is_sealed_failure, open_failure, seal_failure
 
@@ -41,7 +41,13 @@ T = TypeVar("T")
 _PLAIN_ROWS: Final = {
     # The empty prefix matches all rows.
     QUEUE_TYPE: (b"",),
-    SCHEDULE_TYPE: (HEAD, SCHEDULE_COUNTS, ATTRIBUTE + b"paused", ENTRY + b"recent\x00"),
+    SCHEDULE_TYPE: (
+        HEAD,
+        SCHEDULE_COUNTS,
+        SCHEDULE_PROBLEM,
+        ATTRIBUTE + b"paused",
+        ENTRY + b"recent\x00",
+    ),
 }
 """The prefixes of the rows that the state machine, the metrics and ``status`` read without a key.
 They hold ids, times and counters, but no values.

@@ -5,7 +5,6 @@ daylight saving time is the same for five and six fields, and for clock changes 
 """
 
 import datetime as dt
-import warnings
 from collections import deque
 from collections.abc import Iterator
 from functools import cache
@@ -17,6 +16,8 @@ from cronsim import CronSim, CronSimError
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.errors import InvalidInput
+from flowactor.levels import STRICT_CRON
+from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.starting.cron_spelling import (
     FIELDS,
     SHORT_FORMS,
@@ -40,12 +41,11 @@ def checked_cron(expression: str, where: str) -> str:
         raise InvalidInput(f"{where} {expression!r}: {error}") from None
     if first is None:
         raise InvalidInput(f"{where} {expression!r} never comes: no month has such a day")
-    if term := oversized_step(standard):  # not refused, because earlier releases accept it
-        warnings.warn(
+    if (term := oversized_step(standard)) and has_level(STRICT_CRON):
+        raise InvalidInput(
             f"{where} {expression!r}: the step of {term} is larger than its field, so only the"
-            " first value matches. For an interval, use every=SECONDS in a schedule, or"
-            " every(SECONDS) in a flow",
-            stacklevel=2,
+            " first value would match. For an interval, use every=SECONDS in a schedule, or"
+            " every(SECONDS) in a flow. To keep the present times, write only that first value"
         )
     return standard
 

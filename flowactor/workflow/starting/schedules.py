@@ -2,18 +2,19 @@
 
 import datetime as dt
 from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
 from heapq import merge
 from itertools import count, groupby
 from typing import Any, Final, Literal, cast, get_args
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field, fields, frozen
 
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
-from flowactor.levels import ONE_CRON
+from flowactor.levels import LATE_STARTS, ONE_CRON
 from flowactor.limits import CRON_EXPRESSIONS_MAX, SKIPPED_DATES_MAX
-from flowactor.machine.retention.attributes import decode_attributes
+from flowactor.machine.retention.attributes import Filing, decode_attributes
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.scopes import Span
 from flowactor.workflow.starting.calls import Call, Enqueueable, adapted_call
@@ -28,6 +29,12 @@ Overlap = Literal[
 _EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 YEARS: Final = range(1900, 9999)
 """Far enough from the ends of the calendar for any time zone."""
+CATCH_UP_SECONDS: Final = 3600.0
+"""By default, this limits how late any time but the newest one may start."""
+DEFAULT_CATCH_UP: Final = CATCH_UP_SECONDS + 0.001
+"""The stored ``catch_up`` of a schedule that was given none. A separate field would park the actor
+on a node of 0.9.0, whereas such a node simply takes this value for an hour.
+"""
 
 
 class _EncodedStart(bytes):
@@ -58,6 +65,8 @@ def _every(span: Span | None) -> float | None:
 
 
 def _catch_up(span: Span) -> float:
+    if span == DEFAULT_CATCH_UP and not has_level(LATE_STARTS):
+        return CATCH_UP_SECONDS
     return checked_seconds("Schedule: catch_up", span)
 
 
@@ -137,10 +146,6 @@ class Schedule(_Unstored):
     - ``"terminate_other"`` terminates the open run: 0, 60, 120 s.
     - ``"allow_all"`` lets the runs overlap: 0, 60, 120 s.
 
-    A cron step counts within its own field. ``*/90`` in the minute field therefore matches only
-    minute 0, and fires every hour rather than every 90 minutes. Such an expression triggers a
-    warning. Use ``every`` for an interval.
-
     If the runs only poll an outside system, give the call ``attributes={"polling": True}``.
     Simulations then leave the schedule out, and time skipping runs the call once for each skip.
 
@@ -153,7 +158,8 @@ class Schedule(_Unstored):
             UTC.
         overlap: the overlap policy, described above.
         catch_up: how many seconds late a run may still start if it could not start on time. After
-            that, it counts as missed.
+            that, it counts as missed. By default, the limit is an hour, but the newest missed time
+            starts however late it is.
         jitter: delays each start by up to this many seconds, but always to before the next
             scheduled time.
         since, until: no run is due before or after these times. Both are inclusive. A ``date``
@@ -175,7 +181,7 @@ class Schedule(_Unstored):
     every: float | None = field(default=None, kw_only=True, converter=_every)
     timezone: str = field(default=DEFAULT_ZONE, kw_only=True)
     overlap: Overlap = field(default="skip", kw_only=True)
-    catch_up: float = field(default=3600, kw_only=True, converter=_catch_up)
+    catch_up: float = field(default=DEFAULT_CATCH_UP, kw_only=True, converter=_catch_up)
     jitter: float = field(default=0, kw_only=True, converter=_jitter)
     since: dt.datetime | None = field(default=None, kw_only=True, converter=_bound)
     until: dt.datetime | None = field(default=None, kw_only=True, converter=_bound)
@@ -219,23 +225,20 @@ class Schedule(_Unstored):
     @property
     def is_polling(self) -> bool:
         """True if the call has the attribute ``polling``, so that tests do not follow its times."""
-        return self._attribute("polling") is True
+        filing = self.call.filing
+        return filing is not None and decode_attributes(filing.attributes).get("polling") is True
 
     @property
-    def follows_deploys(self) -> bool:
-        """True if the call has the attribute ``follows_deploys``. Any deploy can then change or
-        remove the schedule, even without a higher release.
-        """
-        return self._attribute("follows_deploys") is True
-
-    def _attribute(self, name: str) -> object:
-        filing = self.call.filing
-        return None if filing is None else decode_attributes(filing.attributes).get(name)
+    def has_default_catch_up(self) -> bool:
+        """True if it was given no ``catch_up``, and so starts its newest missed time at any age."""
+        return self.catch_up == DEFAULT_CATCH_UP
 
     @property
     def has_default_timezone(self) -> bool:
-        """True if it was created with ``cron`` but without ``timezone``, and so follows UTC."""
-        return bool(self.cron) and hasattr(self, "_is_zone_omitted")
+        """True if it was given no ``timezone``, although its ``cron`` names hours or days."""
+        # The last four fields are the hour and the three fields of the date.
+        fields_named = (Cron(each, "UTC").fields[-4:] != ["*"] * 4 for each in self.cron)
+        return hasattr(self, "_is_zone_omitted") and any(fields_named)
 
     @property
     def has_bounds(self) -> bool:
@@ -279,6 +282,32 @@ class Schedule(_Unstored):
         return (time for time, _ in groupby(times) if time > moment)
 
 
+def with_call(schedule: Schedule, call: Call) -> Schedule:
+    """Like ``evolve``, but validates nothing. The constructor may refuse a stored schedule, for
+    example on a machine that lacks its time zone.
+    """
+    changed = copy(schedule)
+    object.__setattr__(changed, "start", call.to_bytes(described=True))
+    return changed
+
+
+def has_same_settings(one: Schedule, other: Schedule) -> bool:
+    """True if two declarations differ only in what an upgrade from 0.9.0 has changed."""
+    return _settings(one) == _settings(other)
+
+
+def _settings(schedule: Schedule) -> dict[str, object]:
+    settings = {each.name: getattr(schedule, each.name) for each in fields(Schedule)}
+    if schedule.has_default_catch_up:
+        settings["catch_up"] = CATCH_UP_SECONDS
+    call = schedule.call
+    filing = call.filing or Filing()
+    # Version 0.9.0 marked the calls of periodic Django tasks with this attribute.
+    attributes = tuple(each for each in filing.attributes if each[0] != "follows_deploys")
+    settings["start"] = evolve(call, filing=evolve(filing, attributes=attributes)).to_bytes()
+    return settings
+
+
 def check_new_schedule(schedule: Schedule) -> None:
     """Raise ``InvalidInput`` if a schedule is too large to be declared or put.
 
@@ -315,8 +344,11 @@ class ScheduleView:
         buffered: how many scheduled runs are waiting for the open runs to finish.
         started, skipped, missed, refused: how many scheduled times had each outcome.
         recent: the latest outcomes, oldest first.
-        release: the schedule's release. Only an app with another release updates the schedule.
+        release: the release of the app whose declaration was applied most recently.
         runs_left: how many more runs it may start, if it has the limit ``runs``.
+        declared: an app declares the schedule, so a deploy without it would remove it.
+        changed: an operator has put these settings.
+        problem: why the schedule cannot compute its times at the moment. Usually empty.
     """
 
     name: str
@@ -333,6 +365,9 @@ class ScheduleView:
     refused: int = 0
     release: int = 0
     runs_left: int | None = None
+    declared: bool = False
+    changed: bool = False
+    problem: str = ""
 
 
 def schedule_name(schedule: object) -> str:

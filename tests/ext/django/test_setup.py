@@ -85,23 +85,22 @@ def test_the_settings_must_name_an_app_from_make_app():
 
 
 @pytest.mark.parametrize(
-    ("project_zone", "options", "warns"),
+    ("project_zone", "options", "is_refused"),
     [
         ("Asia/Tokyo", {"cron": "0 2 * * *"}, True),
         ("Europe/London", {"cron": "0 2 * * *"}, True),
         ("Etc/UTC", {"cron": "0 2 * * *"}, False),
         ("Asia/Tokyo", {"cron": "0 2 * * *", "timezone": "UTC"}, False),
         ("Asia/Tokyo", {"every": 60}, False),
+        ("Asia/Tokyo", {"cron": "*/5 * * * *"}, False),
     ],
 )
-def test_a_schedule_without_a_zone_gets_a_warning(project_zone, options, warns):
-    """It stays in UTC, and its declaration is the same as with an explicit ``"UTC"``."""
-    call = fa.call(workflows.echo.run, "a")
-    expected = pytest.warns(UserWarning, match=project_zone) if warns else nullcontext()
-    with override_settings(TIME_ZONE=project_zone), expected:
-        app = make_app(schedules=[fa.Schedule("nightly", call, **options)])
-    explicit = fa.Schedule("nightly", call, **{"timezone": "UTC", **options})
-    assert app.declarations == make_app(schedules=[explicit]).declarations
+def test_a_schedule_needs_its_zone_if_the_project_has_another(project_zone, options, is_refused):
+    """Its author may have meant either zone, unless the times do not depend on it."""
+    schedule = fa.Schedule("nightly", fa.call(workflows.echo.run, "a"), **options)
+    refusal = pytest.raises(fa.ConfigurationError, match=project_zone)
+    with override_settings(TIME_ZONE=project_zone), refusal if is_refused else nullcontext():
+        assert schedule in make_app(schedules=[schedule]).schedules
 
 
 def test_commands_reach_the_cluster_from_the_settings(client, capsys, monkeypatch):

@@ -1,13 +1,16 @@
 """Cron expressions mean the same in schedules and in the timers of flows."""
 
 import datetime as dt
+import warnings
 from itertools import islice, takewhile
 from zoneinfo import ZoneInfo
 
 import pytest
+import trio
 
 import flowactor as fa
 from flowactor import flows
+from tests.released.recordings import recording
 from tests.workflow.driver import Driver
 
 at = dt.datetime.fromisoformat
@@ -141,10 +144,38 @@ def test_other_spellings_are_refused_with_advice(given, advice):
         flows.cron(given)
 
 
-def test_a_step_that_is_larger_than_its_field_gets_a_warning():
-    """*/90 in the minutes means every hour, not every 90 minutes."""
-    with pytest.warns(UserWarning, match=r"\*/90 is larger than its field"):
+def test_a_step_that_is_larger_than_its_field_is_refused():
+    """*/90 in the minutes would mean every hour, not every 90 minutes."""
+    with pytest.raises(fa.InvalidInput, match=r"\*/90 is larger than its field"):
         schedule("*/90 * * * *")
+    with pytest.raises(fa.ConfigurationError, match=r"\*/36 is larger than its field"):
+        flows.cron("0 */36 * * *")
+
+
+@fa.workflow
+async def odd_expressions() -> None:
+    schedule("*/90 * * * *")
+    flows.cron("5- * * * *")
+    await fa.sleep(10)
+
+
+@recording(fa.App([odd_expressions]), level=12)
+async def run_with_odd_expressions(c):
+    with warnings.catch_warnings(action="ignore"):
+        await c.client(1).start(odd_expressions, id="odd")
+        stored = fa.Schedule("odd", fa.call("odd_expressions"), cron="*/90 * * * *")
+        await c.client(1).schedules.put(stored)
+        await trio.sleep(1)
+
+
+@pytest.mark.long
+async def test_open_runs_and_stored_schedules_keep_such_expressions(tmp_path, autojump_clock):
+    """Version 0.9.0 has only warned about them."""
+    async with run_with_odd_expressions.upgraded(tmp_path, seconds=5000) as c:
+        await c.client(1).get_handle("odd").result()
+        view = await c.client(1).schedules.describe("odd")
+        await trio.sleep(view.next.timestamp() - c.node(1).group.clock.now_ns() / 1e9 + 1)
+        assert (await c.client(1).schedules.describe("odd")).started == view.started + 1
 
 
 def test_weekly_takes_full_names_but_no_further_fields():
@@ -192,10 +223,11 @@ def test_older_runs_keep_the_times_of_their_release(cron, after, of_timer, expec
         ("\u0665 0 * *-2 *-", "5 0 * * *"),
     ],
 )
-def test_flows_accept_the_odd_terms_of_earlier_releases(given, meaning):
-    """A flow is built when its module is imported, so a refusal would stop all its open runs."""
-    with pytest.warns(UserWarning, match="is malformed, and is read as"):
-        timetable = flows.cron(given)
+def test_flows_refuse_the_odd_terms_of_earlier_releases(given, meaning):
+    """The error suggests an expression with the same times."""
+    with pytest.raises(fa.ConfigurationError, match="is malformed: write") as raised:
+        flows.cron(given)
+    timetable = flows.cron(str(raised.value).split("'")[-2])
     time = at("2026-01-01T00:00Z")
     expected = schedule(meaning).times_after(time)
     for _ in range(30):

@@ -222,20 +222,19 @@ async def test_every_way_to_start_takes_a_queue(autojump_clock, nodes):
 
 
 @pytest.mark.long
-async def test_changes_last_until_another_release(autojump_clock, nodes, monkeypatch):
-    """A restart does not undo them, and a node warns if its own declaration is ignored."""
+async def test_changes_last_until_another_declaration(autojump_clock, nodes, monkeypatch):
+    """A restart does not undo them. A new declaration also applies to the waiting runs."""
     monkeypatch.setattr(queues, "AT_ONCE_MAX", 2)
     async with nodes(per_key=1, release=2) as c:
         for key in "abcde" * 4:
             await c.client(1).start(Job.run, 900, queue="q", key=key)
         await c.client(1).queues.change("q", per_key=2)
-        for release, per_key, running in ((2, 1, 10), (3, 3, 15), (3, None, 15)):
+        for release, per_key, running in ((2, 1, 10), (3, 3, 15), (3, None, 20)):
             await c.stop(1)
             await c.start(1, app=app_with(per_key=per_key, release=release))
             await trio.sleep(3)
             assert await depth(c.client(1)) == (20 - running, running)
-        (warning,) = c.seen(DeclarationIgnored)
-        assert "release=4" in warning.reason
+        assert not c.seen(DeclarationIgnored)
 
 
 @pytest.mark.long

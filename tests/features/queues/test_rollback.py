@@ -82,34 +82,33 @@ async def test_the_previous_release_works_again(tmp_path, autojump_clock):
 
 @pytest.mark.long
 async def test_the_higher_release_applies_while_a_live_node_runs_it(tmp_path, autojump_clock):
-    """A dead node does not count until it is back, and an operator's limit stays meanwhile."""
+    """A dead node does not count until it is back. Restarts of other nodes change nothing."""
     async with cluster(tmp_path, release(1), 3) as c:
         await deploy(c, release(2), 3)
         await c.client(3).queues.change("q", concurrency=7)
         await deploy(c, release(1), 1)
-        await deploy(c, release(2), 3)
         assert await declared(c.client(1)) == (2, 7)
         c.kill(3)
         await c.dead(3)
         await trio.sleep(5)
-        assert await declared(c.client(1)) == (1, 7)
+        assert await declared(c.client(1)) == (1, 10)
         await c.start(3)
         await c.until(lambda: c.node(1).groups[1].machine.nodes[3].alive)
         await trio.sleep(1)
-        assert await declared(c.client(1)) == (2, 7)
+        assert await declared(c.client(1)) == (2, 20)
         await c.client(1).cluster.remove(3)
         await c.dead(3)
         await trio.sleep(1)
-        assert await declared(c.client(1)) == (1, 7)
+        assert await declared(c.client(1)) == (1, 10)
         await c.converge()
 
 
 @pytest.mark.long
-async def test_a_schedule_that_was_dropped_and_deleted_comes_back(tmp_path, autojump_clock):
-    """Release 2 has no schedule, so the operator has deleted it."""
+async def test_a_schedule_that_was_dropped_comes_back(tmp_path, autojump_clock):
+    """Release 2 has no schedule. One that the operator has deleted stays away after a restart."""
     async with cluster(tmp_path, release(1), 1) as c:
         await deploy(c, release(2, scheduled=False), 1)
-        assert await c.client(1).schedules.delete("digest")
+        assert await c.client(1).schedules.list() == ()
         await deploy(c, release(1), 1)
         assert await declared(c.client(1)) == (1, 10)
         assert await c.client(1).schedules.delete("digest")
@@ -147,54 +146,36 @@ async def test_a_rollback_takes_effect_when_the_level_rises(tmp_path, autojump_c
 
 
 @pytest.mark.long
-async def test_changes_to_schedules_last_until_a_higher_release(tmp_path, autojump_clock):
-    """Neither a rollback nor the return of the release undoes what an operator did under it."""
+async def test_a_release_alone_undoes_no_change(tmp_path, autojump_clock):
+    """Only the declarations that differ between two releases apply again."""
 
     def app(number):
-        schedules = [fa.Schedule(name, fa.call(first), every=100 * number) for name in "abc"]
-        return fa.App([first], schedules=schedules, release=number)
-
-    async def periods():
-        return {each.name: each.schedule.every for each in await c.client(1).schedules.list()}
+        schedules = [fa.Schedule(name, fa.call(first), every=100) for name in "ab"]
+        schedules.append(fa.Schedule("c", fa.call(first), every=100 * number))
+        return fa.App([first], queues=[fa.Queue("q")], schedules=schedules, release=number)
 
     async with cluster(tmp_path, app(2), 1) as c:
         await trio.sleep(1)
-        await c.client(1).schedules.put(fa.Schedule("a", fa.call(first), every=70))
-        await c.client(1).schedules.delete("b")
-        for number in (1, 2):
-            await deploy(c, app(number), 1)
-            assert await periods() == {"a": 70, "c": 100 * number}
-        await deploy(c, app(3), 1)
-        assert await periods() == {"a": 300, "b": 300, "c": 300}
-
-
-@pytest.mark.long
-async def test_a_rollback_restores_the_limits_that_nobody_changed(tmp_path, autojump_clock):
-    """A changed limit gives way if the shards of the earlier release cannot share it."""
-
-    def app(number, shards):
-        queue = fa.Queue("q", concurrency=10 * number, per_key=number, shards=shards)
-        return fa.App([first], queues=[queue], release=number)
-
-    async with cluster(tmp_path, app(3, 1), 1) as c:
-        await trio.sleep(1)
         await c.client(1).queues.change("q", concurrency=1)
-        for number, shards, limits in ((2, 1, (1, 2)), (1, 2, (10, 1))):
-            await deploy(c, app(number, shards), 1)
-            queue = (await c.client(1).queues.describe("q")).queue
-            assert (queue.concurrency, queue.per_key) == limits
+        for name in "ac":
+            await c.client(1).schedules.put(fa.Schedule(name, fa.call(first), every=70))
+        await c.client(1).schedules.delete("b")
+        for number in (1, 3):
+            await deploy(c, app(number), 1)
+            periods = {x.name: x.schedule.every for x in await c.client(1).schedules.list()}
+            assert periods == {"a": 70, "c": 100 * number}
+            assert (await c.client(1).queues.describe("q")).queue.concurrency == 1
 
 
 @pytest.mark.long
-async def test_status_names_a_schedule_that_only_the_newer_release_had(tmp_path, autojump_clock):
-    """Its workflow is gone, so it starts nothing until the operator deletes it."""
+async def test_a_rollback_removes_a_schedule_that_only_the_newer_release_had(
+    tmp_path, autojump_clock
+):
+    """Its workflow is gone, so it could start nothing."""
     async with cluster(tmp_path, release(2), 1) as c:
         await deploy(c, release(1, scheduled=False), 1)
         await trio.sleep(6)
-        [summary] = await failing(c.client(1))
-        assert summary.startswith("schedule digest cannot start its runs")
-        await c.client(1).schedules.delete("digest")
-        assert await failing(c.client(1)) == []
+        assert (await c.client(1).schedules.list(), await failing(c.client(1))) == ((), [])
 
 
 @pytest.mark.long

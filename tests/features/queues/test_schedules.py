@@ -153,14 +153,14 @@ async def test_an_operators_day(autojump_clock, nodes, size):
             await schedules.put(evolve(minutely(), start=fa.call("Nothing")))
 
 
-async def test_only_a_higher_release_brings_a_deleted_schedule_back(autojump_clock, nodes):
+async def test_only_an_edit_brings_a_deleted_schedule_back(autojump_clock, nodes):
     """A restart does not."""
     async with nodes(minutely()) as c:
         await c.client(1).schedules.delete("s")
-        for release in (0, 1):
+        for jitter in (0, 1):
             await c.stop(1)
-            await c.start(1, app=app_with(minutely(), release=release))
-            assert len(await c.client(1).schedules.list()) == release
+            await c.start(1, app=app_with(minutely(jitter=jitter)))
+            assert len(await c.client(1).schedules.list()) == jitter
 
 
 @pytest.mark.long

@@ -36,7 +36,7 @@ def app_with(*known, every=None):
         require_code(lambda: dict.fromkeys(known)[name])
         return await attempt_number()
 
-    call = fa.call(django_task, "old", attributes={"follows_deploys": True})
+    call = fa.call(django_task, "old")
     return fa.App(
         [as_job(django_task, is_task=True)],
         queues=[fa.Queue("q", concurrency=1)],

@@ -54,9 +54,6 @@ async def test_a_declared_schedule_runs_and_is_in_no_file(nodes, tmp_path, autoj
         assert not c.seen(DeclarationIgnored)
         assert not ignored(c)
         await restart(c, app_with("report", every=20))
-        assert c.seen(DeclarationIgnored)
-        assert ignored(c) == ["schedule report"]
-        await restart(c, app_with("report", every=20, release=1))
         assert (await c.client(1).schedules.describe("report")).schedule.every == 20
     assert files_with_secret(tmp_path) == []
 

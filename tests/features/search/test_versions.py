@@ -96,10 +96,11 @@ def nightly(version, release):
 
 @pytest.mark.long
 async def test_the_check_names_a_schedule_that_would_stop(tmp_path, autojump_clock):
-    """The version was raised, and the release forgotten."""
+    """An operator has replaced it, so the deploy might leave it as it is."""
     async with cluster(tmp_path, nightly(1, 3), size=1) as c:
         await trio.sleep(1)
+        assert (await check_deployment(nightly(2, 3), c.client(1))).is_safe
+        await c.client(1).schedules.put(nightly(1, 3).schedules[0])
         report = await check_deployment(nightly(2, 3), c.client(1))
         assert (report.is_safe, report.stopped_schedules) == (False, {"nightly": "Report v1"})
-        for safe in (nightly(1, 3), nightly(2, 4)):
-            assert (await check_deployment(safe, c.client(1))).is_safe
+        assert (await check_deployment(nightly(1, 3), c.client(1))).is_safe

@@ -11,8 +11,7 @@ from flowactor.levels import MOVED_DECLARATIONS, SEALED_SCHEDULES
 from flowactor.machine import TABLES
 from flowactor.machine.level import RaiseLevel
 from flowactor.machine.migration import moves
-from flowactor.machine.queues.declarations import DeclareApp
-from flowactor.machine.queues.declared import Declaration
+from flowactor.machine.queues.declared import Declaration, DeclareApp
 from flowactor.security.keys import KeyRing, Keys
 from tests.machine.migration.migrating import Migration
 
@@ -72,8 +71,11 @@ def test_an_encrypted_schedule_hears_of_a_rollback_after_its_move(groups):
     sealer = Sealer(Keys(KeyRing(bytes(32), {"k1": bytes(32)}, "k1")), token_hex=token_hex)
 
     def declare(release):
-        declaration = Declaration(actor, release, sealer.seal(b"\x80"))
-        deploy(groups, release, declaration, level=SEALED_SCHEDULES)
+        arguments = sealer.seal(b"\x80")
+        declaration = Declaration(actor, release, arguments, revision=str(release), app="app")
+        for group in groups:
+            report = DeclareApp(3, "first", release, (declaration,), "app")
+            group.apply(RaiseLevel(SEALED_SCHEDULES, "test"), report)
 
     declare(2)
     migration = Migration(source, target, [slot_of(actor)])
@@ -85,4 +87,6 @@ def test_an_encrypted_schedule_hears_of_a_rollback_after_its_move(groups):
     migration.activate()
     machine = target.machine
     inbox = machine.runs[machine.find(actor, "").run_id].inbox
-    assert "redeclare" in repr(inbox)
+    *_, last = inbox.values()
+    known = machine.declarations.known[actor]
+    assert (last.name, last.arguments, known.release) == ("follow", known.arguments, 1)

@@ -74,6 +74,7 @@ MADE_BY_FLOWACTOR = frozenset(
 INNER = frozenset(
     {
         "App.declarations",
+        "App.is_blank",
         "App.definitions",
         "App.find",
         "App.get",

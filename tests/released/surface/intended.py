@@ -15,3 +15,10 @@ ONE_RETRY = re.compile(
 """An intended difference. A retry with the old defaults could repeat a payment."""
 PROBLEM_KINDS = "breaks programs: flowactor.Problem.kind "
 """It gains a value for each new kind of problem."""
+LATE_STARTS = re.compile(
+    r"Schedule has another default for 'catch_up'|schedules put --catch-up`"
+    r"|Schedule\.follows_deploys"
+)
+"""Intended differences. An outage of an hour could drop a monthly run, and now all schedules follow
+deploys.
+"""
