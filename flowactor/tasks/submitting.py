@@ -34,7 +34,7 @@ from flowactor.sync.request_sender import BlockingSender
 from flowactor.sync.shared_connections import shared_connection
 from flowactor.tasks.clusters import async_client, blocking_client, find_cluster, in_thread
 from flowactor.tasks.handles import WaitingSender
-from flowactor.tasks.registry import DeclaredTask
+from flowactor.tasks.registry import DeclaredTask, before_its_queue
 from flowactor.transport.contacts import Contact
 from flowactor.workflow import App
 from flowactor.workflow.namesakes import importable_name
@@ -120,14 +120,24 @@ async def asubmit(submission: Submission) -> WorkflowHandle[Any]:
     with _explained(submission, cluster):
         client = await async_client(cluster)
         with _unless_replaced(client):
-            return await client.start(call, delay=delay)
-        return await (await async_client(cluster)).start(call, delay=delay)
+            return await _astart(client, submission)
+        return await _astart(await async_client(cluster), submission)
 
 
 def _start(client: Client, submission: Submission) -> BlockingHandle[Any]:
     sender = client._sender  # noqa: SLF001  # both clients share one session
     blocking = BlockingClient(BlockingSender(lambda: sender, sender.entropy))
-    return blocking.start(submission.call, delay=submission.not_before)
+    try:
+        return blocking.start(submission.call, delay=submission.not_before)
+    except NotFound:  # its queue comes with a deploy that has yet to reach the nodes
+        return blocking.start(before_its_queue(submission.call), delay=submission.not_before)
+
+
+async def _astart(client: Client, submission: Submission) -> WorkflowHandle[Any]:
+    try:
+        return await client.start(submission.call, delay=submission.not_before)
+    except NotFound:
+        return await client.start(before_its_queue(submission.call), delay=submission.not_before)
 
 
 def _waiting_sender(submission: Submission) -> WaitingSender:
@@ -179,10 +189,11 @@ def _explained(submission: Submission, cluster: Client | Contact) -> Iterator[No
             f" production, run 'flowactor node --app {app} --data flowactor-data --bootstrap'. If"
             " your nodes have other addresses, set FLOWACTOR_CONNECT"
         ) from None
-    except (NotFound, UnknownWorkflowType) as error:
+    except UnknownWorkflowType as error:
         error.add_note(
-            f"The task {task} was not enqueued. Restart the nodes with the app that declares the"
-            " task and its queue. If they belong to another project, set FLOWACTOR_CONNECT."
+            f"The task {task} was not enqueued, because the app of these nodes has no tasks."
+            " Restart them with the task's app. If they belong to another project, set"
+            " FLOWACTOR_CONNECT."
         )
         raise
 

@@ -173,6 +173,19 @@ def test_a_new_cluster_at_the_same_address_is_used(tmp_path, monkeypatch):
             assert double.enqueue(1).result(30) == 2
 
 
+@pytest.mark.long
+def test_a_task_is_accepted_before_the_nodes_have_its_queue(remote):
+    """A web server may be deployed first. The task then waits."""
+    newer = fa.App()
+
+    @newer.task(queue="reports")
+    def report() -> None:
+        pass
+
+    for task_id in (report.enqueue().id, trio.run(report.aenqueue).id):
+        assert remote.client.get_handle(task_id).describe().status.is_open
+
+
 FORKS = """
 import asyncio, os, sys
 import flowactor as fa

@@ -66,8 +66,8 @@ def observe(site, web):
         collected = client.select(attributes={"task": "portable.collect"})
         site.until(lambda: len(list(collected)) == 3)
         held = [enqueue("hold", number) for number in range(11)]
-        expiring = enqueue("expire")
         site.until(lambda: len(site.attempts("held")) >= 10)
+        expiring = enqueue("expire")
         site.until(lambda: client.queues.describe("default").waiting == 2)
         seen["at once"] = len(site.attempts("held"))
         site.release("held")
