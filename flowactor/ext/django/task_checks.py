@@ -39,14 +39,17 @@ def check_tasks(config: conf.Config) -> Iterator[checks.CheckMessage]:
             checked_label("the option 'on'", label)
     except (ImproperlyConfigured, fa.ConfigurationError) as error:
         yield checks.Error(str(error), id="flowactor.E001")
-    for name in config.tasks.entries:
+    for name, options in config.tasks.entries.items():
         problem = _problem_of_pattern(name) if is_pattern(name) else _problem_of_path(name)
-        if problem:
-            yield checks.Warning(
-                f"The entry {name!r} of the option 'tasks' matches no task: {problem}.",
-                hint="A task's path is the module that defines it, followed by its name.",
-                id="flowactor.W010",
-            )
+        if not problem:
+            continue
+        text = f"The entry {name!r} of the option 'tasks' matches no task: {problem}."
+        hint = "A task's path is the module that defines it, followed by its name."
+        if options.get("at_most_once") and _is_certainly_wrong(name):
+            text += " The task that you mean would run without at_most_once."
+            yield checks.Error(text, hint=hint, id="flowactor.E001")
+        else:
+            yield checks.Warning(text, hint=hint, id="flowactor.W010")
     if config.tasks.values_of("on"):
         yield from _check_shared_queues(config)
 
@@ -80,6 +83,22 @@ def _check_shared_queues(config: conf.Config) -> Iterator[checks.CheckMessage]:
                 hint="Add a queue for that label to QUEUES, and set the option 'queue' with 'on'.",
                 id="flowactor.W011",
             )
+
+
+def _is_certainly_wrong(name: str) -> bool:
+    """For an entry that matches no task: False if the task may exist after all. The search for a
+    pattern is incomplete, and a module may need a library that only other machines have.
+    """
+    if is_pattern(name):
+        return False
+    module = name.rpartition(".")[0] or name
+    try:
+        import_module(module)
+    except ModuleNotFoundError as error:
+        return f"{module}.".startswith(f"{error.name}.")
+    except Exception:  # noqa: BLE001  # the module may raise anything
+        return False
+    return True
 
 
 def _problem_of_path(path: str) -> str:

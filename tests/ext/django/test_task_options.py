@@ -180,6 +180,17 @@ def test_the_system_check_finds_mistakes(entries, problem):
     assert [problem in message for message in found] == ([True] if problem else [])
 
 
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [(f"{FLAKY}y", "E001"), ("shopp.tasks.pay", "E001"), ("shopp.*", "W010"), (FLAKY, None)],
+)
+def test_a_misspelled_task_cannot_lose_at_most_once(name, expected):
+    """The real task would be repeated after a crash, so this is an error and not a warning."""
+    with with_tasks({name: {"at_most_once": True}}):
+        found = [x.id for x in checks.run_checks(databases=[]) if "matches no task" in x.msg]
+    assert found == ([f"flowactor.{expected}"] if expected else [])
+
+
 def test_only_the_listed_errors_are_retried(stack):
     """``RetryAfter`` need not be listed, and there are four attempts by default."""
     node = node_with(stack, {FLAKY: {"retry_on": ["builtins.ValueError"], "queue": "single"}})
