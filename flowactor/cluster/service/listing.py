@@ -262,7 +262,7 @@ def _versions(types: Sequence[str], select: Select) -> Iterator[VersionCount]:
                 label.workflow_type, label.version, NodeId(0), count, parked=0, oldest_ns=oldest_ns
             )
     for node, workflows in select(_CODE, {}):
-        for name, version in records.decode_plain(workflows):
+        for name, version, *_ in records.decode_plain(workflows):
             if not types or name in types:
                 yield VersionCount(name, version, node)
 
