@@ -23,6 +23,7 @@ from flowactor.workflow import (
     logger,
     must_await,
     noting_at_most_once,
+    refuse_dropping,
     resuming_context,
     sleep,
     undoing,
@@ -79,12 +80,26 @@ class Saga:
         # A fork must assume that this compensation can undo any step of the saga's block.
         self._register(undo, args).without_step()
 
-    def _register(self, undo: Callable[..., Awaitable[object]], args: tuple[Any, ...]) -> SagaMarks:
+    def drop_compensations(self) -> None:
+        """Keep the work that is done so far: its compensations will never run. Call this before
+        ``fa.continue_as_new`` inside the block. Later steps can register new compensations.
+
+        Raises:
+            WorkflowMisuse: the block is not open.
+        """
+        self._marks().drop()
+        self._undo.clear()
+
+    def _marks(self) -> SagaMarks:
         if self._open is None:
             raise WorkflowMisuse("a saga works only inside: async with fa.saga() as saga")
+        return self._open
+
+    def _register(self, undo: Callable[..., Awaitable[object]], args: tuple[Any, ...]) -> SagaMarks:
+        marks = self._marks()
         _check(undo, args)
         self._undo.append((undo, args, current_context()))
-        return self._open
+        return marks
 
     if not TYPE_CHECKING:  # a type checker refuses the block
 
@@ -112,12 +127,7 @@ class Saga:
         registered = self._undo[::-1]
         self._undo[:] = []
         if registered and isinstance(error, ContinuedAsNew):
-            logger.warning(
-                "continue_as_new inside a saga drops its compensations (%s): they will not run if"
-                " the workflow fails later. Call it after the block, or register them again in the"
-                " new history with saga.on_failure",
-                ", ".join(dict.fromkeys(_name_of(undo) for undo, *_ in registered)),
-            )
+            refuse_dropping(_name_of(undo) for undo, *_ in registered)
         # Compensate only after a failure or a cancellation. Other exceptions merely unwind the
         # code, for example when the run is unloaded from memory.
         if marks is None or not isinstance(error, Exception | Cancelled | BaseExceptionGroup):
@@ -142,8 +152,8 @@ def saga() -> Saga:
     """Open a saga with ``async with``.
 
     If the block raises or is cancelled, its steps are compensated in reverse order, and each
-    compensation is retried until it succeeds. The error then propagates. Steps that were
-    cancelled or have timed out first get their ``cancel_timeout`` to end.
+    compensation is retried until it succeeds. The error then propagates. Steps and children
+    that were cancelled or have timed out first get their ``cancel_timeout`` to end.
     """
     return Saga()
 

@@ -4,9 +4,15 @@
 class Cancelled(BaseException):
     """Raised in code whose scope was cancelled. Clean up if needed, then let it propagate.
 
+    ``except asyncio.CancelledError`` catches it too.
+
     Attributes:
         reason: the string passed to ``cancel``, or ``"deadline"``.
     """
+
+    # The scope in which it was raised. A slot keeps it out of copies and recorded failures.
+    __slots__ = ("_scope",)
+    _scope: object
 
     def __init__(self, reason: str = "") -> None:
         super().__init__(reason or "cancelled")

@@ -13,6 +13,7 @@ from typing import Final, Self
 
 from flowactor.codec.old_wording import worded
 from flowactor.errors import WorkflowMisuse
+from flowactor.workflow.cleanup import CleanupCall
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
@@ -102,12 +103,13 @@ class Semaphore(_Guard):
             Cancelled: the innermost scope is cancelled. The semaphore was not acquired.
         """
         scheduler = self._scheduler("Semaphore.acquire")
-        task = await scheduler.blocking_task("Semaphore.acquire")
-        if self._value:
-            self._value -= 1
-            await scheduler.count_turn()
-            return
-        await self._wait(task)
+        async with CleanupCall("Semaphore.acquire"):
+            task = await scheduler.blocking_task("Semaphore.acquire")
+            if self._value:
+                self._value -= 1
+                await scheduler.count_turn()
+                return
+            await self._wait(task)
 
     def release(self) -> None:
         """Release the semaphore. The branch that has waited longest acquires it immediately."""
@@ -147,16 +149,17 @@ class Lock(_Guard):
             WorkflowMisuse: this branch already holds the lock, so it would deadlock.
         """
         scheduler = self._scheduler("Lock.acquire")
-        task = await scheduler.blocking_task("Lock.acquire")
-        if self._owner is task:
-            raise WorkflowMisuse(
-                f"this branch {worded('already holds the lock')}, and would wait for itself"
-            )
-        if self._owner is None:
-            self._owner = task
-            await scheduler.count_turn()
-            return
-        await self._wait(task)
+        async with CleanupCall("Lock.acquire"):
+            task = await scheduler.blocking_task("Lock.acquire")
+            if self._owner is task:
+                raise WorkflowMisuse(
+                    f"this branch {worded('already holds the lock')}, and would wait for itself"
+                )
+            if self._owner is None:
+                self._owner = task
+                await scheduler.count_turn()
+                return
+            await self._wait(task)
 
     def release(self) -> None:
         """Release the lock. The branch that has waited longest acquires it.

@@ -77,6 +77,9 @@ class Nursery:
     def fail(self, error: BaseException) -> None:
         """Record the error of a branch or of the block itself, and cancel the others."""
         self._errors.append(error)
+        status = self.cancel_scope._status  # noqa: SLF001  # a nursery is its scope's other half
+        if isinstance(error, Cancelled) and status is not None and status.cleanup:
+            return  # a wait in cleanup code was cancelled, which must not stop the other calls
         self.cancel_scope.cancel("another branch of the nursery failed")
 
     async def __aenter__(self) -> Self:
@@ -141,15 +144,20 @@ class Nursery:
             return None
         if all(isinstance(error, Cancelled) for error in self._errors):
             return self._errors[0]
-        return BaseExceptionGroup("errors in a nursery", self._errors)
+        group = BaseExceptionGroup("errors in a nursery", self._errors)
+        assert self._parent is not None, "the block was entered"
+        # In cleanup code, the context tells the enclosing blocks that they are cleanup too.
+        group.__context__ = self._parent.status.handling
+        return group
 
 
 class _NurseryWait(Wait):
     """The wait of a finished block for its branches."""
 
-    __slots__ = ("_aborted", "_nursery")
+    __slots__ = ("_aborted", "_nursery", "_scheduler")
 
     def __init__(self, nursery: Nursery) -> None:
+        self._scheduler = current("a nursery")
         self._nursery = nursery
         self._aborted = False
 
@@ -159,7 +167,7 @@ class _NurseryWait(Wait):
             self._aborted = True
             parent = self._nursery._parent  # noqa: SLF001  # the wait is the nursery's own
             assert parent is not None
-            self._nursery._errors.append(Cancelled(parent.status.why()))  # noqa: SLF001
+            self._nursery._errors.append(self._scheduler.cancellation(parent))  # noqa: SLF001
         return False
 
 

@@ -73,7 +73,7 @@ async def variable(name: str, initial: T) -> Variable[T]:
 async def _record(changed: Variable[T], value: T) -> None:
     """Set the variable, and issue the command that records its value in the history."""
     scheduler = current("variable")
-    task = await scheduler.blocking_task("variable")
+    task = await scheduler.passing_task("variable")
     where = f"value of variable {changed.name!r}"
     data = payloads.encode_exact(value, None, where, level=scheduler.level)
     # Keep a copy, like the recorded value: the run must not see later changes of the original

@@ -479,8 +479,8 @@ def _last_command(history: Sequence[Activated]) -> commands.Command | None:
 
 
 def _ending(history: Sequence[Activated], status: str) -> _Ending | None:
-    """None unless the run has failed or was cancelled."""
-    if status == RunStatus.CANCELLED.value:
+    """None unless the run has failed, or was cancelled by a request or by its timeout."""
+    if status in (RunStatus.CANCELLED.value, RunStatus.TIMED_OUT.value):
         for position, activated in enumerate(history):
             if any(isinstance(event, events.CancelRequested) for event in activated.events):
                 return _Ending(ForkPoint(position), position)

@@ -1,4 +1,4 @@
-"""Tracks the bodies of steps inside sagas, so that a saga can wait for them before it compensates.
+"""Tracks the bodies of steps, so that a saga or other cleanup code can wait for them to end.
 
 Only the node that has begun a body knows about it, and nothing here is replicated. See
 ``workflow.steps.stopped_calls`` for the saga's side.
@@ -26,14 +26,22 @@ class SagaBody:
         deadline: until when a saga waits for it. It is infinite while the attempt is in progress.
         has_ended: set when the function has really ended.
         is_in_thread: it runs in a thread of this process, so cancelling it would not end it.
+        delays_handover: it is inside a saga, or cleanup code is already waiting for it.
     """
 
-    __slots__ = ("_forget", "cancel_timeout", "deadline", "has_ended", "is_in_thread")
+    __slots__ = (
+        "_forget",
+        "cancel_timeout",
+        "deadline",
+        "delays_handover",
+        "has_ended",
+        "is_in_thread",
+    )
 
     def __init__(self, cancel_timeout: float, forget: "Callable[[SagaBody], None]") -> None:
         self.cancel_timeout: Final = cancel_timeout
         self.deadline = math.inf
-        self.is_in_thread = False
+        self.is_in_thread = self.delays_handover = False
         self.has_ended: Final = trio.Event()
         self._forget: Final = forget
 
@@ -72,6 +80,7 @@ class SagaBodies:
         bodies = [(step, body) for step in steps for body in self._bodies.get((run_id, step), ())]
         for _, body in bodies:
             self.stop(body)  # a cancelled attempt may still be unwinding
+            body.delays_handover = True
         for _, body in bodies:
             with trio.move_on_at(body.deadline):
                 await body.has_ended.wait()
@@ -91,7 +100,7 @@ class SagaBodies:
                 seconds = body.deadline - now
                 if math.isinf(seconds):
                     seconds = body.cancel_timeout - overdue_seconds if body.is_in_thread else 0
-                if seconds > waits.get(run_id, 0):
+                if body.delays_handover and seconds > waits.get(run_id, 0):
                     waits[run_id] = seconds
         return waits
 
@@ -99,7 +108,7 @@ class SagaBodies:
         """Wait for the bodies of a run that have outlived their attempts, up to their deadlines."""
         await trio.lowlevel.checkpoint()
         bodies = [body for key, some in self._bodies.items() if key[0] == run_id for body in some]
-        for body in bodies:
+        for body in (body for body in bodies if body.delays_handover):
             with trio.move_on_at(body.deadline):
                 await body.has_ended.wait()
 

@@ -4,18 +4,24 @@ Cancellation is a tree of statuses. The rules are Trio's, with a defined order o
 task has exactly one status: the status of the innermost scope it has entered. A status is cancelled
 if it was cancelled itself, or if its parent is cancelled and it is not shielded. Cancellation is
 level-triggered: every blocking call in a cancelled scope raises ``Cancelled`` until the scope is
-left.
+left. Only the calls of cleanup code are an exception (``unwinding``).
 """
 
 import contextvars
-from collections.abc import Coroutine, Generator, Iterator
+from collections.abc import Callable, Coroutine, Generator, Iterator
+from contextlib import AbstractContextManager
 from random import Random
 from types import coroutine
-from typing import Any, ClassVar, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
 from flowactor.identity import StepKey
+from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.engine.causes import HandlerCause
+from flowactor.workflow.engine.cleanup_time import CleanupTime
+
+if TYPE_CHECKING:
+    from flowactor.workflow.steps.stopped_calls import StoppedCalls
 
 
 class Wait:
@@ -49,7 +55,15 @@ class Yielded(Wait):
 @coroutine
 def suspend(wait: Wait) -> Generator[Wait, Any, Any]:
     """Return control to the scheduler until it resumes this task."""
-    return (yield wait)
+    value = yield wait
+    # While an exception is thrown into a coroutine, ``sys.exception`` does not see the exceptions
+    # that its callers are handling. So newer runs get their cancellations as values.
+    if isinstance(value, Cancelled):
+        try:
+            raise value
+        finally:
+            del value  # avoids a cycle through this frame
+    return value
 
 
 class Parent(Protocol):
@@ -65,9 +79,31 @@ class CancelStatus:
         called: this scope itself was cancelled.
         cancelled: a cancellation is in effect here, from this scope or an enclosing one.
         shield: cancellations of enclosing scopes have no effect here.
+        is_exempt: the same, because cleanup code has entered this scope.
+        handling: the cancellation whose cleanup code has entered this scope or one around it.
+        cleanup: the time for that code, unless it is shielded.
+        pause_deadline: in such a scope, returns a block during which its deadline does not pass.
+        time, stopped: the time for the cleanup of this scope's own cancellation, and the calls that
+            it has stopped. Both are created on first use.
+        has_absorbed: the scope was left, and its cancellation has ended there.
     """
 
-    __slots__ = ("called", "cancelled", "children", "parent", "reason", "shield", "tasks")
+    __slots__ = (
+        "called",
+        "cancelled",
+        "children",
+        "cleanup",
+        "handling",
+        "has_absorbed",
+        "is_exempt",
+        "parent",
+        "pause_deadline",
+        "reason",
+        "shield",
+        "stopped",
+        "tasks",
+        "time",
+    )
 
     def __init__(self, parent: "CancelStatus | None", *, shield: bool = False) -> None:
         self.parent = parent
@@ -77,11 +113,18 @@ class CancelStatus:
         self.tasks: dict[Task, None] = {}
         self.children: dict[CancelStatus, None] = {}
         self.cancelled: bool = parent is not None and parent.cancelled and not shield
+        self.is_exempt = self.has_absorbed = False
+        self.handling: Cancelled | None = None if parent is None else parent.handling
+        self.cleanup: CleanupTime | None = None if parent is None or shield else parent.cleanup
+        self.pause_deadline: Callable[[], AbstractContextManager[None]] | None = None
+        self.time: CleanupTime | None = None
+        self.stopped: StoppedCalls | None = None
         if parent is not None:
             parent.children[self] = None
 
     def close(self) -> None:
         """Remove this node from the tree."""
+        self.handling = self.pause_deadline = None
         if self.parent is not None:
             del self.parent.children[self]
 
@@ -89,12 +132,25 @@ class CancelStatus:
         """Drop the references to tasks and children, here and further up. No task runs any more."""
         self.tasks.clear()
         self.children.clear()
+        self.handling = self.pause_deadline = self.stopped = None
         if self.parent is not None:
             self.parent.release()
 
     def parent_is_visible(self) -> bool:
         """True if the parent is cancelled and no shield stops that here."""
-        return self.parent is not None and self.parent.cancelled and not self.shield
+        is_protected = self.shield or self.is_exempt
+        return self.parent is not None and self.parent.cancelled and not is_protected
+
+    def outwards(self) -> "Iterator[CancelStatus]":
+        """This status and all that enclose it."""
+        status: CancelStatus | None = self
+        while status is not None:
+            yield status
+            status = status.parent
+
+    def source(self) -> "CancelStatus":
+        """The outermost status whose cancellation is in effect here. It is going to absorb it."""
+        return next(status for status in self.outwards() if not status.parent_is_visible())
 
     def why(self) -> str:
         """The reason of the innermost cancellation in force."""

@@ -1,4 +1,8 @@
-"""Warns of cleanup code that does not run because its scope is cancelled."""
+"""Warns of an ``await`` in an ``except`` or ``finally`` block that raises ``Cancelled`` at once.
+
+That is a wait, or a call in a block that handles another error, which may be a fallback. In runs
+that began below level ``CLEANUP_RUNS``, it is any call without a shield.
+"""
 
 import contextvars
 import sys
@@ -15,9 +19,8 @@ def warn_if_cleanup(what: str) -> None:
     """Log a warning if the caller is cleanup code. Its call ``what`` is about to be cancelled."""
     if location := _cleanup_location() or _LOCATION.get(""):
         logger.warning(
-            "%s: %s is skipped, because every await raises Cancelled once a run or a scope is"
-            " cancelled, also in finally and except blocks. To run cleanup code, shield it: with"
-            " fa.CancelScope(shield=True): await ...",
+            "%s: %s is skipped, together with the rest of its block, because its run or scope is"
+            " cancelled. If it must run, shield it: with fa.CancelScope(shield=True): await ...",
             location,
             what,
         )

@@ -10,7 +10,7 @@ would defeat that policy.
 
 from collections.abc import Callable
 from datetime import datetime
-from typing import Any, Literal, TypeVar, TypeVarTuple, Unpack, overload
+from typing import Any, Final, Literal, TypeVar, TypeVarTuple, Unpack, overload
 
 from attrs import evolve
 
@@ -18,8 +18,8 @@ from flowactor._support.conversions import delay_until
 from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId
-from flowactor.levels import CHILD_IDS_REUSED, DELAY_TIMES, LONG_LIVES
-from flowactor.limits import REQUEST_NUMBER_MAX
+from flowactor.levels import CHILD_IDS_REUSED, CLEANUP_RUNS, DELAY_TIMES, LONG_LIVES
+from flowactor.limits import CANCEL_TIMEOUT_SECONDS, REQUEST_NUMBER_MAX
 from flowactor.machine.messages.kinds import (
     ParentClose,
     SendCancel,
@@ -30,12 +30,15 @@ from flowactor.machine.messages.kinds import (
 from flowactor.machine.start_policy import IfTaken
 from flowactor.machine.values.input_digests import digest_in_advance
 from flowactor.workflow.cancellation import Cancelled
+from flowactor.workflow.cleanup import CleanupCall
 from flowactor.workflow.clock import now
 from flowactor.workflow.definition import definition_of, imported_definitions
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.outgoing import SentMessage
 from flowactor.workflow.engine.retries.item_values import ANY_TARGET
+from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature
+from flowactor.workflow.engine.tasks import Task
 from flowactor.workflow.functions import Startable
 from flowactor.workflow.guards.awaits import must_await
 from flowactor.workflow.messaging.handles import RunHandle, result_of
@@ -54,6 +57,7 @@ from flowactor.workflow.starting.checks import checked_seconds
 from flowactor.workflow.starting.keywords import (
     check_keywords,
 )
+from flowactor.workflow.steps.stopped_calls import OPEN_SAGAS, StoppedChild
 
 R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
@@ -70,6 +74,8 @@ class ChildOptions(RunOptions, total=False):
             message, with the child's ``RunHandle``.
         if_closed: what to do if a closed run of the same type has the id, as in ``Client.start``.
             By default, and always for an open run, the start raises ``AlreadyExists``.
+        cancel_timeout: how long a saga or other cleanup code waits for the child to end after it
+            has cancelled it; 60 seconds by default.
     """
 
     id: str | None
@@ -77,6 +83,10 @@ class ChildOptions(RunOptions, total=False):
     on_parent_close: Literal["cancel", "terminate", "abandon"]
     on_end: Callable[[RunHandle[Any]], object] | None
     if_closed: Literal["attach", "refuse", "replace", "retry"] | None
+    cancel_timeout: Span
+
+
+_OPTION_LEVELS: Final = {"if_closed": CHILD_IDS_REUSED, "cancel_timeout": CLEANUP_RUNS}
 
 
 @overload
@@ -100,7 +110,8 @@ async def start_child(workflow: Any, /, *args: Any, **options: Any) -> RunHandle
         AlreadyExists: another run has this id, and ``if_closed`` does not apply.
         UnknownWorkflowType: no node has registered the type.
     """
-    handle: RunHandle[Any] = await _child("start_child", workflow, args, options, to_end=False)
+    async with CleanupCall("start_child"):
+        handle: RunHandle[Any] = await _child("start_child", workflow, args, options, to_end=False)
     return handle
 
 
@@ -122,7 +133,8 @@ async def execute_child(workflow: Any, /, *args: Any, **options: Any) -> Any:
     This combines ``start_child`` and ``RunHandle.result``, and raises the errors of both.
     Cancelling the wait cancels the child, unless ``on_parent_close`` is ``"abandon"``.
     """
-    return await _child("execute_child", workflow, args, options, to_end=True)
+    async with CleanupCall("execute_child"):
+        return await _child("execute_child", workflow, args, options, to_end=True)
 
 
 async def _child(
@@ -135,6 +147,8 @@ async def _child(
         raise WorkflowMisuse(f"fa.{what} works only in workflow code: use client.start")
     scheduler, task = await sender(what)
     call, start = _start_of(what, workflow, args, options, scheduler.level)
+    cancel_timeout = options.get("cancel_timeout", CANCEL_TIMEOUT_SECONDS)
+    cancel_timeout_ns = span_ns(checked_seconds("cancel_timeout", cancel_timeout))
     # Handlers of actors were released with untyped results, and actors have no versions.
     is_run = scheduler.info.version != ACTOR_VERSION
     is_typed = isinstance(workflow, Call) and is_run and scheduler.level >= LONG_LIVES
@@ -177,16 +191,31 @@ async def _child(
     except Cancelled:
         # The code has no handle with which it could cancel the child.
         if start.on_parent_close is not ParentClose.ABANDON:
-            cancel = SendCancel(f"its parent {scheduler.info.workflow_id!r} has stopped waiting")
-            outbox.emit(task, outbox.key(task, "cancel"), to, cancel, Wanted.NONE)
+            due_ns = scheduler.now_ns + cancel_timeout_ns
+            _cancel(scheduler, task, to, StoppedChild(child_id, sent, due_ns))
         raise
     # ``BY_INPUT`` means that ``if_closed`` was omitted. With that option, the start may have
     # attached to an earlier run, whose id is in the answer, or in the reply if that came first.
     if start.if_closed is not IfTaken.BY_INPUT:
         run_id = sent.reply.run_id if sent.reply else RunId(answer.run_id or run_id)
+    own_start = None if start.on_end else sent
     return RunHandle(
-        child_id, run_id, returns, None if start.on_end else sent, keeps_type=keeps_type
+        child_id,
+        run_id,
+        returns,
+        own_start,
+        keeps_type=keeps_type,
+        cancel_timeout_ns=cancel_timeout_ns,
     )
+
+
+def _cancel(scheduler: Scheduler, task: Task, to: tuple[str, str], child: StoppedChild) -> None:
+    """Cancel a child whose caller was cancelled, and let the cleanup wait for its end."""
+    cancel = SendCancel(f"its parent {scheduler.info.workflow_id!r} has stopped waiting")
+    scheduler.outbox.emit(task, scheduler.outbox.key(task, "cancel"), to, cancel, Wanted.NONE)
+    if scheduler.level >= CLEANUP_RUNS and child.start.has_reply:
+        for stopped in (scheduler.stopped_with(task), *OPEN_SAGAS.get()):
+            stopped.children[child] = None
 
 
 def _imported_signature(start: StartChild) -> Signature | None:
@@ -203,7 +232,7 @@ def _start_of(
     known = ChildOptions.__annotations__
     if unknown := [name for name in options if name not in known]:
         # Replays compare this message, so older runs keep their list.
-        listed = [name for name in known if name != "if_closed" or level >= CHILD_IDS_REUSED]
+        listed = [name for name in known if level >= _OPTION_LEVELS.get(name, 0)]
         raise InvalidInput(
             f"{what} has no option {unknown[0]!r}; it has: {', '.join(listed)}. Pass the arguments"
             " of the child by position"

@@ -21,6 +21,7 @@ from flowactor.errors import (
     WorkflowTimedOut,
 )
 from flowactor.levels import CHECKED_SIGNALS
+from flowactor.levels import CLEANUP_RUNS
 from flowactor.limits import TEXT_BYTES_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import ReplyReceived
@@ -32,8 +33,9 @@ from flowactor.machine.messages.kinds import (
     SendUpdate,
 )
 from flowactor.machine.replies import Rejected, RunStatus
+from flowactor.workflow.cleanup import CleanupCall
 from flowactor.workflow.definition import HandlerKind, definition_of
-from flowactor.workflow.engine.context import inside
+from flowactor.workflow.engine.context import current, inside
 from flowactor.workflow.engine.errors.failures import summary
 from flowactor.workflow.engine.outgoing import SentMessage
 from flowactor.workflow.engine.readings import (
@@ -47,6 +49,9 @@ from flowactor.workflow.messaging.messages import answer_to, encoded_call, reply
 from flowactor.workflow.messaging.queries import query_run
 from flowactor.workflow.names import checked_name, checked_signal_id
 from flowactor.workflow.starting.keywords import check_handler_keywords
+from flowactor.workflow.steps.calls import IS_UNDOING
+from flowactor.workflow.steps.stopped_calls import StoppedChild
+from flowactor.workflow.steps.stopped_wait import wait_for_child
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -80,6 +85,7 @@ class RunHandle(Generic[R]):
         start: SentMessage | None = None,
         *,
         keeps_type: bool = False,
+        cancel_timeout_ns: int = 0,
     ) -> None:
         self.id: Final = workflow_id
         self.run_id: Final = run_id
@@ -89,6 +95,7 @@ class RunHandle(Generic[R]):
         # The message that started this child, if its reply brings the outcome. Without it,
         # ``result`` must ask for the outcome.
         self._start: Final = start
+        self._cancel_timeout_ns: Final = cancel_timeout_ns
 
     def __repr__(self) -> str:
         return f"<RunHandle {self.id!r} run {self.run_id or 'current'}>"
@@ -118,13 +125,14 @@ class RunHandle(Generic[R]):
             AlreadyExists: the ``id`` was used for a signal with another name.
             Overloaded: the run's inbox stayed full for a minute.
         """
-        await sender("signal")
-        call = encoded_call(HandlerKind.SIGNAL, signal, args)
-        check_handler_keywords(HandlerKind.SIGNAL, signal, args, id=id)
-        signal_id = checked_signal_id(id)
-        is_checked = has_level(CHECKED_SIGNALS)
-        message = SendSignal(call.name, call.arguments, id=signal_id, is_checked=is_checked)
-        await answer_to(await send(self._to, message, call.signature))
+        async with CleanupCall("signal"):
+            await sender("signal")
+            call = encoded_call(HandlerKind.SIGNAL, signal, args)
+            check_handler_keywords(HandlerKind.SIGNAL, signal, args, id=id)
+            signal_id = checked_signal_id(id)
+            is_checked = has_level(CHECKED_SIGNALS)
+            message = SendSignal(call.name, call.arguments, id=signal_id, is_checked=is_checked)
+            await answer_to(await send(self._to, message, call.signature))
 
     @overload
     async def update(
@@ -179,14 +187,21 @@ class RunHandle(Generic[R]):
         Raises:
             NotFound, AlreadyClosed: the run does not exist, or has ended.
         """
-        return (await answer_to(await send(self._to, SendCancel(_checked(reason))))).changed
+        async with CleanupCall("cancel"):
+            answer = await answer_to(await send(self._to, SendCancel(_checked(reason))))
+        if self._start is not None and IS_UNDOING.get() and has_level(CLEANUP_RUNS):
+            # The saga's next compensation must not overtake the child.
+            due_ns = current("cancel").now_ns + self._cancel_timeout_ns
+            await wait_for_child(StoppedChild(self.id, self._start, due_ns))
+        return answer.changed
 
     @must_await
     async def terminate(self, reason: str = "") -> bool:
         """End the run without running any more of its code. Raises the same errors as
         ``cancel``.
         """
-        return (await answer_to(await send(self._to, SendTerminate(_checked(reason))))).changed
+        async with CleanupCall("terminate"):
+            return (await answer_to(await send(self._to, SendTerminate(_checked(reason))))).changed
 
     @must_await
     async def result(self) -> R:
@@ -199,6 +214,10 @@ class RunHandle(Generic[R]):
                 is the exception that the run raised.
             NotFound: the run does not exist.
         """
+        async with CleanupCall("result"):
+            return await self._result()
+
+    async def _result(self) -> R:
         scheduler, _ = await sender("result")
         if self.id == scheduler.info.workflow_id:
             raise WorkflowMisuse(f"{self.id!r} waits for its own result, so it could never end")
@@ -220,6 +239,13 @@ async def call_handler(
     to: tuple[str, str], kind: HandlerKind, handler: Any, args: tuple[Any, ...], call_id: str | None
 ) -> Any:
     """Send an update to (workflow id, run id), or a query to an actor, and return its result."""
+    async with CleanupCall(kind.value):
+        return await _call_handler(to, kind, handler, args, call_id)
+
+
+async def _call_handler(
+    to: tuple[str, str], kind: HandlerKind, handler: Any, args: tuple[Any, ...], call_id: str | None
+) -> Any:
     scheduler, _ = await sender(kind.value)
     workflow_id, _ = to
     if workflow_id == scheduler.info.workflow_id:

@@ -15,6 +15,7 @@ from typing import Any, Final
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.errors import ConfigurationError, WorkflowMisuse
 from flowactor.levels import RUN_QUERIES
+from flowactor.workflow.cleanup import CleanupCall
 from flowactor.workflow.definition import HandlerKind
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.signatures import Signature
@@ -82,9 +83,10 @@ async def query_run(
             " and then start a new run or continue this run as new."
         )
         raise error
-    scheduler, _ = await sender("query")
-    call = encoded_call(HandlerKind.QUERY, query, args)
-    typed_step = copy.copy(query_step)
-    typed_step.signature = _QuerySignature(call, scheduler.level)
-    # Replays compare the arguments of a step, so the context travels as the step's own context.
-    return await typed_step(*to, call.name, without_context(call.arguments))
+    async with CleanupCall("query"):
+        scheduler, _ = await sender("query")
+        call = encoded_call(HandlerKind.QUERY, query, args)
+        typed_step = copy.copy(query_step)
+        typed_step.signature = _QuerySignature(call, scheduler.level)
+        # Replays compare the arguments of a step, so the context travels as the step's own context.
+        return await typed_step(*to, call.name, without_context(call.arguments))

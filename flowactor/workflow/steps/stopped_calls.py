@@ -1,8 +1,9 @@
-"""Notes which steps of a saga's block may have left their function running.
+"""Notes which calls of a saga's block, or of a cancelled scope, may still be running.
 
 A thread cannot be interrupted, so a step that is cancelled or times out may still have its effect
 afterwards. A compensation that ran before then would find nothing to undo. The saga therefore
-passes these calls to a built-in step (``stopped_wait``) before it compensates.
+passes these calls to a built-in step (``stopped_wait``) before it compensates. Since level 13,
+other cleanup code does the same (``workflow.cleanup``), and both also wait for cancelled children.
 
 A replay compares the arguments of that step. So whether a call is noted depends only on the
 history, and never on options such as timeouts, which may change while runs are open.
@@ -16,15 +17,19 @@ history, and never on options such as timeouts, which may change while runs are 
 - *Holding back the steps that are compensations.* A compensation can also be a message or a child.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Final
+from typing import Final, NamedTuple
 
 from flowactor.identity import StepKey, describe_key
 from flowactor.levels import SAGAS_AWAIT_STEPS
 from flowactor.machine.events import StepCompleted, StepEnded
+from flowactor.workflow.engine.outgoing import SentMessage
 from flowactor.workflow.engine.run_level import has_level
+from flowactor.workflow.engine.tasks import Task
+
+WAIT_STEP: Final = "flowactor.wait_for_stopped_steps"
 
 OPEN_SAGAS: "Final[ContextVar[tuple[StoppedCalls, ...]]]" = ContextVar(
     "flowactor_sagas", default=()
@@ -34,19 +39,48 @@ OPEN_SAGAS: "Final[ContextVar[tuple[StoppedCalls, ...]]]" = ContextVar(
 _INTERRUPTIONS: Final = ("flowactor.errors.StepTimedOut", "flowactor.errors.StepOutcomeUnknown")
 
 
+class StoppedChild(NamedTuple):
+    """A child that was cancelled. ``due_ns`` is the end of its ``cancel_timeout``."""
+
+    workflow_id: str
+    start: SentMessage
+    due_ns: int
+
+
 class StoppedCalls:
-    """The calls of one saga that were cancelled, or of which an attempt may have timed out.
+    """Calls that were cancelled. A saga also has those whose attempt may have timed out.
+
+    The object is true if it has any calls.
 
     Attributes:
-        names: their keys in readable form.
+        names: the keys of the steps in readable form, as an ordered set.
+        children: the children, as an ordered set.
+        waiting: while one task waits for these calls, the other tasks that wait for it.
     """
 
     def __init__(self) -> None:
-        self.names: Final[list[str]] = []
+        self.names: Final[dict[str, None]] = {}
+        self.children: Final[dict[StoppedChild, None]] = {}
+        self.waiting: dict[Task, None] | None = None
+
+    def __bool__(self) -> bool:
+        return bool(self.names or self.children)
 
     def note(self, step: StepKey) -> None:
-        """Add a call."""
-        self.names.append(describe_key(step))
+        """Add a step."""
+        self.names[describe_key(step)] = None
+
+    def add(self, other: "StoppedCalls") -> None:
+        """Add the calls of ``other``."""
+        self.names.update(other.names)
+        self.children.update(other.children)
+
+    def discard(self, names: Iterable[str], children: Iterable[StoppedChild] = ()) -> None:
+        """Remove calls that nobody needs to wait for anymore."""
+        for name in names:
+            self.names.pop(name, None)
+        for child in children:
+            self.children.pop(child, None)
 
     def enter(self) -> None:
         """Watch the steps that this task and its new branches call from now on."""
@@ -68,6 +102,15 @@ class StoppedCalls:
             yield
         finally:
             self.leave()
+
+
+def leaves_of(error: BaseException) -> Iterator[BaseException]:
+    """The error itself, or the members of a group. ``except*`` copies only the groups."""
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            yield from leaves_of(member)
+    else:
+        yield error
 
 
 def may_have_left_a_body(outcome: StepCompleted | StepEnded) -> bool:

@@ -37,11 +37,11 @@ def cleanup_among(calls: dict[StepKey, BaseException], end: BaseException) -> tu
         calls: for each call, the error that the code was handling when it made the call.
         end: the error with which the run ends.
     """
-    fatal = _related(end).keys()
+    fatal = related_errors(end).keys()
     return tuple(
         key
         for key, handled in calls.items()
-        if _is_cancellation(handled) or not fatal.isdisjoint(_related(handled))
+        if _is_cancellation(handled) or not fatal.isdisjoint(related_errors(handled))
     )
 
 
@@ -51,7 +51,7 @@ def _is_cancellation(error: BaseException) -> bool:
     return isinstance(error, Cancelled)
 
 
-def _related(error: BaseException) -> dict[int, BaseException]:
+def related_errors(error: BaseException) -> dict[int, BaseException]:
     """An error with its causes and its members, by identity."""
     found = dict[int, BaseException]()
     waiting = [error]

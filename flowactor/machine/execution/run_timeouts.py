@@ -1,0 +1,74 @@
+"""Ends a run at its timeout, after it has cleaned up (rule *timeout_allows_cleanup*).
+
+At its deadline, the run is cancelled and gets a second deadline. It closes as ``timed_out`` when
+its code ends, whatever the outcome is, or else at the second deadline. A run that has nothing to
+clean up, or whose code cannot run, closes at once. So does a run that began below level 13.
+"""
+
+from typing import Final
+
+from flowactor._support.lazy_classes import frozen
+from flowactor.codec.record_layouts import record
+from flowactor.levels import TIMEOUT_CLEANUP
+from flowactor.limits import CANCEL_TIMEOUT_SECONDS, CLEANUP_SECONDS, NANOSECONDS
+from flowactor.machine.events import CancelRequested
+from flowactor.machine.live_state import LiveState
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.rows.run_records import ResidentTable
+from flowactor.machine.state import RunState, StepState
+
+
+@record(2960)
+@frozen
+class TimingOut:
+    """A run is cleaning up after its timeout, and will close with this reason. Since level 13."""
+
+    reason: str
+
+
+TIMING_OUT: Final = ResidentTable[TimingOut]("timing_out")
+
+
+def reach_deadline(live: LiveState, run: RunState) -> None:
+    """Handle a run's deadline, which has passed."""
+    if timing_out := live.records.table(TIMING_OUT).get(run.run_id):
+        reason = f"{timing_out.reason}, and its cleanup did not finish in time"
+        live.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
+        return
+    reason = live.timeout_reason(run)
+    if not _can_clean_up(live, run):
+        live.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
+        return
+    live.records.table(TIMING_OUT).put(run.run_id, "", TimingOut(reason))
+    # The time counts from now, because the cluster may have been down at the deadline.
+    live.move_deadline(run, live.clock_ns + _wait_ns(live, run) + CLEANUP_SECONDS * NANOSECONDS)
+    if not run.cancel_requested:
+        run.cancel_requested = True
+        live.enqueue(run, CancelRequested(reason))
+
+
+def close_if_timed_out(live: LiveState, run: RunState) -> bool:
+    """The run's code has ended. Close the run and return True if it had reached its timeout."""
+    timing_out = live.records.table(TIMING_OUT).get(run.run_id) if run.deadline_ns else None
+    if timing_out is not None:
+        live.close_run(run, RunStatus.TIMED_OUT, reason=timing_out.reason)
+    return timing_out is not None
+
+
+def _can_clean_up(live: LiveState, run: RunState) -> bool:
+    if live.level < TIMEOUT_CLEANUP or not run.position:
+        return False
+    if run.status is not RunStatus.RUNNING or live.hold_of(run.run_id):
+        return False
+    if any(step.command.is_job for step in run.steps.values()):
+        return False  # the step is all of its code
+    started = live.history.started(run.run_id)
+    return started is not None and started.level >= TIMEOUT_CLEANUP
+
+
+def _wait_ns(live: LiveState, run: RunState) -> int:
+    """The time that the cleanup may spend waiting for the calls that the timeout stops."""
+    steps = [step for step in run.steps.values() if step.state is StepState.RUNNING]
+    if not steps and not live.outbox.relations.of((run.slot, run.run_id)).children:
+        return 0
+    return max(CANCEL_TIMEOUT_SECONDS * NANOSECONDS, *(x.command.cleanup_ns for x in steps), 0)
