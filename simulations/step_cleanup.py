@@ -1,4 +1,7 @@
-"""A workload of sagas that cancel a step with a slow cleanup, and wait for it."""
+"""A workload of sagas that cancel a step with a slow cleanup, and wait for it.
+
+Some are cancelled by a deadline, and others by the timeout of their run.
+"""
 
 from random import Random
 from typing import Final
@@ -12,6 +15,7 @@ from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.simulation.world import World, current_world
 
 PREFIX: Final = "lingering/"
+CHILD_PREFIX: Final = "timed/"
 
 
 async def _record(what: str, seconds: float = 0.01) -> None:
@@ -49,7 +53,26 @@ async def abort_export(after: float, cleanup: float, is_awaited: bool) -> bool:
     return scope.cancelled_caught
 
 
-WORKFLOWS: Final = (abort_export,)
+@fa.workflow
+async def endless_export(cleanup: float) -> None:
+    try:
+        await export_rows(cleanup)
+    finally:
+        await remove_export(cleanup)
+
+
+@fa.workflow
+async def limit_export(timeout: float, cleanup: float) -> bool:
+    """Return whether the export has timed out."""
+    child = f"{CHILD_PREFIX}{fa.workflow_info().workflow_id}"
+    try:
+        await fa.execute_child(endless_export, cleanup, id=child, timeout=timeout)
+    except fa.WorkflowTimedOut:
+        return True
+    return False
+
+
+WORKFLOWS: Final = (abort_export, endless_export, limit_export)
 
 
 def check_cancelled(world: World) -> None:
@@ -83,6 +106,8 @@ def with_step_cleanup(scenario: Scenario, depth: Depth) -> Scenario:
         )
         for number in range(5)
     ]
+    at = round(rng.uniform(0, scenario.seconds / 2), 3)
+    starts.append(Start(at, "limit_export", f"{PREFIX}timeout", (1.0, rng.choice((0.1, 2.5)))))
     is_calm = depth is Depth.CORE and not (scenario.faults or scenario.changes)
     return evolve(
         scenario,

@@ -18,6 +18,7 @@ from flowactor.workflow import (
     ContinuedAsNew,
     SagaMarks,
     StoppedCalls,
+    as_cancellation,
     checkpoint,
     current_context,
     logger,
@@ -128,6 +129,7 @@ class Saga:
         self._undo[:] = []
         if registered and isinstance(error, ContinuedAsNew):
             refuse_dropping(_name_of(undo) for undo, *_ in registered)
+        error = None if error is None else as_cancellation(error)
         # Compensate only after a failure or a cancellation. Other exceptions merely unwind the
         # code, for example when the run is unloaded from memory.
         if marks is None or not isinstance(error, Exception | Cancelled | BaseExceptionGroup):

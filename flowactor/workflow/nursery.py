@@ -10,6 +10,7 @@ from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
+from flowactor.workflow.engine.unwinding import as_cancellation
 from flowactor.workflow.guards.awaits import must_await
 from flowactor.workflow.locks import Semaphore
 from flowactor.workflow.scopes import CancelScope
@@ -99,12 +100,13 @@ class Nursery:
             self.cancel_scope.cancel()
             await self.__aexit__(None, None, None)
             return False
-        if error is not None and not isinstance(error, (Exception, Cancelled, BaseExceptionGroup)):
+        own_error = None if error is None else as_cancellation(error)
+        if not isinstance(own_error, Exception | Cancelled | BaseExceptionGroup | None):
             # The run is being removed from memory, or the process is stopping: do not wait for
             # branches.
             return False
-        if error is not None:
-            self.fail(error)
+        if own_error is not None:
+            self.fail(own_error)
         if forgotten := current("a nursery").forgotten.error():  # a call lacks its ``await``
             self.fail(forgotten)
         if self._children:

@@ -292,6 +292,7 @@ RULES: Final = (
     "every_attempt_is_admitted",
     "running_body_keeps_its_slot",
     "cleanup_is_awaited",
+    "timeout_allows_cleanup",
     "time_starts_once",
     "overlap_follows_policy",
     "schedule_keeps_its_bounds",

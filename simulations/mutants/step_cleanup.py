@@ -6,7 +6,7 @@ from attrs import evolve
 
 from flowactor.cluster.attempts.saga_bodies import SagaBodies
 from flowactor.cluster.attempts.step_reports import StepReports
-from flowactor.machine.execution import steps
+from flowactor.machine.execution import run_timeouts, steps
 from flowactor.machine.state import StepState
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth, Scenario
@@ -52,3 +52,17 @@ async def saga_does_not_wait(
 ) -> list[str]:
     """A saga compensates while its cancelled steps are still running."""
     return []
+
+
+@mutant(run_timeouts.reach_deadline, rule="timeout_allows_cleanup", workload=STEP_CLEANUP)
+def timeout_skips_cleanup(original: Original, live: Any, run: Any) -> None:
+    """A run that times out gets no time for its cleanup."""
+    original(live, run)
+    if run.status.is_open:
+        original(live, run)
+
+
+@mutant(run_timeouts.close_if_timed_out, rule="timeout_allows_cleanup", workload=STEP_CLEANUP)
+def timeout_becomes_cancellation(original: Original, live: Any, run: Any) -> bool:
+    """A run that has cleaned up after its timeout closes as its code has ended."""
+    return False

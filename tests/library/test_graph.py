@@ -572,6 +572,7 @@ PRIVATE_IMPORTS = {
         "noting_at_most_once",
         "must_await",
         "undoing",
+        "as_cancellation",
         "refuse_dropping",
         "resuming_context",
         "wait_until_ended",

@@ -1,5 +1,6 @@
 """Cancel scopes, deadlines and cancellation of runs: Trio's rules, with durable timers."""
 
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -77,6 +78,7 @@ def test_cancel_runs_cleanup(crash: int):
     driver = Driver(Cleanup, "o-1")
     commands = driver.cancel("customer left")
     assert isinstance(commands[0], CancelStep)
+    driver.execute()  # the wait for the cancelled step
     for turn in range(3):
         if turn == crash:
             driver.fail_over()
@@ -87,7 +89,7 @@ def test_cancel_runs_cleanup(crash: int):
         else:
             driver.fire()
     assert driver.ended == RunEndedCancelled("customer left")
-    assert [name for _, name, _ in driver.recorded] == ["refund", "refund"]
+    assert [name for _, name, _ in driver.recorded[1:]] == ["refund", "refund"]
     assert driver.cancel("too late") == ()
 
 
@@ -166,21 +168,20 @@ def test_cancel_each_blocking_point(where: str):
 class NeverBlocks:
     async def run(self, where: str) -> str:
         caught = []
-        try:
+        with suppress(fa.Cancelled):
             await fa.sleep(100)
-        except fa.Cancelled:
-            # Level-triggered: every later await raises as well.
-            for call in (
-                echo(1),
-                fa.sleep(0),
-                fa.checkpoint(),
-                fa.variable("v", 1),
-                fa.sleep_forever(),
-            ):
-                try:
-                    await call
-                except fa.Cancelled:
-                    caught.append("x")
+        # Level-triggered: every later await raises as well.
+        for call in (
+            echo(1),
+            fa.sleep(0),
+            fa.checkpoint(),
+            fa.variable("v", 1),
+            fa.sleep_forever(),
+        ):
+            try:
+                await call
+            except fa.Cancelled:
+                caught.append("x")
         return "".join(caught)
 
 

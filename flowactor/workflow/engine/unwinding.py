@@ -40,6 +40,16 @@ def _ported_class() -> type[Cancelled]:
     return type(Cancelled.__name__, (Cancelled, asyncio.CancelledError), names)
 
 
+def as_cancellation(error: BaseException) -> BaseException:
+    """Return ``error``, or the cancellation that it stands for. Code that was written for asyncio
+    may pass a cancellation on by raising a new ``asyncio.CancelledError``.
+    """
+    kind = type(error)
+    if (kind.__module__, kind.__name__) != ("asyncio.exceptions", "CancelledError"):
+        return error
+    return next(_in_progress(error), error)
+
+
 def handled_cancellation() -> Cancelled | None:
     """The latest cancellation that the running task is handling, unless it has been absorbed."""
     error = handled_error()

@@ -1,6 +1,5 @@
 """The fork of a saga that has compensated repeats the compensated steps."""
 
-import logging
 from contextlib import asynccontextmanager
 from itertools import product
 
@@ -284,10 +283,11 @@ async def test_a_bulk_fork_leaves_restarted_children_to_their_parent(node, autoj
         assert EFFECTS == ["look", "charge", "reserve", "ship"]
 
 
-async def test_continue_as_new_warns_if_it_drops_compensations(node, autojump_clock, caplog):
-    """A saga that has registered none is silent."""
+async def test_continue_as_new_does_not_drop_compensations(node, autojump_clock):
+    """The run is parked instead. A saga that has registered none continues."""
     async with node() as client:
-        await client.execute(Rounds.run, 2)
-    lines = [each for each in caplog.records if "continue_as_new" in each.getMessage()]
-    assert [line.levelno for line in lines] == [logging.WARNING]
-    assert "drops its compensations (undo)" in lines[0].getMessage()
+        await client.execute(Rounds.run, 1)
+        run = await client.start(Rounds.run, 2)
+        await trio.sleep(5)
+        assert "drops its compensations (undo)" in (await run.describe()).reason
+        assert EFFECTS == ["charge"]

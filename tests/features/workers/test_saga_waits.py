@@ -11,7 +11,7 @@ from tests.cluster.harness import cluster
 
 LOG: list[str] = []
 OPTIONS: dict = {}
-WARNING = "may still be running while its saga compensates"
+WARNING = "may still be running while the run cleans up after it"
 
 
 async def _book(seconds: float) -> None:

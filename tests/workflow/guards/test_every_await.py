@@ -671,8 +671,10 @@ class Cleanups:
 
 @pytest.mark.parametrize("name", [name for name in vars(Cleanups) if name[0] != "_"])
 def test_a_skipped_cleanup_step_is_logged_once(name, caplog):
-    """The warning names the step and its line, and explains shielding. Replays are silent."""
-    driver = Driver(workflow_of(getattr(Cleanups, name)))
+    """In an older run, the warning names the step and its line, and explains shielding. Replays are
+    silent.
+    """
+    driver = Driver(workflow_of(getattr(Cleanups, name)), level=12)
     driver.cancel()
     assert driver.status == "cancelled"
     (record,) = caplog.records
