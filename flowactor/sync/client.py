@@ -156,8 +156,8 @@ class Client:
         Starting again with the same ``id`` and arguments returns the same run. If you omit ``id``,
         a random id is used. ``version=0`` selects the version of the given class, or the newest
         registered version if you pass a name. A run that has not finished after ``timeout`` seconds
-        times out. ``attributes`` are search attributes for ``select``. ``retention`` overrides the
-        app's retention period.
+        cleans up and times out. ``attributes`` are search attributes for ``select``. ``retention``
+        overrides the app's retention period.
 
         If a run of this type already has the id, ``if_running`` or ``if_closed`` decides what
         happens, regardless of that run's input:

@@ -131,6 +131,7 @@ class Bundle:
         fa.deprecate_patch("paper")
         item = "box" if fa.patched("boxes") else "paper"
         await saga.step(charge, item, undo=lambda item: charge(f"refund of {item}"))
+        saga.drop_compensations()
 
 
 @fa.workflow
