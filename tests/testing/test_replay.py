@@ -54,8 +54,9 @@ def test_a_broken_version_reports_every_affected_history(histories):
     lines.
     """
     report = replay_histories(recorded.BROKEN, histories.values())
-    broken = {name for name in histories if name.startswith(("order", "cancelled", "failed"))}
-    assert len(broken) == ORDERS + 2 * EACH
+    kinds = ("order", "cancelled", "timed-out", "failed")
+    broken = {name for name in histories if name.startswith(kinds)}
+    assert len(broken) == ORDERS + 3 * EACH
     assert {result.name for result in report.failed} == broken
     assert set(verdicts(report).values()) == {Verdict.OK, Verdict.MISMATCH}
     with pytest.raises(fa.DeterminismViolation) as raised:

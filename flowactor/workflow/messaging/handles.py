@@ -20,8 +20,7 @@ from flowactor.errors import (
     WorkflowTerminated,
     WorkflowTimedOut,
 )
-from flowactor.levels import CHECKED_SIGNALS
-from flowactor.levels import CLEANUP_RUNS
+from flowactor.levels import CHECKED_SIGNALS, CLEANUP_RUNS
 from flowactor.limits import TEXT_BYTES_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import ReplyReceived
