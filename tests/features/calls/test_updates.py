@@ -95,19 +95,20 @@ async def test_the_answer_survives_the_owner(simulated_cluster, size):
 @pytest.mark.long
 @SIZES
 async def test_handlers_at_the_end_of_the_run(simulated_cluster, size):
-    """A handler is cancelled, awaited, or woken by the last line of ``run``."""
+    """A handler finishes its step, is awaited, is woken by the end of ``run``, or is cancelled."""
     assert len(simulated_cluster.serving) == size
     run = await simulated_cluster.client.start(Account.run, 1)
-    cancelled, awaited, woken, _ = await together(
-        run.update(Account.cheque, 8, 3600),
+    finished, awaited, woken, cancelled, _ = await together(
+        run.update(Account.cheque, 8, 3),
         run.update(Account.transfer, 4, 2),
         run.update(Account.statement),
+        run.update(Account.long_poll),
         after(1, run.signal(Account.close)),
     )
     assert isinstance(cancelled.__cause__, fa.AlreadyClosed)
     assert not cancelled.refused
     assert not cancelled.outcome_unknown
-    assert (awaited, woken, await run.result()) == (5, 1, 1)
+    assert (finished, awaited, woken, await run.result()) == (13, 5, 1, 1)
 
 
 @ONE

@@ -79,6 +79,10 @@ class Account:
         return self.final
 
     @fa.update
+    async def long_poll(self) -> None:
+        await fa.sleep_forever()
+
+    @fa.update
     async def botch(self, how: str) -> int:
         if how == "raises":
             raise OverdrawnError(await clear(3, 0))

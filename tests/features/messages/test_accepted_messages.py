@@ -106,19 +106,34 @@ async def test_a_signal_reaches_the_node_that_has_its_handler(tmp_path, autojump
         await c.converge()
 
 
+@fa.workflow(name="Crate")
+class CrateWithoutLabel:
+    async def run(self) -> None:
+        await gated("pack")
+        await fa.sleep_forever()
+
+
+@fa.workflow(name="Crate")
+class Crate(CrateWithoutLabel):
+    @fa.signal
+    def label(self, text: str) -> None: ...
+
+
 @pytest.mark.long
 async def test_a_fork_does_not_drop_a_signal_of_its_origin(tmp_path, autojump_clock):
     """It is parked if its code has lost the handler."""
-    async with cluster(tmp_path, fa.App([Parcel]), 1) as c:
-        run = await c.client(1).start(Parcel.run, id="parcel")
-        await run.signal(Parcel.label, "fragile")
+    OUTSIDE.open("pack")
+    async with cluster(tmp_path, fa.App([Crate]), 1) as c:
+        run = await c.client(1).start(Crate.run, id="crate")
+        await trio.sleep(1)
+        await run.signal(Crate.label, "fragile")
         await trio.sleep(1)
         await run.terminate()
         await c.stop(1)
-        await c.start(1, app=fa.App([ParcelWithoutHold]))
+        await c.start(1, app=fa.App([CrateWithoutLabel]))
         await c.settle()
-        fork = await c.client(1).get_handle("parcel").fork()
-        assert "'label'" in await parked(fork)
+        fork = await c.client(1).get_handle("crate").fork("gated")
+        assert "cannot handle the accepted signal 'label'" in await parked(fork)
 
 
 class Deposits:
