@@ -54,8 +54,12 @@ async def refund() -> "Decimal":
     CHARGES.append(-1)
 
 @fa.workflow
+async def archive(receipt: Receipt) -> Receipt:
+    return receipt
+
+@fa.workflow
 async def checkout() -> Receipt:
-    return await charge()
+    return await fa.execute_child(archive, await charge())
 
 @fa.workflow
 async def cancel() -> None:
@@ -129,7 +133,7 @@ def test_once_needs_only_the_hint_of_the_result(load):
 async def test_a_step_either_completes_or_does_not_begin(load, tmp_path, autojump_clock):
     """The app lists neither step, so it cannot check their hints."""
     shop = load(SHOP)
-    async with cluster(tmp_path, fa.App([shop.checkout, shop.cancel]), 1) as c:
+    async with cluster(tmp_path, fa.App([shop.checkout, shop.archive, shop.cancel]), 1) as c:
         assert await c.client(1).execute(shop.checkout) == shop.Receipt(Decimal("4.50"))
         with pytest.raises(fa.WorkflowFailed, match="'Decimal' is not defined"):
             await c.client(1).execute(shop.cancel)

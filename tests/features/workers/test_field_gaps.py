@@ -90,6 +90,13 @@ def test_a_field_is_found_wherever_its_object_is(gaps, head, hint, value):
     assert gaps(value, DRY_RUN, "", hint=hint, head=head) == ["Purge.dry_run"]
 
 
+def test_a_field_of_a_subclass_matters(gaps):
+    """The hint names only the base class."""
+    subclass = "\n@dataclasses.dataclass\nclass Deep(Purge):\n    depth: int = 0\n    {}"
+    found = gaps("Deep('a', 1, True)", subclass.format(DRY_RUN), subclass.format(""))
+    assert found == ["Deep.dry_run"]
+
+
 def test_a_key_of_a_typed_dict_matters_if_it_is_present(gaps):
     """It has no default."""
     options = {"head": "class Purge(TypedDict):"}
