@@ -56,7 +56,8 @@ def observe(site, web):
             "outcome": ended.failure.error_type.split(".")[-1] if ended.failure else run.result(),
             "failed attempts": events.count("attempt_failed"),
             "type": view.workflow_type,
-            "attributes and retention": view.filing,
+            "attributes": view.filing.attributes,
+            "retention": view.filing.keep,
         }
 
     with fa.sync.connect(site.address, connect_timeout=PATIENCE_SECONDS) as client:
