@@ -62,6 +62,12 @@ def test_the_service_of_the_readme_charges_an_approved_order(tmp_path):
         assert client.post("/orders/order-1/approve").json() == "receipt for order-1"
 
 
+def test_the_first_test_of_a_task_passes(tmp_path):
+    """One line of the guide runs its tasks at once."""
+    save_files(DOCS / "guides/tasks.md", tmp_path)
+    assert "1 passed" in output_of(tmp_path, "pytest -q")
+
+
 def test_the_tests_of_the_tutorial_pass(tmp_path):
     """The pytest plugin runs them without any configuration."""
     save_files(TUTORIAL, tmp_path)
