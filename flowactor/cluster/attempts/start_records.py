@@ -39,6 +39,11 @@ class StartRecords:
         # promise is set when the record is committed.
         self._unused: Final[dict[StepKey, Promise[None]]] = {}
 
+    @property
+    def is_recording(self) -> bool:
+        """True while a record is on its way. No other owner could start that body."""
+        return any(recorded in self._proposals for recorded in self._unused.values())
+
     async def record(
         self, run: RunState, step: PendingStep, progress: StepProgress, holder: str = ""
     ) -> None:

@@ -338,7 +338,7 @@ class RunActors:
 
     @property
     def has_outcomes(self) -> bool:
-        """True if the outcome of a step is not recorded yet."""
+        """True if the outcome or the start of a step is not recorded yet."""
         return any(actor.has_outcomes for actor in self._at_work.values())
 
     def ask_steps_to_finish(self, spared_types: Container[str]) -> None:
