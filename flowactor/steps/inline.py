@@ -58,7 +58,7 @@ class InlineSteps:
     ) -> None:
         self.slots = Slots(slots)
         self._default_loop: Final[LoopKind] = default_loop
-        self._runner: Final = _ThisLoop(start_soon, default_loop, resources)
+        self._runner: Final = _ThisLoop(start_soon, self.slots, default_loop, resources)
 
     async def open_resources(
         self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
@@ -110,8 +110,13 @@ class _ThisLoop:
     cancels = True  # tells the node that a body can be asked to end
 
     def __init__(
-        self, start_soon: Callable[..., None], default_loop: LoopKind, resources: Resources | None
+        self,
+        start_soon: Callable[..., None],
+        slots: Slots,
+        default_loop: LoopKind,
+        resources: Resources | None,
     ) -> None:
+        self._slots: Final = slots
         self._resources: Final = resources
         self._start_soon: Final = start_soon
         self._default_loop: Final[LoopKind] = default_loop
@@ -133,6 +138,7 @@ class _ThisLoop:
         in_asyncio = (call.loop or self._default_loop) == "asyncio" and not call.is_plain
         real = REAL_STEPS.get()
         scope = scope_of(job)
+        job.info.stop.is_host_ending = lambda: self._slots.is_ending
         try:
             if real is not None:
                 outcome = await real.perform(call, job.info, scope, _STOPS)

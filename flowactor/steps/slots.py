@@ -44,7 +44,7 @@ class Slots:
         self.admits_housekeeping = False
         """True while flowactor's own steps may begin, although the node drains."""
         self.is_ending = False
-        """True once the node is about to cancel its bodies, with or without a drain."""
+        """True once the node or worker is about to cancel its bodies, with or without a drain."""
         self.on_drain: Callable[[], None] = lambda: None
         """Called when the node or worker begins to drain."""
         self.process_waits: Callable[[], list[tuple[int, str]]] = list

@@ -39,6 +39,8 @@ def stop_reason() -> StepStop | None:
     reason = info.stop.reason
     if reason is None and info.stop.is_overdue is not None and info.stop.is_overdue():
         reason = Reason.TIMED_OUT
+    if reason is None and info.stop.is_host_ending is not None and info.stop.is_host_ending():
+        reason = Reason.STOPPED
     if reason is None:
         return None
     is_final = reason is Reason.TIMED_OUT and info.stop.has_deadline_first
