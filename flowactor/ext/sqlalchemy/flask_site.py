@@ -11,7 +11,7 @@ import pkgutil
 import sys
 from contextlib import AbstractContextManager, nullcontext
 from threading import RLock
-from typing import Any, Final
+from typing import Any, Final, cast
 from weakref import WeakValueDictionary
 
 import sqlalchemy as sql
@@ -50,7 +50,7 @@ class FlaskSite:
         self._name: Final = name
         # The engines of each application. Flask-SQLAlchemy has no public list of its applications.
         self._engines: Final = orm._app_engines  # noqa: SLF001
-        self._given: Final = flask_app
+        self._given: Final[Any] = flask_app
         self._created: Any = None  # Flask-SQLAlchemy has only a weak reference
         self._creating: Final = RLock()
         _SITES[name] = self
@@ -83,9 +83,10 @@ class FlaskSite:
         """
         import flask
 
-        current: Any = flask.current_app
-        if current and (application := current._get_current_object()) in self._engines:  # noqa: SLF001  # documented
-            return application
+        if flask.has_app_context():
+            current = cast("Any", flask.current_app)._get_current_object()  # noqa: SLF001  # documented
+            if current in self._engines:
+                return current
         if isinstance(self._given, flask.Flask) and self._given in self._engines:
             return self._given
         with self._creating:
