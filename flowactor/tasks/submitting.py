@@ -100,8 +100,11 @@ def submit(submission: Submission) -> BlockingHandle[Any]:
         return _waiting_sender(submission).blocking_handle(start_or_keep(), call.result_type)
     with _explained(submission, cluster):
         client = blocking_client(cluster)
-        with _unless_replaced(client):
+        try:
             return _start(client, submission)
+        except Refused as error:
+            if not _is_replaced(client, error):
+                raise
         return _start(blocking_client(cluster), submission)
 
 
@@ -119,8 +122,11 @@ async def asubmit(submission: Submission) -> WorkflowHandle[Any]:
         return _waiting_sender(submission).handle(await in_thread(start_or_keep), call.result_type)
     with _explained(submission, cluster):
         client = await async_client(cluster)
-        with _unless_replaced(client):
+        try:
             return await _astart(client, submission)
+        except Refused as error:
+            if not _is_replaced(client, error):
+                raise
         return await _astart(await async_client(cluster), submission)
 
 
@@ -144,14 +150,9 @@ def _waiting_sender(submission: Submission) -> WaitingSender:
     return WaitingSender(partial(find_cluster, submission.app, submission.task.name))
 
 
-@contextmanager
-def _unless_replaced(client: Client) -> Iterator[None]:
-    """Continue after the block if nothing was sent, because a new cluster has the address."""
-    try:
-        yield
-    except Refused as error:
-        if error.outcome_unknown or not client._sender.is_refused:  # noqa: SLF001  # its own part
-            raise
+def _is_replaced(client: Client, error: Refused) -> bool:
+    """True if nothing was sent, and a new cluster may have the address."""
+    return client._sender.is_refused and not error.outcome_unknown  # noqa: SLF001  # its own part
 
 
 def _with_fallback(submission: Submission, cluster: Client | Contact) -> Callable[[], str] | None:

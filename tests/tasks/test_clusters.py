@@ -11,9 +11,11 @@ from pathlib import Path
 
 import pytest
 import trio
+from click.testing import CliRunner
 
 import flowactor as fa
 from flowactor._support.under_test import OUTSIDE_VARIABLE
+from flowactor.cli.main import main
 from flowactor.client import hosts
 from flowactor.sync.connecting import Connection
 from flowactor.tasks import clusters
@@ -104,6 +106,17 @@ def test_a_task_enqueues_in_its_own_cluster(node, tmp_path):
         runs = [node.client.start(fa.call(getattr(mailroom, name), 4)) for name in tasks]
         assert [run.result(60) for run in runs] == [8] * len(tasks)
         assert list(later.client.select()) == []
+
+
+@pytest.mark.long
+def test_the_process_of_a_task_uses_the_certificate_of_its_node(tmp_path, monkeypatch):
+    """So it can enqueue in a cluster that requires certificates."""
+    monkeypatch.chdir(tmp_path)
+    for words in (["authority", "ca"], ["node", "certificate"]):
+        assert CliRunner().invoke(main, ["cert", *words]).exit_code == 0
+    monkeypatch.syspath_prepend(ROOT)
+    with fa.sync.Node(app, config(tmp_path / "data", tls="certificate")):
+        assert mailroom.forward_in_process.enqueue(4).result(60) == 8
 
 
 @pytest.mark.long
