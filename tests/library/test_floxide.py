@@ -226,7 +226,7 @@ def test_time_limits():
         return [node.state for node in await run.query(Slow.progress)]
 
     states = simulate_test(body, app=slow_app)
-    assert states == ["done", "done", "done", "running"]
+    assert states == ["done", "done", "done", "stopped"]
 
 
 # -- resuming -----------------------------------------------------------------------------------
