@@ -23,9 +23,9 @@ from flowactor.workflow import App
 
 DEPLOYED_AT: Final = 8.0
 """A node that starts after this time runs the new app."""
-INSPECTED_AT: Final = 30.0
-"""The deploy is over long before this time."""
-INSPECTED_SECONDS: Final = 8
+INSPECTED_AT: Final = 75.0
+"""The deploy is over by then, even if a node has had to wait for a second snapshot transfer."""
+INSPECTED_SECONDS: Final = 11
 
 
 @fa.workflow
@@ -46,7 +46,7 @@ async def inspection() -> float:
 
 
 def _app(**labels: str) -> fa.App:
-    schedules = [fa.Schedule(name, fa.call(job, label), every=3) for name, label in labels.items()]
+    schedules = [fa.Schedule(name, fa.call(job, label), every=5) for name, label in labels.items()]
     return fa.App([job, operator, inspection], schedules=schedules)
 
 
@@ -76,18 +76,21 @@ def check_what_runs(world: World) -> None:
 def draw_deploy(seed: int) -> Scenario:
     """Draw a deploy for node depth. A node crashes meanwhile, and the group may be split."""
     rng = Random(f"deploy {seed}")
-    changes: list[Change] = []
+    restarts = []
     for position, node in enumerate(rng.sample((1, 2, 3), 3)):
-        at = round(DEPLOYED_AT + 1 + 4 * position + rng.random(), 3)
-        changes.append(Restart(node, at, at + rng.choice((0.5, 2.5))))
+        at = round(DEPLOYED_AT + 1 + 5 * position + rng.random(), 3)
+        restarts.append(Restart(node, at, at + rng.choice((0.5, 2.5))))
+    changes: list[Change] = [*restarts]
     if rng.random() < 0.5:
         changes += (Tune((("slots_per_move", 1024),), 0.5), Split(0, round(rng.uniform(8, 20), 3)))
-    crash_at = round(rng.uniform(6, 22), 3)
+    # One node crashes while another is being restarted.
+    crashed, restarted = rng.sample(restarts, 2)
+    crash_at = round(restarted.at + rng.random(), 3)
     return ScenarioWithDeploy(
         app=new_app,
         seed=seed,
         changes=tuple(changes),
-        faults=(Crash(rng.randint(1, 3), crash_at, crash_at + 1),),
+        faults=(Crash(crashed.node, crash_at, crash_at + 1),),
         acts=(Start(4, "operator", "operator"), Start(INSPECTED_AT, "inspection", "inspection")),
         seconds=INSPECTED_AT + INSPECTED_SECONDS,
         invariants=(check_what_runs,),

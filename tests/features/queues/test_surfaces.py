@@ -1,6 +1,5 @@
 """Queues and schedules in the sync client, commands, pages, metrics, rights and the plugin."""
 
-from datetime import UTC, datetime
 from functools import partial
 
 import pytest
@@ -110,11 +109,11 @@ def test_the_actors_behind_them_lose_nothing(node):
 @pytest.mark.long
 def test_wrong_durations_and_callbacks_change_nothing(node):
     """They are refused before the request."""
-    client, now = node.client, datetime.now(UTC)
+    client = node.client
     client.queues.pause("q")
     run = client.start(Echo.run, "late", queue="q")
     for mistake, text in (
-        (lambda: client.start(Echo.run, "a", delay=now), "is not a valid duration"),
+        (lambda: client.start(Echo.run, "a", delay="5"), "is not a valid duration"),
         (lambda: client.start(Echo.run, "a", timeout="5"), "is not a valid duration"),
         (lambda: client.debounce(Echo.run, "a", id="x", quiet="5"), "'5'"),
         (lambda: run.result(timeout="5"), "is not a valid duration"),
@@ -261,15 +260,14 @@ def test_bounds_and_prefixes_of_schedules(node):
 
 
 @pytest.mark.long
-def test_the_page_marks_a_schedule_that_the_app_has_dropped(tmp_path):
-    """The schedule that the app still has is not marked."""
+def test_the_page_marks_a_schedule_that_no_app_declares(tmp_path):
+    """A node with an empty app leaves it in place."""
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
-    for names in (["kept", "dropped"], ["kept"]):
-        schedules = [fa.Schedule(name, fa.call(Report.run), cron="@yearly") for name in names]
+    schedule = fa.Schedule("yearly", fa.call(Report.run), cron="@yearly")
+    for given, is_marked in ((fa.App([Report], schedules=[schedule]), False), (fa.App([]), True)):
         with (
-            fa.sync.Node(fa.App([Report], schedules=schedules), config) as running,
+            fa.sync.Node(given, config) as running,
             Visitor(base_url=f"http://{running.web_address}", timeout=30) as visitor,
         ):
             page = visitor.get("/schedules").text
-    assert 'id="undeclared-dropped"' in page
-    assert 'id="undeclared-kept"' not in page
+        assert ('id="undeclared-yearly"' in page) == is_marked
