@@ -72,8 +72,8 @@ BUILT_IN_TYPES: Final = {
 ALERT_QUEUE: Final = "flowactor.alerts"
 """The queue that ``App(on_failure=...)`` adds."""
 TASK_TYPE: Final = "django_task"
-"""The workflow type of all Django tasks, and the name of their step. The attribute ``task`` of such
-a run has the import path of its task.
+"""The workflow type of all tasks, also without Django, and the name of their step. The attribute
+``task`` of such a run has the import path of its task.
 """
 BACKUP_TYPE: Final = "flowactor.Backup"
 BACKUP_SCHEDULE: Final = "flowactor.backups"

@@ -26,7 +26,7 @@ from flowactor.limits import OUTPUT_BYTES_MAX, OUTPUT_FLUSH_SECONDS
 _PROMPT_WRITES_PER_SECOND: Final = 50
 _COLLECTING_SECONDS: Final = 0.02
 """Waking the thread for each line takes the GIL away from the node several times. So once output is
-frequent, as with a backlog of Django tasks, the thread lets it collect for this long.
+frequent, as with a backlog of tasks, the thread lets it collect for this long.
 """
 
 

@@ -30,7 +30,7 @@ class DebounceActor:
     Attributes:
         last: workflow id and run id of the latest run.
         since_ns: when the first call for that run came.
-        tasks: takes the place of both for Django tasks, which all have the same workflow type. It
+        tasks: takes the place of both for tasks, which all have the same workflow type. It
             has the three values for the path of each task.
     """
 

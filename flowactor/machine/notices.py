@@ -98,7 +98,7 @@ class OwnerBalanced(OwnerChanged):
 
 @frozen
 class RunParked:
-    """The run cannot continue, for this reason. ``task`` is the path of its Django task, if any."""
+    """The run cannot continue, for this reason. ``task`` is the path of its task, if any."""
 
     run_id: RunId
     workflow_id: str

@@ -50,7 +50,7 @@ class AttemptTotals:
 
 
 class StepTotals(AttemptTotals):
-    """The counters of steps. Django tasks share one step, so ``tasks`` also counts them by name."""
+    """The counters of steps. Tasks share one step, so ``tasks`` also counts them by name."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""Counts the open Django tasks for a scrape. SQLite does that outside the engine's thread."""
+"""Counts the open tasks for a scrape. SQLite does that outside the engine's thread."""
 
 from collections.abc import Iterable
 from typing import Final

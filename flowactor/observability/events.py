@@ -257,7 +257,7 @@ class RunEnded:
 @frozen
 class RunFailed:
     """The code of a run raised ``error``. ``traceback`` has the same format as in
-    ``AttemptFailed``. ``task`` is the path of its Django task, if any.
+    ``AttemptFailed``. ``task`` is the path of its task, if any.
     """
 
     run_id: RunId
@@ -273,7 +273,7 @@ class RunSuspected:
     """The last process of this node died, and this run may have killed it: by the step of this
     name, or by its workflow code if ``step`` is empty. ``place`` is the file and line of the step's
     call or of the workflow. It and ``workflow_id`` are empty if the node does not know them.
-    For a Django task, ``task`` is its path, and ``place`` is empty.
+    For a task, ``task`` is its path, and ``place`` is empty.
     """
 
     run_id: RunId
@@ -318,7 +318,7 @@ class StepFinished:
 class AttemptFailed:
     """An attempt of a step failed with ``error``. ``retry_seconds`` is the time until the next one,
     or None if there is none. ``traceback`` is a string of several lines, with the causes of the
-    error and the members of an exception group. ``task`` is the path of its Django task, if any.
+    error and the members of an exception group. ``task`` is the path of its task, if any.
     """
 
     run_id: RunId
@@ -342,7 +342,7 @@ class StepsCutOff:
 @frozen
 class StepAbandoned:
     """The body is still running, although it was cancelled or its time is up. The run does not wait
-    for it. It keeps its slots until it ends. ``task`` is the path of its Django task, if any.
+    for it. It keeps its slots until it ends. ``task`` is the path of its task, if any.
     """
 
     run_id: RunId

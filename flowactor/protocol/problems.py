@@ -15,7 +15,7 @@ from typing import Final, Literal, assert_never
 from attrs import evolve
 
 from flowactor._support.lazy_classes import frozen
-from flowactor.identity import BUILT_IN_TYPES, TASK_TYPE, NodeId
+from flowactor.identity import BUILT_IN_TYPES, NodeId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.protocol.disk_space import FREE_SPACE, full_disks
@@ -206,8 +206,6 @@ def problems_of_workers(view: WorkersView) -> Iterator[Problem]:
                 f"Start one with `flowactor worker --app MODULE:APP --label {label.label}`, or in a"
                 f" Django project with {in_django}."
             )
-            if TASK_TYPE in label.unserved_steps:
-                advice = f"Start one with {in_django}."
             if label.workers:
                 advice = (
                     "See `flowactor workers`. A worker needs the step in its app, a connection to"

@@ -128,7 +128,7 @@ class RunView:
 
     @property
     def task(self) -> str:
-        """The import path of its Django task, or an empty string if the run is not a task."""
+        """The import path of its task, or an empty string if the run is not a task."""
         return task_name(self.workflow_type, self.filing)
 
     @property

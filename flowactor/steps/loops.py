@@ -3,7 +3,7 @@
 **All asyncio bodies share one loop,** because their clients and locks work only in the loop that
 first used them. A body that blocks this loop delays only other asyncio bodies, and ``block_watch``
 names it. ``flowactor node`` creates the loop before it imports the app, so that module-level
-objects bind to the right loop. Async Django tasks run there too (``shared_loop``), so the relay of
+objects bind to the right loop. Async tasks run there too (``shared_loop``), so the relay of
 Django's outbox has a separate loop.
 
 **A blocked Trio loop gets help.** If a loop has not started its jobs for 100 ms, four other loops

@@ -134,7 +134,7 @@ class WorkerJob:
         run_level: the level at which the run started.
         context: the ``fa.context`` of the code that called the step.
         hooks: the result of ``pickled_hooks``.
-        shares_task_module: the sender has imported the module of the Django task too.
+        shares_task_module: the sender has imported the module of the task too.
         decimals: the settings of the sender's decimal context.
         only_loads: the worker must import the code, but not call it.
     """

@@ -10,7 +10,7 @@ from typing import Any, Generic, ParamSpec, Self, TypeVar
 import attrs
 
 from flowactor.client.connection.system import wall_time
-from flowactor.errors import InvalidInput, WorkflowMisuse
+from flowactor.errors import InvalidInput, UnknownWorkflowType, WorkflowMisuse
 from flowactor.tasks.arguments import TaskArguments
 from flowactor.tasks.jobs import NOT_ENQUEUED, Job
 from flowactor.tasks.options import DEFAULT_QUEUE, RETENTION, TaskOptions
@@ -173,9 +173,15 @@ class Task(DeclaredTask, Generic[P, R]):
             started = now()
             delay = due_time(self._choices.delay, started) - started
         call = self._call(self.arguments.encode(args, kwargs), NOT_ENQUEUED, NOT_ENQUEUED + delay)
-        if to_end:
-            return await execute_child(call, delay=delay)
-        return await start_child(call, delay=delay, on_parent_close="abandon")
+        try:
+            if to_end:
+                return await execute_child(call, delay=delay)
+            return await start_child(call, delay=delay, on_parent_close="abandon")
+        except UnknownWorkflowType:
+            raise UnknownWorkflowType(
+                f"no node runs tasks, so {self.name} cannot be enqueued: list this workflow in the"
+                " app that declares the task, and run that app"
+            ) from None
 
     def _call(self, arguments: bytes, enqueued_at: datetime, run_after: datetime | None) -> Call:
         queue, priority = self._choices.queue, self._choices.priority

@@ -1,4 +1,4 @@
-"""The arguments of the Django tasks in a list of runs.
+"""The arguments of the tasks in a list of runs.
 
 A list does not contain the inputs of its runs, so each task's history is read. The list refreshes
 itself every few seconds, so the strings are cached. As in ``histories``, each account has its own

@@ -1,4 +1,4 @@
-"""The rows of the tables that show Django tasks by their names."""
+"""The rows of the tables that show tasks by their names."""
 
 import math
 import re

@@ -161,7 +161,7 @@ def note(run: RunView) -> str:
     for step in run.steps:
         if step.last_failure is not None:
             attempt = f"attempt {step.attempt}: {summary(step.last_failure)}"
-            # The run of a Django task has only one step, so the step's key would add nothing.
+            # The run of a task has only one step, so the step's key would add nothing.
             return attempt if run.task else f"{step.key}, {attempt}"
     if run.failed_messages and run.status is RunStatus.RUNNING:
         return failed_count(run)

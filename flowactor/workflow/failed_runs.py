@@ -24,7 +24,7 @@ class FailedRun:
         parent_id: the workflow id of the run's parent, or an empty string if it has none.
             Scheduled and debounced runs have none.
         step: the name of the step that keeps failing, or an empty string.
-        task: the import path of the run's Django task, or an empty string.
+        task: the import path of the run's task, or an empty string.
     """
 
     workflow_id: str

@@ -28,6 +28,7 @@ from flowactor.cli.dev.watcher import ImportRecorder, is_user_code
 from flowactor.cli.output import Output
 from flowactor.codec.escaping import escaped_block
 from flowactor.errors import ConfigurationError
+from flowactor.identity import TASK_TYPE
 from flowactor.limits import EXIT_SECONDS, STOP_SECONDS
 from flowactor.machine.notices import RunParked
 from flowactor.node import Node
@@ -89,8 +90,10 @@ def main(
             os.environ.update({WORKER_SETUP: f"{MODULE}:start_in_worker", _TARGET_VARIABLE: target})
         if log_level != "debug":
             logging.getLogger("flowactor").addFilter(_is_worth_logging)
-        workflows = list(dict.fromkeys(name for name, _ in loaded.app.registered))
-        details.update(workflows=workflows, stopped_at=loaded.stopped_at)
+        types = dict.fromkeys(name for name, _ in loaded.app.registered)
+        workflows = [name for name in types if name != TASK_TYPE]
+        tasks = list(getattr(loaded.app, "tasks", ()))  # an app that was collected has none
+        details.update(workflows=workflows, tasks=tasks, stopped_at=loaded.stopped_at)
         return loaded.app, NodeConfig(
             data=data,
             listen=listen,

@@ -208,12 +208,16 @@ class DevSupervisor:
 
     def _announce(self, ready: Mapping[str, Any]) -> None:
         workflows = ", ".join(ready["workflows"])
+        served = {"Workflows:": workflows, "Tasks:": ", ".join(ready["tasks"])}
+        served = {label: names for label, names in served.items() if names}
         if self.has_served:
-            self._say(f"Reloaded. Workflows: {workflows}")
+            lists = ". ".join(f"{label} {names}" for label, names in served.items())
+            self._say(f"Reloaded. {lists}".rstrip())
             return
         self.has_served = True
         self.listen, self.web = ready["address"], ready["web"]  # later nodes keep these ports
-        self._say(f"Workflows:  {workflows}")
+        for label, names in served.items():
+            self._say(f"{label:<12}{names}")
         self._say(f"Dashboard:  http://{self.web}/")
         self._say(f"Node:       {self.listen}, data in {os.path.relpath(self.data)}")
         if ready["stopped_at"]:
@@ -221,11 +225,16 @@ class DevSupervisor:
                 f"The call of fa.run on line {ready['stopped_at']} and the code below it are not"
                 " executed."
             )
-        self._say("To start a run, use another terminal:")
+        action = "start a run" if workflows else "enqueue a task"
+        self._say(f"To {action}, use another terminal:")
         if (os.environ.get("FLOWACTOR_CONNECT") or DEFAULT_ADDRESS) != self.listen:
             self._say(f"  export FLOWACTOR_CONNECT={self.listen}")
-        name = workflows if len(ready["workflows"]) == 1 else "WORKFLOW"
-        self._say(f"  flowactor start {shlex.quote(name)} [JSON]... --wait")
+        if workflows:
+            name = workflows if len(ready["workflows"]) == 1 else "WORKFLOW"
+            self._say(f"  flowactor start {shlex.quote(name)} [JSON]... --wait")
+        else:
+            module, _, name = (ready["tasks"] or ["MODULE.TASK"])[0].rpartition(".")
+            self._say(f"  python -c 'from {module} import {name}; {name}.enqueue(...)'")
         self._say("Watching for changes. Press Ctrl-C to stop.")
 
     async def _report_parked_runs(self, ready: trio.Event) -> None:

@@ -81,7 +81,7 @@ def call(  # type: ignore[misc]  # mypy compares *Ts with *Any
     """Bundle a workflow with its arguments, to be started later:
     ``fa.call(ProcessOrder.run, order)``. Keywords that are not options are passed to the workflow.
 
-    It also takes a Django task. All keywords are then passed to the task, as with ``enqueue``.
+    It also takes a task. All keywords are then passed to the task, as with ``enqueue``.
 
     Raises:
         InvalidInput: it is not a workflow, or does not accept the arguments.

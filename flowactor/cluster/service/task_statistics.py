@@ -1,4 +1,4 @@
-"""Counts Django tasks by their names, with SQL on the state file of a group.
+"""Counts tasks by their names, with SQL on the state file of a group.
 
 All tasks have one workflow type, and the attribute ``task`` has the name. Counting a range of that
 attribute's index is fast, whereas looking up something else about each run is about twenty times

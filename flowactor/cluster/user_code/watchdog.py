@@ -15,7 +15,7 @@ are interrupted at once, and tried again when there is room.
 The first use of a value class compiles its methods (``workflow.guards.set_order``), which takes
 seconds for a large library. That time does not count toward the limits, in any thread, because
 other threads may be waiting for the same classes. Nor do the limits apply while flowactor imports a
-module for a run, such as the module of a Django task. An interrupted import would only start over.
+module for a run, such as the module of a task. An interrupted import would only start over.
 """
 
 import ctypes

@@ -50,7 +50,7 @@ class OfVersion:
 @record(2201)
 @frozen
 class FailingWith:
-    """Labels the runs of a type, or of a Django task, that will retry a step after this error."""
+    """Labels the runs of a type, or of a task, that will retry a step after this error."""
 
     workflow_type: str
     error_type: str
@@ -66,7 +66,7 @@ class WithPromises:
 @record(2332)
 @frozen
 class OfTask:
-    """Labels the runs of a Django task that are ``delayed``, ``retrying`` or ``waiting``. This
+    """Labels the runs of a task that are ``delayed``, ``retrying`` or ``waiting``. This
     label has only totals, and no lists. Since level 11.
     """
 

@@ -157,7 +157,7 @@ def with_attributes(filing: Filing | None, defaults: Attributes) -> Filing | Non
 
 
 def task_name(workflow_type: str, filing: Filing | None) -> str:
-    """The import path of the Django task that a run executes. It is empty for all other runs."""
+    """The import path of the task that a run executes. It is empty for all other runs."""
     if workflow_type != TASK_TYPE or filing is None:
         return ""
     return text_of(dict(filing.attributes).get("task", ""))

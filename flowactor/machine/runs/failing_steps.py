@@ -59,7 +59,7 @@ class FailingSteps:
     """The failing steps of a group's loaded runs.
 
     Attributes:
-        by_error: for each workflow type, error type and Django task (usually none), since when each
+        by_error: for each workflow type, error type and task (usually none), since when each
             step has been failing.
         alert_after_ns: returns after how long a step of this run is reported; 0 means never.
     """
@@ -68,7 +68,7 @@ class FailingSteps:
         self._records: Final = records.table(FAILING)
         self._recovering: Final = records.table(RECOVERING)
         self._filings: Final = records.table(FILING_RECORDS)
-        # The Django task under which a step was indexed, so that ``leave`` finds the same entry.
+        # The task under which a step was indexed, so that ``leave`` finds the same entry.
         self._tasks: Final[dict[tuple[RunId, StepKey], str]] = {}
         self._due: Final = due
         self.by_error: Final[dict[tuple[str, str, str], dict[tuple[RunId, StepKey], int]]] = {}

@@ -186,7 +186,7 @@ def _figures(period: Period, start: datetime, runs: RunStatistics) -> dict[str, 
     ended = {"failed": runs.failed, "stopped": runs.stopped, "completed": runs.completed}
     active = [each for each in runs.types if each.started or each.completed or each.failed]
     tasks = task_rows(runs.open_tasks, runs.tasks)
-    # Django tasks share one workflow type, and are listed by task name instead.
+    # Tasks share one workflow type, and are listed by task name instead.
     if tasks:
         active = [each for each in active if each.workflow_type != TASK_TYPE]
     series = (runs.started, runs.completed, runs.failed, runs.stopped)
@@ -214,7 +214,7 @@ def _spans(period: Period, start: datetime) -> list[list[str]]:
 
 
 def _errors(runs: RunStatistics) -> list[tuple[ErrorCount, str]]:
-    """The most frequent errors first, each with the name of its Django task if it has one."""
+    """The most frequent errors first, each with the name of its task if it has one."""
     of_tasks = [(error, each.task) for each in runs.tasks for error in each.errors]
     others = [(x, "") for x in runs.errors if not (of_tasks and x.workflow_type == TASK_TYPE)]
     return sorted([*others, *of_tasks], key=lambda each: -each[0].count)

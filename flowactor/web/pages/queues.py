@@ -68,7 +68,7 @@ async def _missing_workers(visit: Visit, queues: Sequence[QueueView]) -> dict[st
 
 
 async def _open_tasks(visit: Visit) -> tuple[OpenTasks, ...]:
-    """The Django tasks of all queues. They are left out if some of them cannot be counted."""
+    """The tasks of all queues. They are left out if some of them cannot be counted."""
     now = datetime.fromtimestamp(visit.site.clock.now_ns() // NANOSECONDS, UTC)
     try:
         found = await visit.client.cluster.statistics(now, bucket=1, buckets=1)

@@ -151,7 +151,7 @@ class Schedule(_Unstored):
 
     Attributes:
         start: the workflow to start, given as ``fa.call(Report.run, "eu")``. The ``call`` property
-            returns it in that form. A Django task without arguments needs no ``fa.call``.
+            returns it in that form. A task without arguments needs no ``fa.call``.
         cron: up to 100 cron expressions, in the local time of ``timezone``. Syntax from other
             tools is stored in standard form, so ``SAT-SUN`` becomes ``SAT,SUN``.
         every: an interval to use instead of ``cron``. Runs are due at its multiples since 1970, in
