@@ -25,7 +25,6 @@ from flowactor.workflow import Queue, Retention, RetryPolicy, Schedule, Step
 from flowactor.workflow import app as engine
 from flowactor.workflow.attributes import encode_retention
 from flowactor.workflow.engine.signatures import looks_async
-from flowactor.workflow.names import checked_label
 from flowactor.workflow.namesakes import importable_name
 from flowactor.workflow.starting.calls import Call
 from flowactor.workflow.starting.queues import place_of
@@ -220,11 +219,7 @@ class App(engine.App):
 
 
 def add_framework(app: App, framework: Framework) -> None:
-    """Let a new app run the tasks of another framework too.
-
-    Raises:
-        ConfigurationError: a worker's label is invalid.
-    """
+    """Let a new app run the tasks of another framework too."""
     app._host_tasks(framework)  # noqa: SLF001  # one module, one owner
     for label in sorted(set(framework.values_of("on"))):
         app._offer_to_workers(label)  # noqa: SLF001
@@ -252,8 +247,6 @@ def _options_of(given: dict[str, Any]) -> TaskOptions:
     times = {name: options.pop(name) for name in ("cron", "every", "timezone") if name in options}
     for name, value in options.items():
         check_value(f"the option {name!r}", name, value)
-    if "on" in options:
-        checked_label("the option 'on'", options["on"])
     if "retry_on" in options:
         options["retry_on"] = tuple(map(error_class, options["retry_on"]))
     if times:

@@ -10,6 +10,7 @@ import attrs
 from flowactor._support.durations import duration_or_same
 from flowactor.errors import InvalidInput, RetryAfter
 from flowactor.workflow.attributes import Retention
+from flowactor.workflow.names import is_label
 from flowactor.workflow.scopes import span_seconds
 from flowactor.workflow.steps.definition import RetryPolicy
 
@@ -102,6 +103,8 @@ def check_value(where: str, name: str, value: Any) -> None:
     span: Any = value
     if KINDS[name] is DURATION and not span_seconds(span) > 0:  # this also refuses NaN
         raise InvalidInput(f"{where} must be more than 0")
+    if name == "on" and not is_label(value):
+        raise InvalidInput(f"{where} must be {description}, not {value!r:.80}")
 
 
 def error_class(given: object) -> type[Exception]:

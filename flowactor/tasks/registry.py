@@ -87,7 +87,7 @@ def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
     return run_attempt(IMPORTED, job)
 
 
-def call_of(job: Job, queue: str, retention: Retention | None, key: str | None = None) -> Call:
+def job_call(job: Job, queue: str, retention: Retention | None, key: str | None = None) -> Call:
     """Describe the start of a job's run."""
     start = call(
         run_task.run,

@@ -14,7 +14,7 @@ from flowactor.errors import InvalidInput, UnknownWorkflowType, WorkflowMisuse
 from flowactor.tasks.arguments import TaskArguments
 from flowactor.tasks.jobs import NOT_ENQUEUED, Job
 from flowactor.tasks.options import DEFAULT_QUEUE, RETENTION, TaskOptions
-from flowactor.tasks.registry import DeclaredTask, call_of
+from flowactor.tasks.registry import DeclaredTask, job_call
 from flowactor.tasks.submitting import Delay, Submission, asubmit, due_time, submit
 from flowactor.workflow import App, Queue, Retention, execute_child, now, start_child
 from flowactor.workflow.engine.context import ACTIVE
@@ -186,7 +186,7 @@ class Task(DeclaredTask, Generic[P, R]):
     def _call(self, arguments: bytes, enqueued_at: datetime, run_after: datetime | None) -> Call:
         queue, priority = self._choices.queue, self._choices.priority
         job = Job(self.name, [arguments], {}, "", queue, priority, run_after, enqueued_at)
-        call = call_of(job, queue, self._retention, self._choices.key)
+        call = job_call(job, queue, self._retention, self._choices.key)
         return attrs.evolve(
             call, result_type=self.arguments.returns, compared_by=self.arguments.compared_by
         )

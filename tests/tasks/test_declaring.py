@@ -73,7 +73,7 @@ def test_times_become_ordinary_schedules():
         ({"retry_on": ["no.Such"]}, "cannot be imported"),
         ({"expires": 0}, "'expires' must be more than 0"),
         ({"start_to_close": "soon"}, "'start_to_close' must be seconds"),
-        ({"on": "a b"}, "the option 'on' is 'a b'"),
+        ({"on": "a b"}, "'on' must be the label of a worker"),
         ({"queue": "a b"}, "not a valid name for a queue"),
         ({"queue": ""}, "not a valid name for a queue"),
         ({"priority": "high"}, "priority"),

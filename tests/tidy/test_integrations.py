@@ -20,6 +20,8 @@ PUBLIC_MODULES = {
 }
 ENTRY_POINTS = {"flowactor.cli.main"}
 """The function behind the ``flowactor`` command, which ``manage.py flowactor`` calls."""
+SHARED_RULES = {"flowactor.tasks.adapters"}
+"""The rules of tasks, which the core shares with Django's backend without making them public."""
 STANDALONE = (
     "flowactor.ext.",
     "flowactor._support.database_facts.",
@@ -40,7 +42,7 @@ def is_public(path):
     module, _, name = path.rpartition(".")
     if path in PUBLIC_MODULES | ENTRY_POINTS or f"{path}.".startswith(STANDALONE):
         return True
-    return module in PUBLIC_MODULES and name in import_module(module).__all__
+    return module in PUBLIC_MODULES | SHARED_RULES and name in import_module(module).__all__
 
 
 def private_names(source):

@@ -16,7 +16,6 @@ from flowactor.ext.django import conf, destination
 from flowactor.ext.django.hook import OwnConnections
 from flowactor.ext.django.tables import Tables
 from flowactor.extending import adapt_calls
-from flowactor.tasks.app import add_framework
 
 
 def make_app(
@@ -78,6 +77,7 @@ def make_app(
     )
     if config.has_tasks:
         from flowactor.ext.django.jobs import DjangoTasks  # needs ``django.tasks``
+        from flowactor.tasks.adapters import add_framework
 
         add_framework(app, DjangoTasks())
     _check_zones(app.schedules)

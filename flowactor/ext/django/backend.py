@@ -45,8 +45,7 @@ from flowactor.ext.django.tables import Tables
 from flowactor.ext.django.task_signals import signals_named
 from flowactor.ext.outbox.tables import load
 from flowactor.extending import is_sealed, members_of
-from flowactor.identity import TASK_TYPE
-from flowactor.tasks.jobs import JOB_INPUT, NOT_ENQUEUED, Job, ReturnValue
+from flowactor.tasks.adapters import JOB_INPUT, NOT_ENQUEUED, TASK_TYPE, Job, ReturnValue
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -23,7 +23,7 @@ from django.utils.module_loading import import_string
 import flowactor as fa
 from flowactor.ext import home, outbox
 from flowactor.ext.django.task_options import TaskSettings, checked_settings
-from flowactor.tasks.options import CONCURRENCY, DURATION, RETENTION, SHARED_KINDS, with_durations
+from flowactor.tasks.adapters import CONCURRENCY, DURATION, RETENTION, SHARED_KINDS, with_durations
 
 PACKAGE: Final = "flowactor.ext.django"
 TIMEOUT_SECONDS: Final = 10

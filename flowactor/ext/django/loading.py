@@ -35,7 +35,7 @@ from flowactor._support.import_decimals import noting_decimals
 from flowactor.ext import system
 from flowactor.ext.django import conf
 from flowactor.ext.django.task_options import is_pattern
-from flowactor.steps.task_modules import import_module_of
+from flowactor.tasks.adapters import import_module_of
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _SETUP_SECONDS: Final = 30

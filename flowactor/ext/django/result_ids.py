@@ -14,7 +14,7 @@ from typing import Final
 
 from flowactor.ext.django import conf
 from flowactor.ext.django.clients import get_client
-from flowactor.tasks.periodic import name_of
+from flowactor.tasks.adapters import name_of
 
 _LENGTH_MAX: Final = 63
 _PREFIX_LENGTH: Final = 24

@@ -20,7 +20,7 @@ from typing import Any, Final
 import flowactor as fa
 from flowactor.ext.django.framework import Task
 from flowactor.ext.django.transactions import once
-from flowactor.tasks.jobs import MISFIT_KEY
+from flowactor.tasks.adapters import MISFIT_KEY
 
 _TRANSPARENT: Final = {wrap(lambda: None).__code__ for wrap in (once, ContextDecorator())}
 """The wrappers that are known to leave the arguments alone: ``once`` and ``transaction.atomic``."""

@@ -22,7 +22,6 @@ from flowactor.ext.django.framework import Task
 from flowactor.ext.django.jobs import find_task
 from flowactor.ext.django.task_options import is_pattern
 from flowactor.ext.django.task_schedules import task_schedules
-from flowactor.workflow.names import checked_label
 
 _TASK_DECORATOR: Final = re.compile(rb"^@[\w.]*task\b", re.MULTILINE)
 
@@ -35,8 +34,6 @@ def check_tasks(config: conf.Config) -> Iterator[checks.CheckMessage]:
         # These calls are made only for their validation.
         config.tasks.import_errors()
         task_schedules(config)
-        for label in config.tasks.values_of("on"):
-            checked_label("the option 'on'", label)
     except (ImproperlyConfigured, fa.ConfigurationError) as error:
         yield checks.Error(str(error), id="flowactor.E001")
     for name, options in config.tasks.entries.items():

@@ -13,8 +13,7 @@ import attrs
 from django.core.exceptions import ImproperlyConfigured
 
 import flowactor as fa
-from flowactor.tasks.options import KINDS, TaskOptions, check_value, error_class
-from flowactor.tasks.periodic import listed_schedules
+from flowactor.tasks.adapters import KINDS, TaskOptions, check_value, error_class, listed_schedules
 
 
 @attrs.frozen

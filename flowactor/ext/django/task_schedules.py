@@ -12,8 +12,7 @@ from flowactor.ext.django import conf
 from flowactor.ext.django.framework import Task
 from flowactor.ext.django.jobs import call_of, find_task, job_of
 from flowactor.ext.django.task_arguments import misfit
-from flowactor.tasks.jobs import NOT_ENQUEUED
-from flowactor.tasks.periodic import task_schedule
+from flowactor.tasks.adapters import NOT_ENQUEUED, task_schedule
 
 
 def task_call(task: "Task[..., Any]", args: Sequence[Any], kwargs: Mapping[str, Any]) -> fa.Call:
