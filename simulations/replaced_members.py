@@ -22,6 +22,7 @@ from flowactor.simulation.orders import Split, Tune
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.simulation.world import World, current_world
+from flowactor.workflow import App
 
 REGION: Final = ContextVar("region", default="unknown")
 INSPECTIONS: Final = tuple(f"inspection-{number}" for number in range(4))
@@ -121,7 +122,7 @@ departed_app: Final = fa.App(
 class ScenarioWithPast(Scenario):
     """The nodes that the scenario removes run ``departed_app``."""
 
-    def app_of(self, node: int) -> fa.App:
+    def app_of(self, node: int) -> App:
         leaves = any(isinstance(each, Remove) and each.node == node for each in self.changes)
         return departed_app if leaves else self.app
 

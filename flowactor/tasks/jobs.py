@@ -50,6 +50,10 @@ class Job:
     enqueued_at: datetime
 
 
+# Payloads name the class by the module where version 0.9.0 had it. With another name, equal calls
+# of two versions would have different bytes, which replays and declarations compare.
+Job.__module__ = "flowactor.ext.django.jobs"
+
 JOB_INPUT: Final[Any] = Annotated[tuple[Job], JSON_LIKE]
 """The hint with which the input of a task's run is read. With ``JSON_LIKE``, a subclass of ``str``,
 ``int`` or ``float`` that this process cannot import is read as its plain value.
