@@ -2,11 +2,11 @@
 
 import os
 import secrets
-import sys
 import time
 from typing import Final
 
 from flowactor._support.under_test import is_test_runner
+from flowactor.extending import is_skipping_time
 
 _LATEST: Final = [0.0]
 
@@ -25,10 +25,7 @@ def increasing_time() -> float:
 def is_disposable() -> bool:
     """True if the nodes of this process belong to ``flowactor dev`` or to a test."""
     # The processes that a test starts are configured like real ones, so they do not count.
-    if "FLOWACTOR_DEV_NODE" in os.environ or is_test_runner():
-        return True
-    redirection = sys.modules.get("flowactor.node.redirection")  # a web server need not import it
-    return redirection is not None and redirection.REDIRECTIONS.active is not None
+    return "FLOWACTOR_DEV_NODE" in os.environ or is_test_runner() or is_skipping_time()
 
 
 def random_bytes(count: int) -> bytes:

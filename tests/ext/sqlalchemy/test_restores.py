@@ -14,15 +14,10 @@ from sqlalchemy.orm import Session
 
 import flowactor as fa
 from flowactor.ext.outbox import lease
+from tests.ext.sqlalchemy.orders import node_of, relayed, ship
 from tests.ext.sqlalchemy.shop import Base, Entry, Shop, restore, wait_until, write
 
 pytestmark = pytest.mark.processes
-
-
-def node_of(shop, name, *workflows, db=None, **options):
-    is_new = not (shop.folder / name).exists()
-    config = fa.NodeConfig(data=shop.folder / name, listen="127.0.0.1:0", bootstrap=is_new)
-    return fa.sync.Node(fa.App([*workflows, (db or shop.db).relay], **options), config)
 
 
 @fa.actor
@@ -111,19 +106,6 @@ def test_a_restore_under_load_keeps_the_ledger(postgres, tmp_path):
             stop.set()
         assert shop.entries() == [f"{order:05}" for order in committed]
         assert sorted(charges.values()) == committed
-
-
-@fa.workflow
-async def ship() -> None:
-    pass
-
-
-def relayed(node, shop, order, *arguments):
-    """Place an order, run the relay, and return all orders of this cluster."""
-    with shop.engine.begin() as connection:
-        shop.db.start(connection, fa.call(ship), id=order)
-    node.client.execute(shop.db.relay.run, *arguments)
-    return "".join(sorted(run.workflow_id for run in node.client.select(type=ship)))
 
 
 def test_a_rehearsed_restore_waits_until_it_is_told(small_shop, monkeypatch, caplog):

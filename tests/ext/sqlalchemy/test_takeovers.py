@@ -12,8 +12,8 @@ import pytest
 import flowactor as fa
 from flowactor.ext import system
 from flowactor.ext.outbox import lease, succession
+from tests.ext.sqlalchemy.orders import node_of, relayed, ship
 from tests.ext.sqlalchemy.shop import Shop, restore
-from tests.ext.sqlalchemy.test_restores import node_of, relayed, ship
 
 pytestmark = pytest.mark.processes
 
