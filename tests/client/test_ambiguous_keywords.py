@@ -9,7 +9,7 @@ import pytest
 import flowactor as fa
 from flowactor.workflow.engine.interpreter import RefusedCall
 from tests.cluster.harness import cluster
-from tests.cluster.user_code.test_blocked_code import parked
+from tests.features.sealing.key_rings import parked
 from tests.workflow.driver import Driver
 
 BOTH = "is both a parameter of .* and an option"

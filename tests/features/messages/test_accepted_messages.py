@@ -5,9 +5,9 @@ import trio
 
 import flowactor as fa
 from tests.cluster.harness import OUTSIDE, cluster
-from tests.cluster.user_code.test_blocked_code import parked
 from tests.cluster.workflows import gated
 from tests.features.messages.conftest import add_group
+from tests.features.sealing.key_rings import parked
 
 
 @fa.workflow(name="Parcel", version=1)
