@@ -10,7 +10,9 @@ from typing import Any, Generic, ParamSpec, Self, TypeVar
 import attrs
 
 from flowactor.client.connection.system import wall_time
+from flowactor.client.handle import WorkflowHandle
 from flowactor.errors import InvalidInput, UnknownWorkflowType, WorkflowMisuse
+from flowactor.sync.handle import WorkflowHandle as BlockingHandle
 from flowactor.tasks.arguments import TaskArguments
 from flowactor.tasks.jobs import NOT_ENQUEUED, Job
 from flowactor.tasks.options import DEFAULT_QUEUE, RETENTION, TaskOptions
@@ -114,12 +116,14 @@ class Task(DeclaredTask, Generic[P, R]):
         variant._choices = attrs.evolve(self._choices, **changes)  # noqa: SLF001  # the same class
         return variant
 
-    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> BlockingHandle[Any]:
         """Store a call of the task, which a node then executes. Returns the handle of its run.
 
         Raises:
             InvalidInput: the arguments do not fit the function or its type hints.
             WorkflowMisuse: the caller is workflow code, which must await ``aenqueue``.
+            Unavailable: no node answers, and no outbox can take the task.
+            ConfigurationError: a test would reach a cluster that it has not started or named.
         """
         if ACTIVE.scheduler is not None:
             raise WorkflowMisuse(
@@ -127,7 +131,9 @@ class Task(DeclaredTask, Generic[P, R]):
             )
         return submit(self._submission(args, kwargs))
 
-    def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, Any]:
+    def aenqueue(
+        self, /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, WorkflowHandle[Any]]:
         """Like ``enqueue``, for async code. In a workflow, it enqueues the task exactly once, and
         returns a ``RunHandle``. The task runs even if the workflow ends first.
         """
