@@ -34,7 +34,15 @@ async def leave_behind() -> str:
     return handle.id
 
 
-app = fa.App([checkout, leave_behind])
+@fa.workflow
+async def careless(mistake: str) -> None:
+    if mistake == "enqueue":
+        note.enqueue("never")
+    else:
+        note("never")
+
+
+app = fa.App([careless, checkout, leave_behind])
 
 
 @app.task

@@ -157,3 +157,22 @@ def test_a_restore_holds_back_at_most_once_tasks_and_their_workflows():
     pay, mail = app.task(at_most_once=True)(other), app.task(plain)
     calls = [fa.call(pay), fa.call(order), None, fa.call(mail)]
     assert list(map(AtMostOnceWork(app).may_include, calls)) == [True, True, True, False]
+
+
+def test_the_input_of_a_task_keeps_the_name_that_older_nodes_know():
+    """With another name in its description, a node of version 0.9.0 does not start the task."""
+    assert b"flowactor.ext.django.jobs.Job" in fa.call(shop.note, "a").arguments
+
+
+def test_a_stored_argument_is_dropped_only_if_that_is_declared():
+    """It may be from newer code, for which the task must wait."""
+
+    def before(to: str, note: str) -> None: ...
+
+    def after(to: str) -> None: ...
+
+    stored = fa.App().task(before).arguments.encode(("ann", "hello"), {})
+    with pytest.raises(fa.InvalidInput, match=r"fa\.changed"):
+        fa.App().task(after).arguments.decode(stored)
+    declared = fa.changed(removed=["note"])(fa.App().task(after))
+    assert declared.arguments.decode(stored) == (("ann",), {})

@@ -114,3 +114,11 @@ def test_a_module_that_the_app_does_not_import_is_imported_when_its_task_is_due(
         until(lambda: handle.describe().status is fa.RunStatus.PARKED)
         assert "Import this module at the end of" in handle.describe().reason
     del sys.modules["late_mails"]
+
+
+def test_a_workflow_cannot_block_in_enqueue_or_forget_to_await_a_task(node):
+    """Either mistake would lose the task, or enqueue it again in each replay."""
+    for mistake, advice in (("enqueue", r"await note\.aenqueue"), ("call", "without await")):
+        with pytest.raises(fa.WorkflowFailed, match=advice):
+            node.client.execute(shop.careless, mistake)
+    assert EVENTS == []
