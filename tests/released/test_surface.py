@@ -36,6 +36,7 @@ from tests.released.surface import (
     web,
 )
 from tests.released.surface.intended import (
+    APP_OF_SCENARIO,
     BLOB_ENCODING,
     DRAIN_BY_DEFAULT,
     LATE_STARTS,
@@ -85,7 +86,7 @@ def test_python_names_and_signatures(release, plugin_surface):
     old = released(release, "python")
     new = describe.describe(old["modules"])
     new["modules"]["pytest"] = plugin_surface
-    intended = (BLOB_ENCODING,)
+    intended = (APP_OF_SCENARIO, BLOB_ENCODING)
     found = [each for each in compare.breaks(old, new) if not each.startswith(intended)]
     found = [each for each in found if not DRAIN_BY_DEFAULT.search(each)]
     found = [each for each in found if not ONE_RETRY.search(each)]

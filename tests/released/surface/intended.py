@@ -22,3 +22,5 @@ LATE_STARTS = re.compile(
 """Intended differences. An outage of an hour could drop a monthly run, and now all schedules follow
 deploys.
 """
+APP_OF_SCENARIO = "breaks tests of users: flowactor.testing.Scenario.app_of() -> App is gone"
+"""It returns the same object. Its annotation is now the base class of ``fa.App``, without tasks."""
