@@ -27,8 +27,8 @@ from pathlib import Path
 from types import ModuleType
 
 import trio
-import trio.testing
 from attrs import define, field
+from trio.testing import MockClock
 
 import flowactor as fa
 from flowactor.identity import describe_key
@@ -368,8 +368,11 @@ def compare(expected: Plain, effects: list[tuple[float, str]], what: str) -> Non
     assert all(abs(got[name] - at) < 1e-4 for name, at in wanted.items()), (what, got, wanted)
 
 
-def check(seed: int, folder: Path, *, on_node: bool) -> tuple[int, int]:
-    """Return the number of interruptions, and how many of them were compared to the end."""
+def check(seed: int, folder: Path, clock: MockClock | None) -> tuple[int, int]:
+    """Return the number of interruptions, and how many of them were compared to the end.
+
+    With a ``clock``, a node also runs the program with timeouts in that virtual time.
+    """
     name = f"plain_cleanup_{seed}"
     with loaded(body_of(seed), folder, name) as program:
         whole = Plain().run(program)
@@ -379,8 +382,7 @@ def check(seed: int, folder: Path, *, on_node: bool) -> tuple[int, int]:
         for at, plain in expected.items():
             compare(plain, driven(name, cancel=at), f"cancelled at {at}")
             compare(plain, driven(name, deadline=at), f"deadline at {at}")
-        if on_node:
-            clock = trio.testing.MockClock(autojump_threshold=0)
+        if clock is not None:
             ends = trio.run(timed_out, folder / name, [(name, at) for at in expected], clock=clock)
             for (at, plain), (status, effects) in zip(expected.items(), ends, strict=True):
                 compare(plain, effects, f"timeout at {at}")
@@ -394,7 +396,9 @@ if __name__ == "__main__":
     logging.disable(logging.ERROR)
     first, count = map(int, sys.argv[1:])
     with tempfile.TemporaryDirectory() as directory:
-        seeds = range(first, first + count)
-        counts = [plain_cleanup.check(x, Path(directory), on_node=x % 10 == 0) for x in seeds]
+        counts = []
+        for each in range(first, first + count):
+            node_clock = MockClock(autojump_threshold=0) if each % 10 == 0 else None
+            counts.append(plain_cleanup.check(each, Path(directory), node_clock))
     total, whole = map(sum, zip(*counts, strict=True))
     sys.stdout.write(f"{total} interruptions agree with asyncio, {whole} of them to the end\n")

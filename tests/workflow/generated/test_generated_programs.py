@@ -4,6 +4,7 @@ import textwrap
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from tests.workflow.generated import edited_programs, plain_cleanup, plain_python
 
@@ -25,7 +26,10 @@ def test_an_edited_program_has_the_same_state_or_is_parked(tmp_path):
 @pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 9), marks=pytest.mark.long)])
 def test_cleanup_has_the_same_effects_as_under_asyncio(seeds, tmp_path):
     """This holds for a cancellation, a deadline and a run's timeout at every ``await``."""
-    counts = [plain_cleanup.check(seed, tmp_path, on_node=seed % 5 == 3) for seed in seeds]
+    counts = []
+    for seed in seeds:
+        clock = MockClock(autojump_threshold=0) if seed % 5 == 3 else None
+        counts.append(plain_cleanup.check(seed, tmp_path, clock))
     total, to_the_end = map(sum, zip(*counts, strict=True))
     assert to_the_end > total / 2
 
