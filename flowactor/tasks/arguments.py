@@ -14,6 +14,7 @@ from typing import Any, Final
 from flowactor._support.lazy_annotations import read_signature, set_annotations
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.guard import caller_role
+from flowactor.codec.payloads.validating_hints import with_value_types
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.tasks.jobs import JOB_INPUT
 from flowactor.workflow.engine.signatures import Signature
@@ -81,6 +82,7 @@ class TaskArguments:
             raise ConfigurationError(
                 f"{self._where}: {error}; a type hint must name something at the top of its module"
             ) from error
+        hints = {name: with_value_types(hint) for name, hint in hints.items()}
 
         @functools.wraps(self._function)
         def stored() -> None:

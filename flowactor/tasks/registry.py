@@ -128,7 +128,13 @@ class _BoundTask(BoundJob):
         return _in_shared_loop(returned) if inspect.iscoroutine(returned) else returned
 
     def storable(self, returned: object) -> object:
-        encode_value(returned, self._task.arguments.returns, f"result of task {self.job.task}")
+        hint, where = self._task.arguments.returns, f"result of task {self.job.task}"
+        data = encode_value(returned, hint, where)
+        # The run stores its result without the hint, which a subclass of ``datetime`` needs.
+        try:
+            encode_value(returned, Any, where)
+        except InvalidInput:
+            return decode_value(data, hint)
         return returned
 
 

@@ -59,6 +59,7 @@ from flowactor.codec.payloads.types import (
     tag_of,
     type_name,
 )
+from flowactor.codec.payloads.validating_hints import value_type_of
 from flowactor.errors import InvalidInput
 
 Schema = dict[str, Any]
@@ -105,13 +106,6 @@ _KINDS: Final[Mapping[Any, Schema]] = {
     ipaddress.IPv6Address: _string("ipv6"),
 }
 """The types of ``KINDS`` that are not just any string."""
-_OF_PYDANTIC: Final[Mapping[str, Any]] = {
-    **dict.fromkeys(("AwareDatetime", "NaiveDatetime"), dt.datetime),
-    **dict.fromkeys(("PastDatetime", "FutureDatetime"), dt.datetime),
-    **dict.fromkeys(("PastDate", "FutureDate"), dt.date),
-    "EmailStr": str,
-}
-"""Classes that exist only for validation, and the types of their values."""
 _BOUNDS: Final = {
     "gt": "exclusiveMinimum",
     "ge": "minimum",
@@ -245,8 +239,8 @@ class _Walk:
             return {"anyOf": [plain, _typed(type_name(cls), plain)]}
         if is_url(cls):
             return _string("uri")
-        if cls.__module__.startswith("pydantic.") and cls.__name__ in _OF_PYDANTIC:
-            return self._single(_OF_PYDANTIC[cls.__name__])
+        if isinstance(value_type := value_type_of(cls), type):
+            return self._single(value_type)
         base = base_of(cls)
         return self._single(base) if base in (str, int, float, bytes) else None
 

@@ -36,6 +36,7 @@ import pathlib
 import re
 import types
 import typing
+import uuid
 from collections.abc import Callable, Hashable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from typing import Any, Final
@@ -123,6 +124,7 @@ from flowactor.levels import (
     CONVERTER_ADVICE,
     DESCRIBED_VALUES,
     FAITHFUL_VALUES,
+    LIBRARY_VALUES,
     NAMED_VALUES,
     NUMPY_VALUES,
     UNCONVERTED_VALUES,
@@ -142,6 +144,8 @@ _COPIES: Final[dict[type, Encode]] = {
 }
 """``str(value)`` would ask the subclass, which may answer with something else."""
 _STANDARD: Final = frozenset({dict, list, tuple, set, frozenset, collections.deque})
+_ASYNCPG_UUID: Final = "asyncpg.pgproto.pgproto.UUID"
+"""The class of every UUID that asyncpg reads. It adds nothing to ``uuid.UUID`` but speed."""
 _EXACT_FLOATS: Final = 2**53
 """Up to here, a float equals each integer."""
 _LISTED_MEMBERS_MAX: Final = 16
@@ -405,6 +409,8 @@ def _encode_other(value: Any) -> Any:
         return _convert(value, converter)
     if (real := unfrozen(kind)) is not kind:
         return _encode_any(_as_base(value, real))
+    if type_name(kind) == _ASYNCPG_UUID and level_in_effect(CALL.level) >= LIBRARY_VALUES:
+        return _encode_any(_as_base(value, uuid.UUID))
     if kind in KINDS or is_model(kind):
         findable(kind)
         return to_wire(kind)(value)
@@ -1128,8 +1134,20 @@ def locate(value: Any, hint: Any, error: TypeMismatch) -> TypeMismatch:
         try:
             to_wire(part_hint)(part)
         except TypeMismatch as inner:
-            return inside(segment, locate(part, part_hint, inner))
+            if not _is_stored_anyway(value, part):
+                return inside(segment, locate(part, part_hint, inner))
     return error
+
+
+def _is_stored_anyway(owner: Any, part: Any) -> bool:
+    """True if a part that does not match its hint is no error, as in a model (``model_parts``)."""
+    if not is_model(type(owner)) or level_in_effect(CALL.level) < LIBRARY_VALUES:
+        return False
+    try:
+        _encode_any(part)
+    except TypeMismatch:
+        return False
+    return True
 
 
 def _parts(value: Any, hint: Any) -> list[tuple[str, Any, Any]]:
