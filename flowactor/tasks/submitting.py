@@ -35,6 +35,7 @@ from flowactor.sync.shared_connections import shared_connection
 from flowactor.tasks.clusters import async_client, blocking_client, find_cluster, in_thread
 from flowactor.tasks.handles import WaitingSender
 from flowactor.tasks.registry import DeclaredTask, before_its_queue
+from flowactor.tasks.waiting import BlockingTaskHandle, TaskHandle
 from flowactor.transport.contacts import Contact
 from flowactor.workflow import App
 from flowactor.workflow.namesakes import importable_name
@@ -90,6 +91,17 @@ def submit(submission: Submission) -> BlockingHandle[Any]:
     """Store the task, and return its handle."""
     if RUNNERS:
         return RUNNERS[-1].submit(submission)
+    return BlockingTaskHandle(_store(submission))
+
+
+async def asubmit(submission: Submission) -> WorkflowHandle[Any]:
+    """Like ``submit``, without blocking the event loop."""
+    if RUNNERS:
+        return await RUNNERS[-1].asubmit(submission)
+    return TaskHandle(await _astore(submission))
+
+
+def _store(submission: Submission) -> BlockingHandle[Any]:
     call, delay = submission.call, submission.not_before
     if (session := submission.session) is not None:
         task_id = _ENTROPY.token_hex(16)
@@ -108,10 +120,7 @@ def submit(submission: Submission) -> BlockingHandle[Any]:
         return _start(blocking_client(cluster), submission)
 
 
-async def asubmit(submission: Submission) -> WorkflowHandle[Any]:
-    """Like ``submit``, without blocking the event loop."""
-    if RUNNERS:
-        return await RUNNERS[-1].asubmit(submission)
+async def _astore(submission: Submission) -> WorkflowHandle[Any]:
     call, delay = submission.call, submission.not_before
     if (session := submission.session) is not None:
         task_id = _ENTROPY.token_hex(16)

@@ -10,6 +10,7 @@ from contextvars import Context
 from functools import partial
 from typing import Any, Final, NoReturn, cast
 
+import attrs
 import sniffio
 
 from flowactor.client.connection.system import SystemEntropy
@@ -21,10 +22,12 @@ from flowactor.identity import TASK_TYPE
 from flowactor.sync.handle import WorkflowHandle as BlockingHandle
 from flowactor.tasks.clusters import in_thread
 from flowactor.tasks.submitting import RUNNERS, Submission
+from flowactor.tasks.waiting import refuse_wait_in_task
 from flowactor.testing.step_attempts import step_attempt
 from flowactor.workflow import Span
 from flowactor.workflow.contexts import CONTEXT, in_context
 from flowactor.workflow.outboxes import call_after_commit
+from flowactor.workflow.steps.calls import step_context, step_info
 from flowactor.workflow.steps.hooks import Invocation, await_in_hooks, call_in_hooks
 
 _INVOCATION: Final = Invocation("step", TASK_TYPE)
@@ -136,7 +139,9 @@ class _Execution:
     def _attempt(self) -> Iterator[None]:
         attempt = step_attempt(idempotency_key=self.id, resources=self._resources)
         with attempt, in_context(self._context):
-            yield
+            info = attrs.evolve(step_info(), task=self._task.name)
+            with step_context(info):
+                yield
 
 
 class _NoRun:
@@ -154,7 +159,8 @@ class _BlockingResult(BlockingHandle[Any]):
         super().__init__(cast("Any", _NoRun()), execution.id, "", Any)
         self._execution: Final = execution
 
-    def result(self, timeout: Span | None = None) -> Any:  # noqa: ARG002  # nothing to wait for
+    def result(self, timeout: Span | None = None) -> Any:
+        refuse_wait_in_task(timeout)
         return self._execution.result()
 
 
@@ -163,5 +169,6 @@ class _Result(WorkflowHandle[Any]):
         super().__init__(cast("Any", _NoRun()), execution.id, "", Any)
         self._execution: Final = execution
 
-    async def result(self, timeout: Span | None = None) -> Any:  # noqa: ARG002  # as above
+    async def result(self, timeout: Span | None = None) -> Any:
+        refuse_wait_in_task(timeout)
         return self._execution.result()

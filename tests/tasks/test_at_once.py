@@ -82,4 +82,6 @@ def test_a_task_gets_copies_and_its_error_is_raised():
 @pytest.mark.parametrize("name", ["forward", "forward_async", "forward_in_process"])
 def test_a_task_can_enqueue_further_tasks(name):
     """They run at once too."""
-    assert getattr(mailroom, name).enqueue(4).result() == 8
+    mailroom.DOUBLED.clear()
+    getattr(mailroom, name).enqueue(4)
+    assert mailroom.DOUBLED == [4]

@@ -104,7 +104,8 @@ def test_a_task_enqueues_in_its_own_cluster(node, tmp_path):
     tasks = ("forward", "forward_async", "forward_in_process", "forward_on_worker")
     with fa.sync.Worker(app, node.address), fa.sync.Node(app, config(tmp_path / "later")) as later:
         runs = [node.client.start(fa.call(getattr(mailroom, name), 4)) for name in tasks]
-        assert [run.result(60) for run in runs] == [8] * len(tasks)
+        enqueued = [node.client.get_handle(run.result(60)) for run in runs]
+        assert [run.result(60) for run in enqueued] == [8] * len(tasks)
         assert list(later.client.select()) == []
 
 
@@ -115,8 +116,9 @@ def test_the_process_of_a_task_uses_the_certificate_of_its_node(tmp_path, monkey
     for words in (["authority", "ca"], ["node", "certificate"]):
         assert CliRunner().invoke(main, ["cert", *words]).exit_code == 0
     monkeypatch.syspath_prepend(ROOT)
-    with fa.sync.Node(app, config(tmp_path / "data", tls="certificate")):
-        assert mailroom.forward_in_process.enqueue(4).result(60) == 8
+    with fa.sync.Node(app, config(tmp_path / "data", tls="certificate")) as node:
+        enqueued = mailroom.forward_in_process.enqueue(4).result(60)
+        assert node.client.get_handle(enqueued).result(60) == 8
 
 
 @pytest.mark.long
@@ -142,8 +144,9 @@ async def test_enqueue_refuses_to_block_the_loop_of_its_node(tmp_path):
 @pytest.mark.long
 async def test_a_local_cluster_is_found(tmp_path):
     """Its nodes have no addresses."""
-    async with fa.local_cluster(app, data=tmp_path, size=1):
-        assert await (await mailroom.forward.aenqueue(1)).result(30) == 2
+    async with fa.local_cluster(app, data=tmp_path, size=1) as (node,):
+        enqueued = await (await mailroom.forward.aenqueue(1)).result(30)
+        assert await node.client.get_handle(enqueued).result(30) == 2
 
 
 @pytest.mark.long
