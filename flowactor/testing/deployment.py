@@ -43,6 +43,7 @@ from flowactor.machine.values.sealed_records import opened
 from flowactor.protocol.calls import ActorRowsPage, ReadActorRows
 from flowactor.protocol.requests import EventView
 from flowactor.protocol.run_views import RunView
+from flowactor.steps.task_modules import load_project_in_own_process
 from flowactor.testing.changed_values import (
     has_unstable_default,
     loss_at_continuation,
@@ -188,6 +189,7 @@ async def check_deployment(
     Raises:
         KeyMissing: a run that is not parked needs a key that was not given.
     """
+    load_project_in_own_process(app.around)  # as a node does; it may declare tasks and schedules
     sealer = sealer_of(keys)
     # A page of 0 runs still has the counts of all matching runs.
     counts = (await client.select(type=types or None, status=_OPEN).page(0)).counts

@@ -1,5 +1,6 @@
 """The class that connects flowactor to the application's database."""
 
+import inspect
 from collections.abc import Callable, Coroutine
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, overload
@@ -12,7 +13,7 @@ import flowactor as fa
 from flowactor.ext import outbox
 from flowactor.ext.sqlalchemy import after_commit, fallback, sessions, tables, waking
 from flowactor.ext.sqlalchemy.engine_source import EngineSource, check_engine
-from flowactor.ext.sqlalchemy.flask_site import FlaskSite, is_flask_sqlalchemy
+from flowactor.ext.sqlalchemy.flask_site import FlaskSite, calling_module, is_flask_sqlalchemy
 from flowactor.ext.sqlalchemy.once import Transactions
 from flowactor.extending import set_database
 
@@ -72,7 +73,7 @@ class Database:
         given: Any = engine
         self.hooks: tuple[FlaskSite, ...] = ()
         if is_flask_sqlalchemy(given):
-            site = FlaskSite(name, given, flask_app)
+            site = FlaskSite(name, given, flask_app, calling_module(inspect.currentframe()))
             self.hooks = (site,)
             metadata = given.metadata if metadata is None else metadata
             session_factory = session_factory or given.session

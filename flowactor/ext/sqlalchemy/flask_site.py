@@ -10,7 +10,9 @@ Flask is optional, so it is imported only where it is needed.
 import pkgutil
 import sys
 from contextlib import AbstractContextManager, nullcontext
+from importlib import import_module
 from threading import RLock
+from types import FrameType
 from typing import Any, Final, cast
 from weakref import WeakValueDictionary
 
@@ -28,6 +30,17 @@ def is_flask_sqlalchemy(given: object) -> bool:
     return module is not None and isinstance(given, module.SQLAlchemy)
 
 
+def calling_module(frame: FrameType | None) -> str:
+    """The module whose top level has made the call in ``frame``, if another process can import it.
+    Otherwise an empty string.
+    """
+    caller = frame.f_back if frame else None
+    if caller is None or caller.f_code.co_name != "<module>":
+        return ""
+    name: str = caller.f_globals.get("__name__", "")
+    return name if name in sys.modules and name != "__main__" else ""
+
+
 class FlaskSite:
     """The application of a Flask-SQLAlchemy object. It is also a hook for ``App(around=)``.
 
@@ -35,9 +48,10 @@ class FlaskSite:
         name: the name of the ``Database``.
         orm: the object of Flask-SQLAlchemy.
         flask_app: as for ``Database``.
+        module: the module whose import creates the ``Database``, if that is known.
     """
 
-    def __init__(self, name: str, orm: Any, flask_app: object) -> None:
+    def __init__(self, name: str, orm: Any, flask_app: object, module: str) -> None:
         if not hasattr(orm, "_app_engines"):
             raise fa.ConfigurationError(
                 "Database does not support this version of Flask-SQLAlchemy: install version 3"
@@ -48,6 +62,7 @@ class FlaskSite:
                 ' such as "shop:create_app"'
             )
         self._name: Final = name
+        self._module: Final = module
         # The engines of each application. Flask-SQLAlchemy has no public list of its applications.
         self._engines: Final = orm._app_engines  # noqa: SLF001
         self._given: Final[Any] = flask_app
@@ -72,8 +87,8 @@ class FlaskSite:
         if self._given is not None:
             self._application()
 
-    def __reduce__(self) -> tuple[type["_InChildProcess"], tuple[str]]:
-        return _InChildProcess, (self._name,)
+    def __reduce__(self) -> tuple[type["_InChildProcess"], tuple[str, str]]:
+        return _InChildProcess, (self._name, self._module)
 
     def _application(self) -> Any:
         """The application of the present context, or else the newest one.
@@ -123,8 +138,18 @@ class FlaskSite:
 class _InChildProcess:
     """The hook in a process for steps. It is unpickled before the step's module is imported."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, module: str) -> None:
         self._name: Final = name
+        self._module: Final = module
+
+    def __flowactor_load__(self, task: str) -> None:
+        """Create the application as a node does: before the task's module is imported, and before
+        its time limit starts. The module of a step need not import the ``Database`` at all.
+        """
+        if self._module:
+            import_module(self._module)
+        if site := _SITES.get(self._name):
+            site.__flowactor_load__(task)
 
     def __call__(self, call: fa.Invocation) -> AbstractContextManager[object]:
         site = _SITES.get(self._name)
