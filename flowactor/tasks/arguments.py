@@ -12,6 +12,7 @@ from inspect import Parameter
 from typing import Any, Final
 
 from flowactor._support.lazy_annotations import read_signature, set_annotations
+from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.guard import caller_role
 from flowactor.codec.payloads.validating_hints import with_value_types
@@ -53,8 +54,16 @@ class TaskArguments:
         Raises:
             InvalidInput: the arguments do not fit this version of the function.
         """
-        with caller_role(is_operator=True):  # only an operator can start a run
+        # Only an operator can start a run.
+        with caller_role(is_operator=True), noting_differences() as differences:
             _, values = self._stored.decode(data, strict=True)
+        # ``strict`` does not cover Pydantic models, which would silently lose the field.
+        for lost in differences.kept.by_class.values():
+            names = ", ".join(f'"{name}"' for name in lost.fields)
+            raise InvalidInput(
+                f"{self._where}: {lost.cls.__qualname__} has no field {next(iter(lost.fields))!r}."
+                f" If you have removed it, decorate the class with @fa.changed(removed=[{names}])"
+            )
         for name, parameter in self._declared.parameters.items():
             if parameter.kind is Parameter.VAR_KEYWORD and name in values:
                 # A deploy may have given one of these keywords a parameter of its own.
