@@ -157,8 +157,9 @@ class Call:
         """
         start = self.as_child()
         check_collections(start.arguments, f"arguments of {self.name}")
-        _, description = split_description(without_context(start.arguments))
-        arguments = without_descriptions(start.arguments)
+        # Payloads inside the value, such as the arguments of a task, keep their own descriptions.
+        value, description = split_description(without_context(start.arguments))
+        arguments = with_context(value, context_of(start.arguments))
         return records.encode(
             evolve(start, arguments=arguments, digest=description, trace=self.declared)
         )
