@@ -8,6 +8,7 @@ import attrs
 import sqlalchemy as sql
 from sqlalchemy.dialects import mysql
 
+import flowactor as fa
 from flowactor.ext import databases, outbox
 from flowactor.ext.outbox.keys import LINE_LENGTH
 from flowactor.ext.outbox.tables import LINE
@@ -35,11 +36,22 @@ class Tables:
     sessions: Sessions = NO_SESSIONS
 
     def has(self, table: outbox.Table) -> bool:
-        """True if the table exists. "starts" is assumed to, so the relay fails without it."""
+        """True if the table exists.
+
+        Raises:
+            ConfigurationError: it is "starts", without which the relay has nothing to deliver.
+        """
         definition = self._tables[table]
         connection = self._connection
         schema = connection.schema_for_object(definition)
-        return table == "starts" or sql.inspect(connection).has_table(definition.name, schema)
+        exists = sql.inspect(connection).has_table(definition.name, schema)
+        if table == "starts" and not exists:
+            raise fa.ConfigurationError(
+                f"the database has no table {definition.name}: create flowactor's tables with a"
+                " migration. Alembic's --autogenerate finds them only if its env.py imports the"
+                " module that calls Database(engine, Base.metadata)"
+            )
+        return exists
 
     def select(
         self,
