@@ -131,7 +131,7 @@ class App(engine.App):
         if (is_changed or self._host is None) and any(host.app is self for host in HOSTS):
             raise InvalidInput(
                 "the app is already running, so it is too late to declare its first task, a queue"
-                " or a schedule. Import this module at the end of the module that creates the app"
+                " or a schedule. Import this module at startup, in the module that --app names"
             )
         if is_changed:
             self._redeclare(queues, schedules)

@@ -39,9 +39,10 @@ from flowactor.workflow.steps.calls import current_step
 T = TypeVar("T")
 
 _TEST_ADVICE: Final = (
-    "To run tasks inside enqueue, use the fixture flowactor_tasks_at_once. To run them on a"
-    " temporary node, use the fixture flowactor_client, or start your own node under"
-    " flowactor_clock. If the test has a node in another process, name it with"
+    "To run tasks inside enqueue, use the fixture flowactor_tasks_at_once. To collect them without"
+    " running them, use flowactor_recorded_tasks. To run them on a temporary node, use"
+    " flowactor_client, or start your own node under flowactor_clock. If the test has a node in"
+    " another process, name it with"
     ' monkeypatch.setenv("FLOWACTOR_CONNECT", address)'
 )
 

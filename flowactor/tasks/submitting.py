@@ -76,7 +76,7 @@ class Runner(Protocol):
 
 
 RUNNERS: Final[list[Runner]] = []
-"""Empty, except inside ``testing.run_tasks_at_once``."""
+"""Empty, except inside ``testing.run_tasks_at_once`` and ``testing.record_tasks``."""
 
 
 def due_time(delay: Delay, now: datetime) -> datetime:

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from flowactor.testing.crashes.effects import Effect, Store
     from flowactor.testing.crashes.patching import observe
     from flowactor.testing.deployment import DeploymentReport, check_deployment
+    from flowactor.testing.recorded_tasks import record_tasks
     from flowactor.testing.replay import assert_replays, replay_histories
     from flowactor.testing.scenario_check import ScenarioFailed, check, check_every_crash
     from flowactor.testing.simulated_cluster import SimulatedCluster
@@ -60,6 +61,7 @@ __all__ = [
     "deviations",
     "fault_schedules",
     "observe",
+    "record_tasks",
     "replay_histories",
     "run_tasks_at_once",
     "scenarios",

@@ -238,6 +238,15 @@ def flowactor_tasks_at_once() -> Iterator[None]:
         yield
 
 
+@pytest.fixture
+def flowactor_recorded_tasks() -> Iterator[list[tuple[Any, dict[str, Any]]]]:
+    """The tasks that the test has enqueued, as in ``flowactor.testing.record_tasks``. None runs."""
+    from flowactor.testing import record_tasks
+
+    with record_tasks() as recorded:
+        yield recorded
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Add the fixture ``flowactor_app`` to every simulated test. Set up ``flowactor_clock`` before
     all other fixtures, because one of them may start the node.

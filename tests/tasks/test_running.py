@@ -112,7 +112,7 @@ def test_a_module_that_the_app_does_not_import_is_imported_when_its_task_is_due(
         assert node.client.execute(calls[0]) == 7
         handle = node.client.start(calls[1])
         until(lambda: handle.describe().status is fa.RunStatus.PARKED)
-        assert "Import this module at the end of" in handle.describe().reason
+        assert "Import this module at startup" in handle.describe().reason
     del sys.modules["late_mails"]
 
 

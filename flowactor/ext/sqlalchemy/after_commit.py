@@ -62,7 +62,7 @@ def call_after_commit(
     session = getattr(given, "sync_session", given)
     if not isinstance(session, Session):
         raise fa.InvalidInput(
-            f"a task that is executed at once needs a session, not {given!r:.80}. To test it with a"
+            f"without a node, a test must pass a session, not {given!r:.80}. To test a task with a"
             " connection, use the fixture flowactor_client"
         )
     if _KEY not in session.info:

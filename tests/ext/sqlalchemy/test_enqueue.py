@@ -14,8 +14,10 @@ import flowactor as fa
 from flowactor._support.under_test import OUTSIDE_VARIABLE
 from flowactor.ext.outbox import direct_starts
 from flowactor.ext.sqlalchemy import Database
+from flowactor.extending import decode_value
 from flowactor.tasks import clusters, submitting
-from flowactor.testing import run_tasks_at_once, skipping_time
+from flowactor.tasks.jobs import JOB_INPUT
+from flowactor.testing import record_tasks, run_tasks_at_once, skipping_time
 
 
 @pytest.fixture
@@ -132,6 +134,27 @@ def test_at_once_a_task_runs_when_its_session_commits(site):
     assert (site.sent, handle.result(), site.rows()) == (["ada", "bob"], "ada", 0)
 
 
+def test_a_task_is_recorded_when_its_session_commits(site):
+    """It neither runs nor reaches the outbox."""
+
+    async def view(recorded):
+        engine = create_async_engine("sqlite+aiosqlite://")
+        async with AsyncSession(engine) as session:
+            await site.send.using(session=session).aenqueue("rolled back")
+            await session.rollback()
+            await site.send.using(session=session).aenqueue("ada")
+            assert recorded == []
+            await session.commit()
+        await engine.dispose()
+
+    with record_tasks() as recorded, Session(site.engine) as session:
+        asyncio.run(view(recorded))
+        site.send.using(session=session).enqueue("bob")
+        session.commit()
+    assert recorded == [(site.send, {"to": "ada"}), (site.send, {"to": "bob"})]
+    assert (site.sent, site.rows()) == ([], 0)
+
+
 def test_at_once_with_an_async_session(site):
     """The task has run when ``commit`` returns."""
 
@@ -146,3 +169,29 @@ def test_at_once_with_an_async_session(site):
     with run_tasks_at_once():
         asyncio.run(view())
     assert site.sent == ["ada"]
+
+
+@pytest.mark.parametrize("route", ["session", "outage"])
+def test_a_task_in_the_outbox_keeps_the_names_of_its_arguments(site, route, request):
+    """A deploy reorders the parameters while the task waits. It must not swap their values."""
+
+    def transfer(source: str, target: str) -> None: ...
+
+    def reordered(target: str, source: str) -> None: ...
+
+    task = site.send.app.task(transfer)
+    if route == "outage":
+        request.getfixturevalue("outage")
+    with Session(site.engine) as session:
+        task.using(session=session if route == "session" else None).enqueue("ada", "bob")
+        session.commit()
+        call = fa.Call.from_bytes(session.scalars(sql.select(site.db.starts.c.call)).one())
+    (job,) = decode_value(call.arguments, JOB_INPUT)
+    assert fa.App().task(reordered).arguments.decode(job.args[0]) == (("bob", "ada"), {})
+
+
+def test_the_relay_says_how_to_create_its_tables(site):
+    """Alembic omits them without a word if it has not imported the ``Database``."""
+    site.db.starts.metadata.drop_all(site.engine)
+    with site.node, pytest.raises(fa.WorkflowFailed, match=r"no table flowactor_starts.*env\.py"):
+        site.node.client.execute(site.db.relay.run)
