@@ -81,6 +81,7 @@ from flowactor.node_config import NodeConfig, World, is_seconds, open_sink, open
 from flowactor.placement.state import NodeState
 from flowactor.security.key_file import read_ring
 from flowactor.steps import StepExecutor
+from flowactor.steps.task_modules import load_declarations
 from flowactor.steps.worker import HAS_STARTED_HOST
 from flowactor.storage import DirectoryDisk
 from flowactor.transport.contacts import contact_of_node
@@ -279,6 +280,8 @@ class Node:
     _stack: AsyncExitStack  # everything that ``__aenter__`` has opened, for ``__aexit__`` to close
 
     async def __aenter__(self) -> Self:
+        if not self._is_simulated:
+            load_declarations(self.app.around)
         with single_error():
             async with AsyncExitStack() as opening:
                 context = self._inherited.for_block()

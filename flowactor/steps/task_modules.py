@@ -23,6 +23,8 @@ from flowactor.workflow import Hook, StepInfo
 from flowactor.workflow.namesakes import importable_name
 
 _LOAD: Final = "__flowactor_load__"
+_DECLARES: Final = "__flowactor_declares__"
+"""True for a hook whose project may add tasks, queues and schedules to the app when it loads."""
 
 _IMPORTED: Final[set[str]] = set()
 """Unlike ``sys.modules``, this lacks the modules that another thread is still importing."""
@@ -83,12 +85,26 @@ def load_project_for_host(hooks: Iterable[Hook]) -> None:
     If the program is in the middle of an import, that is left to the first task. The project may
     need the module that is being imported, and would find only half of it.
     """
-    is_importing = any(
+    if threading.current_thread() is not threading.main_thread():
+        load_declarations(hooks)
+    elif not _is_importing():
+        load_project(hooks)
+
+
+def load_declarations(hooks: Iterable[Hook]) -> None:
+    """Import a project that cannot wait for the first task, because a node reads the app's queues
+    and schedules when it starts. As above, this is not possible in the middle of an import.
+    """
+    declaring = [hook for hook in hooks if getattr(type(hook), _DECLARES, False)]
+    if declaring and not _is_importing():
+        load_project(declaring)
+
+
+def _is_importing() -> bool:
+    return any(
         frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") != "__main__"
         for frame, _ in walk_stack(currentframe())
     )
-    if threading.current_thread() is threading.main_thread() and not is_importing:
-        load_project(hooks)
 
 
 def task_module(info: StepInfo) -> str:

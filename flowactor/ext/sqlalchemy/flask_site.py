@@ -51,6 +51,8 @@ class FlaskSite:
         module: the module whose import creates the ``Database``, if that is known.
     """
 
+    __flowactor_declares__: Final = True  # a factory often imports the modules of the tasks
+
     def __init__(self, name: str, orm: Any, flask_app: object, module: str) -> None:
         if not hasattr(orm, "_app_engines"):
             raise fa.ConfigurationError(

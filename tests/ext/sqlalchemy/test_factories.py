@@ -4,10 +4,12 @@ import functools
 import importlib
 import pickle
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import flask
 import pytest
 import sqlalchemy as sql
+import trio
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session, sessionmaker
@@ -147,3 +149,32 @@ def test_an_old_sqlalchemy_is_refused(monkeypatch, version):
     monkeypatch.delitem(sys.modules, "flowactor.ext.sqlalchemy")
     with pytest.raises(ImportError, match=f"2.0.43 or later, but {version} is installed"):
         importlib.import_module("flowactor.ext.sqlalchemy")
+
+
+@pytest.mark.parametrize("host", ["async", "thread"])
+def test_an_embedded_node_has_the_schedules_that_the_factory_declares(small_shop, site, host):
+    """If the relay were the first to call the factory, it would be too late to declare them."""
+    orm, create_app, _ = site
+
+    def create_app_with_tasks():
+        @app.task(schedule={"name": "nightly", "cron": "0 3 1 1 *"})
+        def clean() -> None: ...
+
+        return create_app()
+
+    app = fa.App(databases=[Database(orm, flask_app=create_app_with_tasks)])
+
+    async def in_event_loop():
+        config = fa.NodeConfig(
+            data=small_shop.folder / "node", listen="127.0.0.1:0", bootstrap=True
+        )
+        async with fa.Node(app, config) as node:
+            return await node.client.schedules.list()
+
+    def in_thread():
+        with node_of(app, small_shop.folder) as node:
+            return node.client.schedules.list()
+
+    with ThreadPoolExecutor(1) as pool:
+        listed = trio.run(in_event_loop) if host == "async" else pool.submit(in_thread).result()
+    assert [each.name for each in listed] == ["nightly", "outbox"]
