@@ -8,6 +8,7 @@ import logging
 import sys
 import tempfile
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -31,7 +32,7 @@ from flowactor.workflow.engine.retries import earlier_calls
 from flowactor.workflow.engine.retries.call_matching import Matching
 from tests.cluster.harness import cluster
 from tests.features.repair.batch_jobs import APP, LEDGER, TASK, Batch, Job, summarize
-from tests.features.repair.retrying import IDS, execute_script, settled, without_a_process
+from tests.features.repair.retrying import IDS, execute_script, without_a_process
 
 DOUBTS = []
 """The task of each doubtful call, and the earlier call that was offered for it."""
@@ -49,9 +50,22 @@ def watch_doubts(patch):
 # -- runs -----------------------------------------------------------------------------------------
 
 
+async def settled_with_children(client, run, tally):
+    """Return the status once the run has ended or is parked. Answer its children meanwhile."""
+    while (status := (await run.describe()).status) is RunStatus.RUNNING:
+        with suppress(fa.DeadlineExceeded, fa.DeterminismViolation):
+            await run.wait(0.05)
+            continue
+        async for child in client.select(type="child", status="parked"):
+            tally["children asked"] += 1
+            assert await client.get_handle(child.workflow_id).decide("reuse")
+    return status
+
+
 async def retry_run(client, job, tally):
     """Returns False if the job was given up."""
     run = await client.start("batch")
+    settled = partial(settled_with_children, client, tally=tally)
     while await settled(run) is RunStatus.FAILED:
         assert LEDGER.broken, job
         LEDGER.repair()
