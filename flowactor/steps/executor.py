@@ -213,16 +213,7 @@ def open_steps(
         closing.callback(close_spare_connections)
         closing.callback(watch.close)
 
-        def own_loops(runner: type[OwnLoops], kind: type[LoopThread]) -> OwnLoops:
-            """Create a pool of the class ``runner``, whose threads have the class ``kind``."""
-            pass_end = PassEnd()  # flushes the queues to those threads
-            loops = runner(kind, pass_end, back, watch, variables)
-            trio.lowlevel.add_instrument(pass_end)
-            closing.callback(loops.close)
-            closing.callback(trio.lowlevel.remove_instrument, pass_end)
-            tasks.start_soon(loops.watch, name="step loops")
-            return loops
-
+        own_loops = partial(_open_loops, tasks, closing, back, watch, variables)
         # ``cache`` creates each runner when it is first needed, and returns the same one
         # afterwards.
         node_loops: dict[LoopKind, Callable[[], OwnLoops]] = {
@@ -275,6 +266,25 @@ def _open_executors(
 
 
 @contextmanager
+def _open_loops(
+    tasks: trio.Nursery,
+    closing: ExitStack,
+    back: Crossing,
+    watch: BlockWatch,
+    variables: StepVariables,
+    runner: type[OwnLoops],
+    kind: type[LoopThread],
+) -> OwnLoops:
+    """Create a pool of the class ``runner``, whose threads have the class ``kind``."""
+    pass_end = PassEnd()  # flushes the queues to those threads
+    loops = runner(kind, pass_end, back, watch, variables)
+    trio.lowlevel.add_instrument(pass_end)
+    closing.callback(loops.close)
+    closing.callback(trio.lowlevel.remove_instrument, pass_end)
+    tasks.start_soon(loops.watch, name="step loops")
+    return loops
+
+
 def _shared_loop(
     node: EventLoop, host: EventLoop | None, own_loops: Callable[[], OwnLoops]
 ) -> Iterator[asyncio.AbstractEventLoop | None]:

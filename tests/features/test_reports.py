@@ -120,7 +120,7 @@ async def test_a_day_of_failures_takes_little_space(tmp_path, autojump_clock):
         failed = [
             event async for event in run.events(follow=False) if event.kind == "attempt_failed"
         ]
-        assert len(failed) == 864
+        assert len(failed) == 864 + 1  # the stop has interrupted the last attempt
         assert {1, 100} <= {event.failure.log[0].attempt for event in failed if event.failure}
         assert (await run.logs()).lines[-1].attempt == 864
 

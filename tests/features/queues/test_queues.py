@@ -119,7 +119,7 @@ async def test_runs_that_park_before_they_begin_make_no_burst(autojump_clock, no
         assert await depth(client) == (0, 0)
         await client.get_handle(runs[0].id).terminate()
         await c.stop(1)
-        await c.start(1, app=app_with())
+        await c.start(1, app=app_with(rate=fa.Rate(2, per=1)))
         spans = await results(map(c.client(1).get_handle, (run.id for run in runs[1:])))
         began = sorted(at for at, _ in spans)
         assert all(late - early > 1 for early, late in zip(began, began[2:], strict=False))
