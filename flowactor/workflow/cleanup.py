@@ -63,12 +63,15 @@ class CleanupCall:
             return  # the call raises the error
         is_cleanup = is_cleaning_up(task.status)
         if is_cleanup or not task.status.cancelled:
+            task.is_held_back = True
             try:
                 await _wait_for_stopped(scheduler, task, is_cleanup=is_cleanup)
             except Cancelled:
                 # Only our own wait has delayed the call, so it becomes cleanup and still runs.
                 await self.__aenter__()
                 return
+            finally:
+                task.is_held_back = False
         if is_cleanup and (time := cleanup_time(task.status)):
             scope = CancelScope(deadline=from_ns(time.period.begin_call(scheduler.now_ns)))
             self._limit = (scope.__enter__(), time, time.period)
@@ -99,6 +102,13 @@ class CleanupCall:
             )
         assert scheduler.task is not None, "a task has made the call"
         raise scheduler.cancellation(scheduler.task)
+
+
+def may_be_cleaning_up(scheduler: Scheduler) -> bool:
+    """False if the caller cannot be cleanup code, so that its call needs no ``CleanupCall``."""
+    task = scheduler.task
+    is_cancelled = task is not None and (task.status.cancelled or task.status.handling is not None)
+    return is_cancelled or handled_error() is not None
 
 
 def stopped_around(scheduler: Scheduler, task: Task) -> Iterator[StoppedCalls]:

@@ -8,50 +8,8 @@ import pytest
 import flowactor as fa
 from flowactor.levels import CLEANUP_RUNS
 from flowactor.limits import CLEANUP_PERIODS_MAX
-from flowactor.workflow.steps.stopped_calls import WAIT_STEP
+from tests.workflow.cleanup_runs import Declined, do, finished, pending, started
 from tests.workflow.driver import Driver
-
-CODE = {}
-
-
-class Declined(fa.NonRetryableError):
-    pass
-
-
-@fa.step
-async def do(what: str) -> None:
-    if what == "declined":
-        raise Declined(what)
-
-
-@fa.workflow
-async def calls(name: str) -> object:
-    return await CODE[name]()
-
-
-def started(code, **options) -> Driver:
-    CODE[code.__qualname__] = code
-    return Driver(calls, code.__qualname__, **options)
-
-
-def pending(driver: Driver) -> list[str]:
-    return [
-        "wait" if step.name == WAIT_STEP else do.signature.decode(step.arguments)[0][0]
-        for step in driver.steps.values()
-    ]
-
-
-def finished(driver: Driver) -> list[str]:
-    """Run to the end, and return the completed calls. Those named "hangs" never complete."""
-    done = []
-    while driver.ended is None:
-        calls = dict(zip(driver.steps, pending(driver), strict=True))
-        if key := next((key for key, what in calls.items() if what != "hangs"), None):
-            done.append(calls[key])
-            driver.execute(key)
-        else:
-            driver.fire()
-    return done
 
 
 def after_cancel(cleanup, **options) -> Driver:
@@ -273,7 +231,7 @@ def test_after_an_error_only_cleanup_waits_for_the_stopped_steps(stop):
         assert "wait" not in finished(started(code))
 
 
-def test_a_cancellation_during_that_wait_does_not_skip_the_call():
+def test_a_cancellation_during_that_wait_does_not_skip_the_call(caplog):
     """Without the wait, the call would already have begun."""
 
     async def code():
@@ -286,6 +244,7 @@ def test_a_cancellation_during_that_wait_does_not_skip_the_call():
     driver.fire()
     driver.cancel()
     assert finished(driver) == ["wait", "remove"]
+    assert not caplog.records
 
 
 def test_a_deadline_or_a_race_without_cleanup_waits_for_nothing():

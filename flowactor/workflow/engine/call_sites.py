@@ -9,7 +9,7 @@ from types import CodeType, FrameType, TracebackType
 from typing import Final
 
 _PACKAGES: Final = ("flowactor.workflow.", "flowactor.library.")
-_CALLERS: Final = frozenset({"_resume", "consume"})
+CALLERS: Final = frozenset({"_resume", "consume"})
 """Functions of the scheduler and the interpreter that call user code. No user frame is above them.
 """
 
@@ -31,7 +31,7 @@ def here(fallback: str) -> str:
     while frame is not None:
         if _is_user(frame.f_globals.get("__name__", "")):
             return _text(frame, frame.f_lineno)
-        if frame.f_code.co_name in _CALLERS:
+        if frame.f_code.co_name in CALLERS:
             break
         frame = frame.f_back
     return fallback

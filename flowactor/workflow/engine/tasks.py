@@ -19,6 +19,7 @@ from flowactor.identity import StepKey
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.engine.causes import HandlerCause
 from flowactor.workflow.engine.cleanup_time import CleanupTime
+from flowactor.workflow.guards.skipped_cleanup import warn_if_interrupted
 
 if TYPE_CHECKING:
     from flowactor.workflow.steps.stopped_calls import StoppedCalls
@@ -59,6 +60,7 @@ def suspend(wait: Wait) -> Generator[Wait, Any, Any]:
     # While an exception is thrown into a coroutine, ``sys.exception`` does not see the exceptions
     # that its callers are handling. So newer runs get their cancellations as values.
     if isinstance(value, Cancelled):
+        warn_if_interrupted()
         try:
             raise value
         finally:
@@ -85,6 +87,7 @@ class CancelStatus:
         pause_deadline: in such a scope, returns a block during which its deadline does not pass.
         time, stopped: the time for the cleanup of this scope's own cancellation, and the calls that
             it has stopped. Both are created on first use.
+        exit_depth: the number of exit blocks around the scope (``guards.cleanup_blocks``).
         has_absorbed: the scope was left, and its cancellation has ended there.
     """
 
@@ -93,6 +96,7 @@ class CancelStatus:
         "cancelled",
         "children",
         "cleanup",
+        "exit_depth",
         "handling",
         "has_absorbed",
         "is_exempt",
@@ -114,6 +118,7 @@ class CancelStatus:
         self.children: dict[CancelStatus, None] = {}
         self.cancelled: bool = parent is not None and parent.cancelled and not shield
         self.is_exempt = self.has_absorbed = False
+        self.exit_depth = 0
         self.handling: Cancelled | None = None if parent is None else parent.handling
         self.cleanup: CleanupTime | None = None if parent is None or shield else parent.cleanup
         self.pause_deadline: Callable[[], AbstractContextManager[None]] | None = None
@@ -181,6 +186,7 @@ class Task:
     ``path`` identifies it permanently: the path of the task that spawned it, plus the number of
     tasks that the parent had spawned before. It does not depend on the relative speed of branches.
     ``values`` is its ``fa.context``, and ``cause`` the message that it serves, if any.
+    ``exit_depth`` is the number of exit blocks around its nursery.
     """
 
     __slots__ = (
@@ -188,6 +194,8 @@ class Task:
         "context",
         "coroutine",
         "error",
+        "exit_depth",
+        "is_held_back",
         "keys",
         "parent",
         "path",
@@ -216,6 +224,8 @@ class Task:
         self.path = path
         self.parent = parent
         self.status = status
+        self.exit_depth = status.exit_depth
+        self.is_held_back = False  # its cleanup call waits for stopped calls, and has not begun
         self.context = context  # Python's context variables, as opposed to ``values``
         self.site = site  # the source line to record for a command whose own line is unknown
         self.values = values

@@ -3,7 +3,11 @@
 Code is *cleanup* while it handles a cancellation that no scope has absorbed yet: in ``finally``, in
 ``except fa.Cancelled``, or at the end of an ``async with`` block. An error that the cleanup itself
 raises has that cancellation as its context, so the enclosing blocks are still cleanup. A block that
-handles any other error may be a fallback, and stays cancelled.
+handles any other error and may recover from it stays cancelled, because it may be a fallback.
+
+An exit block (``guards.cleanup_blocks``) inside a cancelled scope is cleanup too, however it was
+entered. The code before it may have ended under a shield, or have caught the cancellation. Only the
+source code shows such a block, and a node may lack it, so the history records the answer.
 
 A scope that cleanup code enters is *exempt*: the cancellation that is being handled does not reach
 it. Deadlines, races and nurseries inside it therefore work as usual. Its ``cleanup`` attribute
@@ -13,11 +17,15 @@ limits the time of its calls (``workflow.cleanup``), and makes its waits raise `
 from collections.abc import Iterator
 from functools import cache
 
+from flowactor.identity import describe_key
 from flowactor.levels import CLEANUP_RUNS
+from flowactor.machine.commands import EXIT_BLOCK, MarkReading, ReadingKind
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.engine.cleanup_time import CleanupTime
+from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.retries.cleanups import handled_error, related_errors
-from flowactor.workflow.engine.tasks import CancelStatus
+from flowactor.workflow.engine.tasks import CancelStatus, Task
+from flowactor.workflow.guards.cleanup_blocks import open_exit_blocks
 
 
 def cancellation_in(status: CancelStatus, level: int) -> Cancelled:
@@ -69,8 +77,28 @@ def is_cleaning_up(status: CancelStatus) -> bool:
     """True if the running task, whose scope is ``status``, is in cleanup code that may continue."""
     handled = handled_cancellation()
     if status.cancelled:  # a scope that the cleanup has entered cancels it as usual
-        return handled is not None and handled is not status.handling
+        return (handled is not None and handled is not status.handling) or _is_exiting(status)
     return handled is not None or status.handling is not None
+
+
+def exit_depth(task: Task) -> int:
+    """The number of exit blocks around the current line of the running task."""
+    return task.exit_depth + open_exit_blocks()
+
+
+def _is_exiting(status: CancelStatus) -> bool:
+    """True if the running task is in an exit block that lies inside this cancelled scope."""
+    scheduler = ACTIVE.scheduler
+    if scheduler is None or scheduler.level < CLEANUP_RUNS or (task := scheduler.task) is None:
+        return False
+    moment = describe_key(task.next_key(EXIT_BLOCK, "reading "))
+    mark = MarkReading(ReadingKind.DEFAULT, EXIT_BLOCK, moment)
+    if scheduler.recorded is not None:
+        return mark in scheduler.recorded
+    if exit_depth(task) <= status.exit_depth:
+        return False
+    scheduler.marks += (mark,)
+    return True
 
 
 def cleanup_time(status: CancelStatus) -> CleanupTime | None:
@@ -88,7 +116,9 @@ def exempt_if_cleanup(status: CancelStatus) -> None:
     assert parent is not None, "only the root has no parent"
     handled = handled_cancellation()
     if handled is None or handled is parent.handling:
-        return
+        if not (parent.cancelled and _is_exiting(parent)):
+            return
+        handled = handled or Cancelled(parent.why())  # never raised, it only marks the cleanup
     status.handling = handled
     if status.cancelled:
         status.cleanup = cleanup_time(parent)

@@ -1,15 +1,32 @@
-"""Tells a fallback from cleanup, by the source code of the block that is handling an error.
+"""Tells cleanup from other code, by the source code of the blocks that are being executed.
 
 An ``except`` block that does not end with ``raise`` is a fallback. ``finally`` blocks and context
 managers are not, and neither is any code whose source is unavailable.
+
+An *exit block* is cleanup whichever way it is entered. It is a ``finally`` block, an ``__aexit__``
+method, or an ``except`` block that can only end with an error.
 """
 
 import ast
-from typing import Final
+import inspect
+from collections import Counter
+from types import FrameType
+from typing import Final, NamedTuple
 
+from flowactor.workflow.engine.call_sites import CALLERS
 from flowactor.workflow.guards.sources import versions_of
 
-_FALLBACK_LINES: Final[dict[str, set[int]]] = {}
+
+class _Blocks(NamedTuple):
+    """The lines of a file that are in fallbacks, and the number of exit blocks by line."""
+
+    fallback_lines: set[int]
+    exit_depths: Counter[int]
+
+
+_BLOCKS: Final[dict[str, _Blocks]] = {}
+_GENERATOR_EXIT: Final = "_AsyncGeneratorContextManager.__aexit__"
+"""It resumes a generator, which says with its own ``finally`` block which code must always run."""
 
 
 def is_fallback(error: BaseException | None) -> bool:
@@ -20,29 +37,60 @@ def is_fallback(error: BaseException | None) -> bool:
     if error.__traceback__ is None:
         return True
     frame = error.__traceback__.tb_frame
+    return frame.f_lineno in _blocks_of(frame).fallback_lines
+
+
+def open_exit_blocks() -> int:
+    """The number of exit blocks that the running task is in, without flowactor's own."""
+    count = 0
+    frame = inspect.currentframe()
+    while frame is not None:
+        code = frame.f_code
+        if frame.f_globals.get("__name__", "").startswith("flowactor."):
+            if code.co_name in CALLERS:
+                break
+        else:
+            count += _blocks_of(frame).exit_depths.get(frame.f_lineno, 0)
+            count += code.co_name == "__aexit__" and code.co_qualname != _GENERATOR_EXIT
+        frame = frame.f_back
+    return count
+
+
+def _blocks_of(frame: FrameType) -> _Blocks:
     filename = frame.f_code.co_filename
-    if filename not in _FALLBACK_LINES:
-        source = next(versions_of(filename, frame.f_globals), "")
-        _FALLBACK_LINES[filename] = _fallback_lines(source)
-    return frame.f_lineno in _FALLBACK_LINES[filename]
+    if filename not in _BLOCKS:
+        _BLOCKS[filename] = _blocks_in(next(versions_of(filename, frame.f_globals), ""))
+    return _BLOCKS[filename]
 
 
-def _fallback_lines(source: str) -> set[int]:
-    lines = set[int]()
+def _blocks_in(source: str) -> _Blocks:
+    fallback_lines, exit_depths = set[int](), Counter[int]()
     try:
         tree = ast.parse(source)
     except (SyntaxError, ValueError, RecursionError):
-        return lines
+        return _Blocks(fallback_lines, exit_depths)
     for node in ast.walk(tree):  # an inner block comes after the blocks around it, and so wins
         if isinstance(node, ast.Try | ast.TryStar):
             for handler in node.handlers:
                 if isinstance(handler.body[-1], ast.Raise):
-                    lines -= _lines_of(handler.body)
+                    fallback_lines -= _lines_of(handler.body)
                 else:
-                    lines |= _lines_of(handler.body)
+                    fallback_lines |= _lines_of(handler.body)
+                if _always_raises(handler):
+                    exit_depths.update(_lines_of(handler.body))
             if node.finalbody:
-                lines -= _lines_of(node.finalbody)
-    return lines
+                fallback_lines -= _lines_of(node.finalbody)
+                exit_depths.update(_lines_of(node.finalbody))
+        elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            for line in _lines_of(node.body):  # it runs where it is called, not where it is defined
+                del exit_depths[line]
+    return _Blocks(fallback_lines, exit_depths)
+
+
+def _always_raises(handler: ast.ExceptHandler) -> bool:
+    ways_out = (ast.Return, ast.Break, ast.Continue)
+    has_way_out = any(isinstance(node, ways_out) for node in ast.walk(handler))
+    return isinstance(handler.body[-1], ast.Raise) and not has_way_out
 
 
 def _lines_of(block: list[ast.stmt]) -> set[int]:

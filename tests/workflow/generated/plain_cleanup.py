@@ -57,6 +57,11 @@ GRAMMAR = {
             "with lib.recovering():\n    try:\n        <BLOCK>\n"
             "    except* (Declined, lib.TooSlow):\n        <BLOCK>"
         ),
+        (
+            "with lib.recovering():\n    try:\n        <LEAF>\n"
+            "    except asyncio.CancelledError:\n        pass\n"
+            "    finally:\n        await lib.do(<STEP>)"
+        ),
         "async with holding(lib, <STEP>):\n    <BLOCK>",
         (
             "async with contextlib.AsyncExitStack() as stack:\n"
