@@ -265,7 +265,6 @@ def _open_executors(
     return runners
 
 
-@contextmanager
 def _open_loops(
     tasks: trio.Nursery,
     closing: ExitStack,
@@ -285,6 +284,7 @@ def _open_loops(
     return loops
 
 
+@contextmanager
 def _shared_loop(
     node: EventLoop, host: EventLoop | None, own_loops: Callable[[], OwnLoops]
 ) -> Iterator[asyncio.AbstractEventLoop | None]:
