@@ -40,6 +40,32 @@ from flowactor.workflow.logs import logger
 from flowactor.workflow.scopes import CancelScope, from_ns
 from flowactor.workflow.steps.stopped_calls import WAIT_STEP, StoppedCalls
 
+_MICROSECOND_NS: Final = 1000
+"""The deadline of a scope is rounded down to a multiple of this."""
+
+
+class _TimeLimit(CancelScope):
+    """The scope of an unshielded cleanup call. It is cancelled at the end of its period."""
+
+    def __init__(self, scheduler: Scheduler, period: Period) -> None:
+        super().__init__(deadline=from_ns(period.begin_call(scheduler.now_ns)))
+        self._scheduler: Final = scheduler
+        self.period: Final = period
+
+    def end_call(self, error: BaseException | None) -> None:
+        if not self.cancel_called:  # after an outage, the outcome may arrive before the timer
+            self.period.renew_if_late(self._scheduler.now_ns)
+        self.period.end_call(self._scheduler.now_ns)
+        self.leave(error)
+
+    def _expire(self) -> None:
+        due_ns = self.period.renew_if_late(self._scheduler.now_ns)
+        if due_ns - self._scheduler.now_ns < _MICROSECOND_NS:
+            super()._expire()
+        else:
+            self._due_ns = due_ns
+            self._timer = self._scheduler.arm_timer("deadline", due_ns, self._expire, self._task)
+
 
 class CleanupCall:
     """The ``async with`` block around a call. It does nothing unless the caller is cleanup code.
@@ -52,7 +78,7 @@ class CleanupCall:
 
     def __init__(self, what: str) -> None:
         self._what: Final = what
-        self._limit: tuple[CancelScope, CleanupTime, Period] | None = None
+        self._limit: tuple[_TimeLimit, CleanupTime] | None = None
 
     async def __aenter__(self) -> None:
         scheduler = ACTIVE.scheduler
@@ -73,8 +99,7 @@ class CleanupCall:
             finally:
                 task.is_held_back = False
         if is_cleanup and (time := cleanup_time(task.status)):
-            scope = CancelScope(deadline=from_ns(time.period.begin_call(scheduler.now_ns)))
-            self._limit = (scope.__enter__(), time, time.period)
+            self._limit = (_TimeLimit(scheduler, time.period).__enter__(), time)
             task.status.cleanup = None  # the call may wait for its own outcome
 
     async def __aexit__(
@@ -86,12 +111,11 @@ class CleanupCall:
         scheduler = ACTIVE.scheduler
         if self._limit is None or scheduler is None or scheduler.disposed:
             return
-        scope, time, period = self._limit
-        period.end_call(scheduler.now_ns)
-        scope.leave(error)
+        scope, time = self._limit
+        scope.end_call(error)
         if not scope.cancelled_caught:
             return
-        if time.expire(period):
+        if time.expire(scope.period):
             logger.error(
                 "%s: %s is cancelled, because the cleanup has taken %d seconds. Check whether it"
                 " has had its effect. To give cleanup code more time, shield it: with"

@@ -7,7 +7,7 @@ import pytest
 
 import flowactor as fa
 from flowactor.levels import CLEANUP_RUNS
-from flowactor.limits import CLEANUP_PERIODS_MAX
+from flowactor.limits import CLEANUP_PERIODS_MAX, CLEANUP_RENEWALS_MAX, NANOSECONDS
 from tests.workflow.cleanup_runs import Declined, do, finished, pending, started
 from tests.workflow.driver import Driver
 
@@ -132,6 +132,39 @@ def test_catching_every_cancellation_gains_only_a_limited_time():
     driver = after_cancel(cleanup)
     finished(driver)
     assert driver.seconds == 60 * CLEANUP_PERIODS_MAX
+
+
+@pytest.mark.parametrize("is_timer_first", [True, False])
+def test_an_outage_does_not_count_towards_the_time(is_timer_first):
+    """All branches and later calls get the time again, whichever event arrives first."""
+
+    async def cleanup():
+        async with fa.open_nursery() as nursery:
+            nursery.start_soon(do, "a")
+            nursery.start_soon(do, "b")
+        await do("c")
+        await do("hangs")
+
+    driver = after_cancel(cleanup)
+    driver.now_ns += 300 * NANOSECONDS
+    if is_timer_first:
+        driver.fire()
+        driver.fire()
+    assert (finished(driver), driver.seconds) == (["a", "b", "c"], 360)
+
+
+def test_a_cleanup_ends_although_every_timer_is_late():
+    """The time is renewed only a limited number of times."""
+
+    async def cleanup():
+        await do("hangs")
+
+    driver = after_cancel(cleanup)
+    for _ in range(CLEANUP_RENEWALS_MAX + 1):
+        assert driver.status == "running"
+        driver.now_ns += 300 * NANOSECONDS
+        driver.fire()
+    assert driver.status == "cancelled"
 
 
 def test_cleanup_can_use_the_whole_api():

@@ -3,6 +3,8 @@
 At its deadline, the run is cancelled and gets a second deadline. It closes as ``timed_out`` when
 its code ends, whatever the outcome is, or else at the second deadline. A run that has nothing to
 clean up, or whose code cannot run, closes at once. So does a run that began below level 13.
+
+If the second deadline is noticed late, the cluster was down, and the run gets its time again.
 """
 
 from typing import Final
@@ -10,7 +12,13 @@ from typing import Final
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.levels import TIMEOUT_CLEANUP
-from flowactor.limits import CANCEL_TIMEOUT_SECONDS, CLEANUP_SECONDS, NANOSECONDS
+from flowactor.limits import (
+    CANCEL_TIMEOUT_SECONDS,
+    CLEANUP_OUTAGE_SECONDS,
+    CLEANUP_RENEWALS_MAX,
+    CLEANUP_SECONDS,
+    NANOSECONDS,
+)
 from flowactor.machine.events import CancelRequested
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.replies import RunStatus
@@ -21,9 +29,14 @@ from flowactor.machine.state import RunState, StepState
 @record(2960)
 @frozen
 class TimingOut:
-    """A run is cleaning up after its timeout, and will close with this reason. Since level 13."""
+    """A run is cleaning up after its timeout, and will close with this reason. Since level 13.
+
+    Attributes:
+        renewals: how often it has got its time again after an outage.
+    """
 
     reason: str
+    renewals: int = 0
 
 
 TIMING_OUT: Final = ResidentTable[TimingOut]("timing_out")
@@ -32,16 +45,13 @@ TIMING_OUT: Final = ResidentTable[TimingOut]("timing_out")
 def reach_deadline(live: LiveState, run: RunState) -> None:
     """Handle a run's deadline, which has passed."""
     if timing_out := live.records.table(TIMING_OUT).get(run.run_id):
-        reason = f"{timing_out.reason}, and its cleanup did not finish in time"
-        live.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
+        _reach_second_deadline(live, run, timing_out)
         return
     reason = live.timeout_reason(run)
     if not _can_clean_up(live, run):
         live.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
         return
-    live.records.table(TIMING_OUT).put(run.run_id, "", TimingOut(reason))
-    # The time counts from now, because the cluster may have been down at the deadline.
-    live.move_deadline(run, live.clock_ns + _wait_ns(live, run) + CLEANUP_SECONDS * NANOSECONDS)
+    _allow_cleanup(live, run, TimingOut(reason))
     if not run.cancel_requested:
         run.cancel_requested = True
         live.enqueue(run, CancelRequested(reason))
@@ -53,6 +63,21 @@ def close_if_timed_out(live: LiveState, run: RunState) -> bool:
     if timing_out is not None:
         live.close_run(run, RunStatus.TIMED_OUT, reason=timing_out.reason)
     return timing_out is not None
+
+
+def _reach_second_deadline(live: LiveState, run: RunState, timing_out: TimingOut) -> None:
+    is_late = live.clock_ns - run.deadline_ns > CLEANUP_OUTAGE_SECONDS * NANOSECONDS
+    if is_late and timing_out.renewals < CLEANUP_RENEWALS_MAX and _can_clean_up(live, run):
+        _allow_cleanup(live, run, TimingOut(timing_out.reason, timing_out.renewals + 1))
+    else:
+        reason = f"{timing_out.reason}, and its cleanup did not finish in time"
+        live.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
+
+
+def _allow_cleanup(live: LiveState, run: RunState, timing_out: TimingOut) -> None:
+    live.records.table(TIMING_OUT).put(run.run_id, "", timing_out)
+    # The time counts from now, because the cluster may have been down at the deadline.
+    live.move_deadline(run, live.clock_ns + _wait_ns(live, run) + CLEANUP_SECONDS * NANOSECONDS)
 
 
 def _can_clean_up(live: LiveState, run: RunState) -> bool:

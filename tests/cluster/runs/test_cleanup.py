@@ -244,3 +244,31 @@ async def test_continue_as_new_parks_a_run_with_compensations(tmp_path, autojump
         await c.settle()
         await c.client(1).get_handle("rounds").result()
         assert effects() == ["charge"]
+
+
+@fa.workflow
+async def reservation() -> None:
+    try:
+        await fa.sleep_forever()
+    finally:
+        await refund("plain")
+        await do("release")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("timeout", "status"), [(None, "cancelled"), (5, "timed_out")])
+async def test_an_outage_does_not_use_up_the_time_for_cleanup(
+    tmp_path, autojump_clock, timeout, status
+):
+    """The only node crashes during the cleanup, and is down for longer than the limit."""
+    async with cluster(tmp_path, fa.App([reservation]), 1) as c:
+        run = await c.client(1).start(reservation, id="seat", timeout=timeout)
+        await trio.sleep(6)
+        await run.cancel()
+        await trio.sleep(1)
+        c.kill(1)
+        await c.dead(1)
+        await trio.sleep(300)
+        await c.start()
+        ended = await c.client(1).get_handle("seat").wait()
+        assert (ended.status.value, effects()) == (status, ["refund", "release"])
