@@ -2,6 +2,11 @@
 
 The result is one payload inside the ``Job``, which a node stores without reading it. So a node with
 older code accepts a task even if it lacks the task's parameters or their classes.
+
+**Why a removed field must be declared.** A step's node has made the call itself, so its class is at
+least as new as the caller's. A task comes from another process, which may be deployed first. Nor
+does the order of deploys help: a rollback leaves the same class as a removal, and must lose no
+field.
 """
 
 import functools
@@ -54,16 +59,11 @@ class TaskArguments:
         Raises:
             InvalidInput: the arguments do not fit this version of the function.
         """
-        # Only an operator can start a run.
-        with caller_role(is_operator=True), noting_differences() as differences:
-            _, values = self._stored.decode(data, strict=True)
-        # ``strict`` does not cover Pydantic models, which would silently lose the field.
-        for lost in differences.kept.by_class.values():
-            names = ", ".join(f'"{name}"' for name in lost.fields)
-            raise InvalidInput(
-                f"{self._where}: {lost.cls.__qualname__} has no field {next(iter(lost.fields))!r}."
-                f" If you have removed it, decorate the class with @fa.changed(removed=[{names}])"
-            )
+        try:
+            values = self._values(data, strict=True)
+        except InvalidInput:
+            self._values(data, strict=False)  # its error names the remedy for an unknown field
+            raise
         for name, parameter in self._declared.parameters.items():
             if parameter.kind is Parameter.VAR_KEYWORD and name in values:
                 # A deploy may have given one of these keywords a parameter of its own.
@@ -71,6 +71,20 @@ class TaskArguments:
                 values.update({key: extra.pop(key) for key in self._keywords & extra.keys()})
         bound = inspect.BoundArguments(self._declared, values)
         return bound.args, bound.kwargs
+
+    def _values(self, data: bytes, *, strict: bool) -> dict[str, Any]:
+        """Refuse to lose a field, even of a Pydantic model, which ``strict`` does not cover."""
+        # Only an operator can start a run.
+        with caller_role(is_operator=True), noting_differences() as differences:
+            _, values = self._stored.decode(data, strict=strict)
+        for lost in differences.kept.by_class.values():
+            if names := ", ".join(f'"{name}"' for name in lost.fields):
+                raise InvalidInput(
+                    f"{self._where}: {lost.cls.__qualname__} has no field"
+                    f" {next(iter(lost.fields))!r}. If you have removed it, decorate the class with"
+                    f" @fa.changed(removed=[{names}])"
+                )
+        return values
 
     @functools.cached_property
     def compared_by(self) -> Signature:
