@@ -12,7 +12,7 @@ FIRST, SECOND = Declaration(ACTOR, 1, b"first"), Declaration(ACTOR, 2, b"second"
 
 def test_a_late_reseal_does_not_undo_a_deploy(group):
     """The same operation applies while the declaration is still in force."""
-    reseal = Reseal(((ACTOR, Reseal.digest(FIRST), b"first, with a new key"),))
+    reseal = Reseal(((ACTOR, Reseal.digest(FIRST), b"first, with a new key", "keyed"),))
     group.apply(RaiseLevel(SEALED_SCHEDULES, "test"), Declare((FIRST,)), reseal)
     assert group.machine.declarations.known[ACTOR].arguments == b"first, with a new key"
     group.apply(Declare((SECOND,)), reseal)

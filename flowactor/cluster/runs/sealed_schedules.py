@@ -3,6 +3,9 @@
 A node reports its app with encrypted schedules, and reports it again when it switches keys. The
 group also keeps the declarations in force, which may stem from an earlier deploy, or from before it
 had keys. The leader encrypts these again with its own key, so that they keep no old key needed.
+
+A revision is a hash of the arguments, which would let a reader of the log confirm a guess. So it is
+keyed too, with the key that never rotates.
 """
 
 from typing import Final
@@ -14,9 +17,12 @@ from flowactor.errors import UnsealError
 from flowactor.identity import SCHEDULE_TYPE
 from flowactor.machine.queues.declarations import Declarations, Reseal
 from flowactor.machine.queues.declared import Declaration, DeclareApp
+from flowactor.machine.values.fingerprints import stored_form
 from flowactor.security.keys import KeyRing
 
 _PREFIX: Final = f"{SCHEDULE_TYPE}/"
+_KEYED: Final = "keyed "
+"""The beginning of a keyed revision."""
 _RESEAL_BYTES_MAX: Final = 256 * 1024
 """One operation takes no further declarations once it has this size."""
 
@@ -38,7 +44,7 @@ class SealedSchedules:
         key_id = self._sealer.key_in_use
         if self._sealed[0] != key_id:
             declarations = tuple(
-                evolve(each, arguments=self._stored(each.arguments)) if _is_schedule(each) else each
+                self._sealed_form(each, each.arguments) if _is_schedule(each) else each
                 for each in self._plain.declarations
             )
             self._sealed = (key_id, evolve(self._plain, declarations=declarations))
@@ -65,14 +71,21 @@ class SealedSchedules:
         size = 0
         for each in sorted(self.outdated(declarations), key=lambda each: each.actor):
             try:
-                arguments = self._stored(self._sealer.open(each.arguments))
+                sealed = self._sealed_form(each, self._sealer.open(each.arguments))
             except UnsealError:
                 self._unreadable[1].add(each.arguments)
                 continue
-            changes.append((each.actor, Reseal.digest(each), arguments))
-            if (size := size + len(arguments)) >= _RESEAL_BYTES_MAX:
+            changes.append((each.actor, Reseal.digest(each), sealed.arguments, sealed.revision))
+            if (size := size + len(sealed.arguments)) >= _RESEAL_BYTES_MAX:
                 break
         return Reseal(tuple(changes)) if changes else None
+
+    def _sealed_form(self, declaration: Declaration, plain: bytes) -> Declaration:
+        """The declaration as it is stored with the key in use. ``plain`` is its open arguments."""
+        revision = declaration.revision
+        if revision and self._sealer.encrypts and not revision.startswith(_KEYED):
+            revision = _KEYED + stored_form(revision.encode(), self._sealer.ring).hex()
+        return evolve(declaration, arguments=self._stored(plain), revision=revision)
 
     def _stored(self, arguments: bytes) -> bytes:
         """Without a key in use, they are not even compressed."""

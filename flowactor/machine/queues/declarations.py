@@ -84,11 +84,11 @@ class Declare:
 class Reseal:
     """A node has encrypted declarations with another key. Since level 13.
 
-    Each change has the actor, the ``digest`` of the declaration that was read, and its arguments in
-    their new form. A declaration that has been replaced since then stays as it is.
+    Each change has the actor, the ``digest`` of the declaration that was read, and its arguments
+    and revision in their new form. A declaration that has been replaced since then stays as it is.
     """
 
-    changes: tuple[tuple[str, NotPayload, Payload], ...]
+    changes: tuple[tuple[str, NotPayload, Payload, str], ...]
 
     @staticmethod
     def digest(declaration: Declaration) -> bytes:
@@ -177,10 +177,10 @@ class Declarations:
         return self._live.level >= FOLLOWED_DEPLOYS
 
     def reseal(self, operation: Reseal) -> None:
-        for actor, digest, arguments in operation.changes:
+        for actor, digest, arguments, revision in operation.changes:
             known = self.known.get(actor)
             if known is not None and Reseal.digest(known) == digest:
-                self._store(evolve(known, arguments=arguments))
+                self._store(evolve(known, arguments=arguments, revision=revision))
 
     def adopt(self, declaration: Declaration) -> None:
         """Take over a declaration from the source of a move.

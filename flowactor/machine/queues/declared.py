@@ -22,7 +22,8 @@ class Declaration:
 
     Attributes:
         withdrawn: a deploy has removed it.
-        revision: a hash of the arguments. Below level 13, only periodic Django tasks have one.
+        revision: a hash of the arguments, which is keyed if they are encrypted. Below level 13,
+            only periodic Django tasks have one.
         app: the name of the app that it belongs to. Empty until a node of level 13 has declared it.
     """
 

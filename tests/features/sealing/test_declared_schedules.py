@@ -12,6 +12,7 @@ from flowactor.levels import SEALED_SCHEDULES
 from flowactor.observability.events import DeclarationIgnored
 from flowactor.placement.operations import ChooseSecret
 from flowactor.protocol.findings import Cause
+from flowactor.security.keys import Keys
 from tests.features.sealing.key_rings import give
 from tests.features.sealing.vaults import K1, K2, SECRET, SealedChild, files_with_secret
 
@@ -97,3 +98,29 @@ async def test_an_upgrade_encrypts_a_schedule_and_keeps_an_operators_change(node
         await restart(c, app)
         assert keys_in_force(c) == ["k1"]
         assert (await c.client(1).schedules.describe("report")).schedule.every == 77
+
+
+async def test_a_revision_confirms_no_guess_of_the_arguments(nodes, tmp_path, autojump_clock):
+    """Anybody could compute the plain hash from a guessed call."""
+    app = app_with("report")
+    async with nodes(app=app, ring=K1):
+        await trio.sleep(5)
+    guess = app.declarations[0].revision.encode()
+    assert not [x for x in tmp_path.rglob("*") if x.is_file() and guess in x.read_bytes()]
+
+
+async def test_new_keys_also_cover_the_revision_of_a_removed_schedule(nodes, autojump_clock):
+    """Neither they nor a rotation count as an edit."""
+    first = app_with("dropped", "kept")
+    async with nodes(app=first) as c:
+        await trio.sleep(5)
+        await c.client(1).schedules.put(app_with("kept", every=77).schedules[0])
+        c.members[1].keys = Keys(K1)
+        await restart(c, app_with("kept"))
+        revisions = [each.revision for each in declarations(c).known.values()]
+        assert not {each.revision for each in first.declarations}.intersection(revisions)
+        give(c, K2)
+        await trio.sleep(5)
+        assert keys_in_force(c) == ["k2", "k2"]
+        assert [each.revision for each in declarations(c).known.values()] == revisions
+        assert (await c.client(1).schedules.describe("kept")).schedule.every == 77
