@@ -24,7 +24,6 @@ from types import MappingProxyType
 from typing import Final
 
 import trio
-from attrs import evolve
 
 from flowactor.concurrency.bridge import (
     AsyncioLoop,
@@ -51,17 +50,13 @@ from flowactor.steps.loop_threads import AsyncioThread, LoopThread, SideAsyncioT
 from flowactor.steps.loops import OneLoop, OwnLoops
 from flowactor.steps.outcomes import Body, Outcome, StepExecutor
 from flowactor.steps.processes import Recycling, WorkerProcesses
+from flowactor.steps.side_loops import has_side_loop, without_async_hooks
 from flowactor.steps.signal_reach import Canary
 from flowactor.steps.slots import Slots
 from flowactor.steps.threads import WorkerThreads
 from flowactor.steps.variables import StepVariables
 from flowactor.transport.contacts import Contact
 from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
-
-_SIDE_LOOP: Final = "__flowactor_side_loop__"
-"""An attribute with which an integration gives its own asyncio step a separate event loop. Its
-value replaces the app's hooks, some of which may use objects that belong to the shared loop.
-"""
 
 
 class IsolatedSteps:
@@ -76,7 +71,7 @@ class IsolatedSteps:
         threads: for plain functions.
         processes: for those that ask for one.
         executors: for the bodies with these labels.
-        side_loop: returns the runner for the async bodies that no other body may hold up.
+        side_loops: like ``loops``, for the async bodies that no other body may hold up.
         collector: receives the outcomes of all runners.
         tasks: watches for signals.
     """
@@ -92,7 +87,7 @@ class IsolatedSteps:
         threads: BodyRunner,
         processes: WorkerProcesses,
         executors: Mapping[str, BodyRunner],
-        side_loop: Callable[[], BodyRunner],
+        side_loops: Mapping[LoopKind, Callable[[], BodyRunner]],
         collector: Collector,
         tasks: trio.Nursery,
     ) -> None:
@@ -104,7 +99,7 @@ class IsolatedSteps:
         self._threads: Final = threads
         self._processes: Final = processes
         self._executors: Final = executors
-        self._side_loop: Final = side_loop
+        self._side_loops: Final = side_loops
         self._canary: Final = Canary(collector.is_stopping)
         tasks.start_soon(self._canary.watch, name="canary")
         self._collector: Final = collector
@@ -152,10 +147,9 @@ class IsolatedSteps:
         GIL_WATCH.stir()
         add_user(job)
         share_engines()
-        declared = call.signature and call.signature.function  # without the engine's wrappers
-        if (own_hooks := getattr(declared, _SIDE_LOOP, None)) is not None:
-            job.call = with_own_connections(evolve(call, around=own_hooks))
-            return self._side_loop()
+        if has_side_loop(call):
+            job.call = with_own_connections(without_async_hooks(call))
+            return self._side_loops[call.loop or self._default_loop]()
         self._canary.note_job(job)
         if call.on and self.is_on_executor(call):
             return self._executors[call.on]
@@ -214,12 +208,7 @@ def open_steps(
         closing.callback(watch.close)
 
         own_loops = partial(_open_loops, tasks, closing, back, watch, variables)
-        # ``cache`` creates each runner when it is first needed, and returns the same one
-        # afterwards.
-        node_loops: dict[LoopKind, Callable[[], OwnLoops]] = {
-            "trio": cache(partial(own_loops, OwnLoops, TrioThread)),
-            "asyncio": cache(partial(own_loops, OneLoop, AsyncioThread)),
-        }
+        node_loops = _on_demand(own_loops, AsyncioThread)
         loops: dict[LoopKind, Callable[[], BodyRunner]] = {**node_loops}
         if host is not None:
             program_loop = host_loop(host, watch, variables)
@@ -245,10 +234,20 @@ def open_steps(
             threads=threads,
             processes=pool,
             executors=_open_executors(closing, executors, default_loop, back),
-            side_loop=cache(partial(own_loops, OneLoop, SideAsyncioThread)),
+            side_loops=_on_demand(own_loops, SideAsyncioThread),
             collector=Collector(is_stopping, tasks),
             tasks=tasks,
         )
+
+
+def _on_demand(
+    create: Callable[[type[OwnLoops], type[LoopThread]], OwnLoops], of_asyncio: type[AsyncioThread]
+) -> dict[LoopKind, Callable[[], OwnLoops]]:
+    """For each kind of loop, a function that creates its runner once, when it is first needed."""
+    return {
+        "trio": cache(partial(create, OwnLoops, TrioThread)),
+        "asyncio": cache(partial(create, OneLoop, of_asyncio)),
+    }
 
 
 def _open_executors(

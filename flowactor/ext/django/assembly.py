@@ -1,8 +1,7 @@
 """Builds the ``App`` of a Django project."""
 
 import functools
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Iterable
 from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -41,7 +40,6 @@ def make_app(
     config = conf.load()
     workflows, queues = _listed("workflows", workflows), _listed("queues", queues)
     schedules, around = _listed("schedules", schedules), _listed("around", around)
-    hooks_of_relay = (OwnConnections(), *(functools.partial(_unless_async, x) for x in around))
     # Each database has an outbox: tables of starts and messages that commit with the project's
     # transactions. A scheduled workflow, the relay, delivers their rows to the cluster.
     for alias in config.databases:
@@ -57,8 +55,6 @@ def make_app(
             call_tables=tables.call_on_new_connection,
             route=route,
         )
-        # An async task that blocks the shared event loop must not stop the relay.
-        vars(relay.function)["__flowactor_side_loop__"] = hooks_of_relay
         workflows.append(relay)
         schedules.append(schedule)
     if config.has_tasks:
@@ -82,14 +78,6 @@ def make_app(
         add_framework(app, DjangoTasks())
     _check_zones(app.schedules)
     return app
-
-
-@contextmanager
-def _unless_async(hook: Callable[[fa.Invocation], object], call: fa.Invocation) -> Iterator[None]:
-    """Apply a hook to the relay. An async context manager may belong to the shared event loop."""
-    manager = hook(call)
-    with manager if isinstance(manager, AbstractContextManager) else nullcontext():
-        yield
 
 
 @adapt_calls

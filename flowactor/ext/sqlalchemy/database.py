@@ -15,6 +15,7 @@ from flowactor.ext.sqlalchemy import after_commit, fallback, sessions, tables, w
 from flowactor.ext.sqlalchemy.engine_source import EngineSource, check_engine
 from flowactor.ext.sqlalchemy.flask_site import FlaskSite, calling_module, is_flask_sqlalchemy
 from flowactor.ext.sqlalchemy.once import Transactions
+from flowactor.ext.sqlalchemy.table_access import own_pools
 from flowactor.extending import set_database
 
 if TYPE_CHECKING:  # importing these needs greenlet
@@ -99,6 +100,7 @@ class Database:
             None if source.is_async is False or self.hooks else "asyncio",
             lambda: waking.listen(source.access().engine),
             call_tables=lambda function: source.access().call_on_new_connection(function),
+            connections=own_pools,
         )
         set_database(self.relay, self)
 

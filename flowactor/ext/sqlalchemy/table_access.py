@@ -1,8 +1,8 @@
 """Runs flowactor's own transactions on the application's engine, within ``ext.time_limits``."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -21,6 +21,8 @@ R = TypeVar("R")
 
 _SET_UP: Final = ContextVar[ExitStack | None]("flowactor_set_up", default=None)
 """Inside ``connecting_in_time``: the time limit for the statements that set up a new connection."""
+_OWN_POOLS: Final = ContextVar["dict[TableAccess, sql.Pool] | None"]("own_pools", default=None)
+"""Inside ``own_pools``: the pools that it has needed so far."""
 
 
 class TableAccess:
@@ -37,9 +39,15 @@ class TableAccess:
         """Implements ``outbox.UseTables``, for both kinds of engine. This waits neither for a
         connection nor for a thread that users' work has taken.
         """
+        is_async = self.engine is not self._sync_engine
+        pools = _OWN_POOLS.get()
+        if is_async and pools is not None and not engines.is_private(self._sync_engine):
+            if self not in pools:
+                pools[self] = self._sync_engine.pool.recreate()
+            return await sql.util.greenlet_spawn(self._call_with_pool, pools[self], function)
         if _is_better_bypassed(self._sync_engine):
             return await in_own_thread(self.call_on_new_connection, function)
-        if self.engine is self._sync_engine:
+        if not is_async:
             return await in_own_thread(self.call, function)
         with connecting_in_time():
             async with self.engine.connect() as connection:
@@ -56,6 +64,16 @@ class TableAccess:
         transact = partial(self._transact, function=function)
         result: R = engines.on_new_connection(self._sync_engine, transact, connecting_in_time)
         return result
+
+    def _call_with_pool(self, pool: sql.Pool, function: Callable[[outbox.Tables], R]) -> R:
+        engine = self._sync_engine
+        with connecting_in_time():
+            try:
+                pooled = pool.connect()
+            except engine.dialect.loaded_dbapi.Error as error:
+                raise sql.exc.OperationalError(None, None, error) from error
+            with sql.Connection(engine, pooled) as connection:
+                return self._transact(connection, function)
 
     def _transact(self, connection: sql.Connection, function: Callable[[outbox.Tables], R]) -> R:
         driver = connection.connection.driver_connection
@@ -82,6 +100,23 @@ class TableAccess:
             finally:
                 connection_guard.end()
                 connection.close()  # the pool sends a rollback, which needs the time limit too
+
+
+@asynccontextmanager
+async def own_pools() -> AsyncIterator[None]:
+    """Keep this block away from the pools of async engines, whose connections only work in the
+    event loop that has opened them.
+    """
+    pools: dict[TableAccess, sql.Pool] = {}
+    token = _OWN_POOLS.set(pools)
+    try:
+        yield
+    finally:
+        _OWN_POOLS.reset(token)
+        for pool in pools.values():
+            # asyncpg waits for the server's answer, and closes the socket if that is cancelled.
+            with anyio.move_on_after(time_limits.ANSWER_SECONDS, shield=True):
+                await sql.util.greenlet_spawn(pool.dispose)
 
 
 def _is_better_bypassed(engine: Any) -> bool:

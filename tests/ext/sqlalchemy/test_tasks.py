@@ -3,6 +3,8 @@
 import asyncio
 import subprocess
 import sys
+import threading
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -194,3 +196,52 @@ def test_a_flask_site_with_a_factory_needs_no_other_setup(small_shop):
         finally:
             node.terminate()
     assert small_shop.entries() == ["loop in site", "process in site", "thread in site"]
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_a_task_that_blocks_the_shared_loop_does_not_stall_the_relay(postgres, tmp_path, driver):
+    """The relay has its own loop, so it uses neither an async engine's pool nor async hooks."""
+    is_blocked, is_delivered, hooked = threading.Event(), threading.Event(), set()
+
+    @contextmanager
+    def plain_hook(call):
+        hooked.add((call.name, "plain"))
+        yield
+
+    @asynccontextmanager
+    async def noting(call):
+        hooked.add((call.name, "async"))
+        yield
+
+    def async_hook(call):
+        return noting(call) if call.kind == "step" and call.is_async else nullcontext()
+
+    with Shop(tmp_path, postgres.url, is_async=False) as shop:
+        is_async = driver == "asyncpg"
+        url = sql.make_url(shop.url).set(drivername="postgresql+asyncpg")
+        engine = create_async_engine(url) if is_async else shop.engine
+        databases, around = [Database(engine, Base.metadata)], [plain_hook, async_hook]
+        app = fa.App(databases=databases, loop="asyncio", around=around)
+
+        @app.task
+        async def block() -> bool:
+            if is_async:
+                async with engine.connect():  # leaves a connection of this loop in the pool
+                    pass
+            is_blocked.set()
+            result = is_delivered.wait(20)
+            if is_async:
+                await engine.dispose()
+            return result
+
+        @app.task
+        def release() -> None:
+            is_delivered.set()
+
+        with node_of(app, tmp_path / "node"):
+            blocking = block.enqueue()
+            assert is_blocked.wait(60)
+            with Session(shop.engine) as session, session.begin():
+                release.using(session=session).enqueue()
+            assert blocking.result()
+    assert {kind for name, kind in hooked if name == "outbox"} == {"plain"}
