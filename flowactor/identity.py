@@ -75,6 +75,7 @@ TASK_TYPE: Final = "django_task"
 """The workflow type of all tasks, also without Django, and the name of their step. The attribute
 ``task`` of such a run has the import path of its task.
 """
+TASK_VERSION: Final = 1
 BACKUP_TYPE: Final = "flowactor.Backup"
 BACKUP_SCHEDULE: Final = "flowactor.backups"
 """The workflow type and the schedule that ``App(backups=...)`` adds."""

@@ -8,7 +8,7 @@ from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overloa
 
 from flowactor.client.hosts import HOSTS
 from flowactor.errors import ConfigurationError, InvalidInput
-from flowactor.identity import TASK_TYPE
+from flowactor.identity import TASK_TYPE, TASK_VERSION
 from flowactor.tasks.hosting import AppTasks, Framework
 from flowactor.tasks.options import (
     CONCURRENCY,
@@ -19,11 +19,13 @@ from flowactor.tasks.options import (
     with_durations,
 )
 from flowactor.tasks.periodic import listed_schedules, name_of, task_schedule
+from flowactor.tasks.registry import run_task
 from flowactor.tasks.task import Task, stored_call
 from flowactor.tasks.workflow import placed_step, task_workflow
 from flowactor.workflow import Queue, Retention, RetryPolicy, Schedule, Step
 from flowactor.workflow import app as engine
 from flowactor.workflow.attributes import encode_retention
+from flowactor.workflow.definition import WorkflowDefinition, definition_of
 from flowactor.workflow.engine.signatures import looks_async
 from flowactor.workflow.namesakes import importable_name
 from flowactor.workflow.starting.calls import Call
@@ -213,6 +215,11 @@ class App(engine.App):
         workflows = [name for name, _ in self.registered if name != TASK_TYPE]
         queues = [queue for queue in self.queues if queue.name not in self._default_queues]
         return not (workflows or queues or self.schedules or self.tasks)
+
+    def _stand_in(self, workflow_type: str, version: int) -> WorkflowDefinition | None:
+        # Registering the type in every app instead would give tasks to the nodes of other apps.
+        is_task = (workflow_type, version) == (TASK_TYPE, TASK_VERSION)
+        return definition_of(run_task.run) if is_task else None
 
     def _is_at_most_once_task(self, call: Call | None) -> bool:
         return self._host is not None and self._host.is_at_most_once(call)

@@ -46,6 +46,8 @@ from flowactor.workflow.starting.checks import checked_seconds
 Delay = float | timedelta | datetime | str
 
 _ENTROPY: Final = SystemEntropy()
+_NOT_DEPLOYED: Final = (NotFound, UnknownWorkflowType)
+"""The task's queue, or the app's first task, has yet to reach the nodes."""
 
 
 @frozen
@@ -144,14 +146,14 @@ def _start(client: Client, submission: Submission) -> BlockingHandle[Any]:
     blocking = BlockingClient(BlockingSender(lambda: sender, sender.entropy))
     try:
         return blocking.start(submission.call, delay=submission.not_before)
-    except NotFound:  # its queue comes with a deploy that has yet to reach the nodes
+    except _NOT_DEPLOYED:
         return blocking.start(before_its_queue(submission.call), delay=submission.not_before)
 
 
 async def _astart(client: Client, submission: Submission) -> WorkflowHandle[Any]:
     try:
         return await client.start(submission.call, delay=submission.not_before)
-    except NotFound:
+    except _NOT_DEPLOYED:
         return await client.start(before_its_queue(submission.call), delay=submission.not_before)
 
 

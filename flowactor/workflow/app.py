@@ -281,6 +281,10 @@ class App:
         """True if the call may be a task with ``at_most_once``. None stands for an unknown call."""
         return False
 
+    def _stand_in(self, workflow_type: str, version: int) -> WorkflowDefinition | None:  # noqa: ARG002
+        """The definition that validates the start of a type which no live node has, if any."""
+        return None
+
     def _redeclare(self, queues: Iterable[Queue], schedules: Iterable[Schedule]) -> None:
         """Replace the app's queues and schedules. Raises ``InvalidInput``."""
         queues, schedules = listed(queues, Queue), listed(schedules, Schedule)

@@ -297,6 +297,7 @@ RULES: Final = (
     "overlap_follows_policy",
     "schedule_keeps_its_bounds",
     "newest_time_starts",
+    "first_task_waits",
     "stopped_backfill_starts_nothing",
     "saga_undoes_last_first",
     "update_is_merged_once",

@@ -7,6 +7,7 @@ from flowactor.library import ScheduleActor
 from flowactor.machine.queues import deploys
 from flowactor.machine.queues.declarations import Declarations
 from flowactor.machine.queues.declared import Declaration
+from flowactor.machine.requests.start import StartRun
 from flowactor.simulation.scenario import Depth
 from simulations.deploys import draw_deploy
 from simulations.mutants.mutant import Original, mutant
@@ -64,4 +65,14 @@ def restore_bills_again(original: Original, declarations: Declarations) -> None:
 )
 def long_outage_drops_a_time(original: Original, schedule: ScheduleActor, time: object) -> bool:
     """Nobody is billed in a month whose time falls into an outage."""
+    return False
+
+
+@mutant(
+    StartRun._may_precede_its_code,
+    rule="first_task_waits",
+    test="tests/tasks/test_deploys.py::test_the_first_task_of_an_app_waits_for_its_code",
+)
+def first_task_is_refused(original: Original, start: StartRun, level: int) -> bool:
+    """A web server that is reloaded before the nodes cannot enqueue the app's first task."""
     return False

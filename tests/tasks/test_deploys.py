@@ -1,14 +1,16 @@
 """A task waits for a node that has its code, and open runs survive edits of a task."""
 
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, make_dataclass
 
 import pytest
 import trio
 
 import flowactor as fa
+from flowactor.protocol.findings import Cause
 from flowactor.tasks.registry import before_its_queue
 from flowactor.testing.deployment import check_deployment
 from tests.cluster.harness import cluster
+from tests.tasks.conftest import running
 
 DAY = 86_400
 CALLS = []
@@ -156,3 +158,70 @@ async def test_a_task_has_its_own_retention_or_the_apps(
     if not (of_app or of_task):
         keep = fa.call(task, "ann").filing.keep
         assert (keep.completed_ns, keep.failed_ns) == (7 * DAY * 10**9, 30 * DAY * 10**9)
+
+
+def app_with_parcel(*fields, removed=()):
+    """An app whose task takes a class with these fields."""
+    parcel = make_dataclass("Parcel", [(name, str, "") for name in fields])
+    parcel.__module__ = __name__
+    parcel = fa.changed(removed=removed)(parcel) if removed else parcel
+
+    def ship(item: parcel) -> dict[str, str]:
+        return asdict(item)
+
+    app = fa.App()
+    return app, declare(app, ship), parcel
+
+
+async def test_a_rollback_drops_no_field_but_a_declared_removal_does(tmp_path, autojump_clock):
+    """Both deploys have the same class, so only the declaration tells them apart. ``check`` asks
+    for it before the deploy.
+    """
+    app, ship, parcel = app_with_parcel("street", "customs")
+    rolled_back, _, _ = app_with_parcel("street")
+    removed, _, _ = app_with_parcel("street", removed=["customs"])
+    async with cluster(tmp_path, app, 1, seconds=2000) as c:
+        await c.client(1).start(fa.call(ship, parcel("Elm", "gift")), id="parcel", delay=100)
+        report = await check_deployment(rolled_back, c.client(1))
+        assert not report.is_safe
+        assert '@fa.changed(removed=["customs"])' in str(report)
+        assert (await check_deployment(removed, c.client(1))).is_safe
+        await deploy(c, rolled_back)
+        await trio.sleep(200)
+        assert await c.client(1).search("status=parked").count() == 1
+        await deploy(c, removed)
+        assert await c.client(1).get_handle("parcel").result() == {"street": "Elm"}
+
+
+@fa.workflow
+async def onboard() -> None:
+    pass
+
+
+async def test_the_first_task_of_an_app_waits_for_its_code(tmp_path, autojump_clock):
+    """A node that has no tasks accepts it, also with a delay, and ``status`` reports it."""
+    new = fa.App([onboard])
+    send = declare(new, _copy(_old_send))
+    async with cluster(tmp_path, fa.App([onboard]), 1, seconds=2000) as c:
+        for name, delay in (("now", 0), ("later", 100)):
+            await c.client(1).start(before_its_queue(fa.call(send, name)), id=name, delay=delay)
+        with pytest.raises(fa.InvalidInput, match="job"):
+            await c.client(1).start("django_task", "wrong", version=1)
+        await trio.sleep(5)
+        assert (await check_deployment(new, c.client(1))).is_safe
+        [finding] = (await c.client(1).status()).groups[-1].findings
+        assert (finding.cause, finding.count) == (Cause.PARKED, 2)
+        await deploy(c, new)
+        assert CALLS == ["now"]
+        assert await c.client(1).get_handle("later").result() == "later"
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_enqueue_reaches_a_node_without_tasks(tmp_path, is_async):
+    """The web server has been reloaded with the app's first task, and the node has not."""
+    new = fa.App([onboard])
+    send = declare(new, _copy(_old_send))
+    with running(fa.App([onboard]), tmp_path):
+        handle = trio.run(send.aenqueue, "ann") if is_async else send.enqueue("ann")
+    with running(new, tmp_path) as node:
+        assert node.client.get_handle(handle.id).result() == "ann"
