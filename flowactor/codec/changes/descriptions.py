@@ -516,7 +516,8 @@ class StoredTypes:
     Attributes:
         named: the names of the classes that no hint named.
         is_protected: its fields must not be erased; see ``kept_fields``.
-        is_guarded: it is refused if a field seems to have moved; see ``moves``.
+        is_guarded: it is refused if a field seems to have moved, or if it is input with a field
+            that the class lacks; see ``moves`` and ``unknown_fields``.
         parameters: the function's parameters, if it describes arguments that keep their names.
         types_tail: the same description without the parameters.
     """

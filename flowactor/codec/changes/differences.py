@@ -30,6 +30,9 @@ class Differences:
         may_have_filled: Pydantic has validated a dict, and may have called default factories.
         has_ordered_fields: an object was read from a dict that records the order of its keys. Runs
             from before level 13 cannot read that form, so a node stores the object instead.
+        has_unknown_extras: input has a field that its model lacks, and that model allows extra
+            fields. The node reads the input again with ``adopting_extras``, and stores the result.
+        adopts_extras: the block is ``adopting_extras``.
         unnamed: by function, the parameters that have received arguments by position only.
         moves: for each payload whose classes have changed. An enclosing block does not get them.
     """
@@ -39,6 +42,8 @@ class Differences:
     filled: dict[tuple[type, str], None] = field(factory=dict)
     may_have_filled: bool = False
     has_ordered_fields: bool = False
+    has_unknown_extras: bool = False
+    adopts_extras: bool = False
     unnamed: dict[str, Sequence[str]] = field(factory=dict)
     moves: list[Moves] = field(factory=list)
 
@@ -59,7 +64,22 @@ def noting_differences() -> Iterator[Differences]:
             before.filled |= found.filled
             before.may_have_filled |= found.may_have_filled
             before.has_ordered_fields |= found.has_ordered_fields
+            before.has_unknown_extras |= found.has_unknown_extras
             before.unnamed |= found.unnamed
+
+
+@contextmanager
+def adopting_extras() -> Iterator[None]:
+    """Inside the block, a model that allows extra fields takes the fields that its class lacks."""
+    with noting_differences() as found:
+        found.adopts_extras = True
+        yield
+
+
+def note_unknown_extras() -> None:
+    """Report that input has a field which has to become an extra field of its model."""
+    if (found := CALL.differences) is not None:
+        found.has_unknown_extras = True
 
 
 def note_filled(cls: type, names: Iterable[str]) -> None:

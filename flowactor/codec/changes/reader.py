@@ -48,7 +48,7 @@ import collections
 import functools
 import pathlib
 import typing
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from itertools import chain, repeat
 from typing import Any, Final
@@ -85,6 +85,7 @@ from flowactor.codec.changes.differences import note_dropped, note_filled, note_
 from flowactor.codec.changes.kept_fields import Kept
 from flowactor.codec.changes.members import Token, is_left_to_enum, member_for, token_of
 from flowactor.codec.changes.moves import Moves, refused_move
+from flowactor.codec.changes.unknown_fields import check_unknown_fields
 from flowactor.codec.json.untyped import VALUE_KEY
 from flowactor.codec.payloads.context import CALL, level_in_effect
 from flowactor.codec.payloads.converter_registry import CONVERTERS, has_converter, is_converted
@@ -148,6 +149,7 @@ class Reading:
 
     Attributes:
         types: its description; None if it has none.
+        is_input: a caller has just sent it; see ``unknown_fields``.
         problem: the first change that is ambiguous. A union must not get past it by trying another
             member.
         matches: caches the comparison of a stored class (by ``id``) with a current class.
@@ -158,6 +160,7 @@ class Reading:
     """
 
     types: StoredTypes | None
+    is_input: bool = False
     problem: str = ""
     kind: type[TypeMismatch] = TypeMismatch
     matches: dict[tuple[int, type], Match] = field(factory=dict)
@@ -172,6 +175,19 @@ class Reading:
             return None
         note_moves(moves := Moves(self.types))
         return moves
+
+    def note_lost(
+        self, stored: StoredClass, hint: Any, lost: Mapping[str, Any], unset: Collection[str]
+    ) -> None:
+        """Record the fields of a described object that its class lacks, or refuse them in input.
+        Input from an earlier release is accepted as before, since it may have waited in an outbox.
+        """
+        assert self.types is not None, "the object is described"
+        assert self.moves is not None, "the object is described"
+        self.moves.note_object(stored, hint, lost)
+        if lost and self.is_input and self.types.is_guarded:
+            declared = {name: item for name, item in lost.items() if name in stored.fields}
+            check_unknown_fields(origin_of(hint), declared, unset)
 
     def refuse_moves(self, hint: Any, match: Match) -> None:
         """Refuse a field that one object of the payload has lost and another has gained under the
@@ -722,6 +738,7 @@ class _Part:
         keeps_types: bool = True,
         match: Match | None = None,
         keeps_gone: bool = False,
+        unset: Collection[str] = (),
     ) -> dict[str, Any]:
         """Return the stored fields under their current names, and refuse an ambiguous change.
 
@@ -733,6 +750,7 @@ class _Part:
             keeps_gone: the caller turns fields that the class lacks into a model's extra fields.
                 Otherwise they are reported as dropped, and saved in ``self.kept`` if the
                 description protects them.
+            unset: the fields of a stored model that have taken their defaults.
         """
         cls = origin_of(hint)
         old = self.old
@@ -751,9 +769,9 @@ class _Part:
             self._reading.refuse(unknown.question(cls.__qualname__), UndeclaredChange)
         elif (unknown.gone or unknown.new) and not is_view:
             self._reading.refuse_moves(hint, unknown)
-        if stored and self._reading.moves and not is_view:
+        if stored and not is_view:
             lost = {} if keeps_gone else {name: given[name] for name in unknown.gone}
-            self._reading.moves.note_object(stored, hint, lost)
+            self._reading.note_lost(stored, hint, lost, unset)
         if stored and self._reading.on_object:
             self._reading.on_object(stored, given, cls, match)
         if match.gone and not keeps_gone:
@@ -857,12 +875,14 @@ class _Part:
         match = Match(renamed, match.gone, promoted.new, match.removed)
         allows_extras = is_model(cls) and cls.model_config.get("extra") == "allow"
         # In a model that has begun to allow extra fields, removed fields become extras.
-        keeps_gone = allows_extras and not had_extras
-        fields = self._fields(stored, hint, match=match, keeps_gone=keeps_gone)
+        is_adopting = CALL.differences is not None and CALL.differences.adopts_extras
+        keeps_gone = allows_extras and (is_adopting or not had_extras)
+        unset = stored.keys() - given
+        fields = self._fields(stored, hint, match=match, keeps_gone=keeps_gone, unset=unset)
         self.kept = self.kept and evolve(self.kept, given=given)
         extra = {name: self._part(item) for name, item in extra.items()}
         if keeps_gone:
-            extra = {
+            extra |= {
                 name: fields.pop(name) for name in match.gone if name in fields and name[0] != "_"
             }
         if is_model(cls):

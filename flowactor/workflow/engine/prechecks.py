@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
-from flowactor.codec.changes.differences import noting_differences
+from flowactor.codec.changes.differences import adopting_extras, noting_differences
 from flowactor.codec.json.typed_input import typed_input
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.bytes_kinds import Payload
@@ -91,7 +91,12 @@ def precheck(
     if check.value:
         with noting_differences() as differences:
             value = payloads.decode_payload(check.value, waiting.type, where, is_from_caller=True)
-        if differences.has_ordered_fields:
+        if differences.has_unknown_extras:
+            with adopting_extras():
+                value = payloads.decode_payload(
+                    check.value, waiting.type, where, is_from_caller=True
+                )
+        if differences.has_ordered_fields or differences.has_unknown_extras:
             return payloads.encode_exact(value, waiting.type, where)
         return check.value
     plain = payloads.parse_json(check.json, where)

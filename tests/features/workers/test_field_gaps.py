@@ -15,6 +15,9 @@ HEADS = {
     "dataclass": DATACLASS,
     "attrs": "@attrs.define\nclass Purge:",
     "model": "class Purge(pydantic.BaseModel):",
+    "model with extras": "class Purge(pydantic.BaseModel, extra='allow'):",
+    "Pydantic dataclass": "@pydantic.dataclasses.dataclass\nclass Purge:",
+    "constructor": DATACLASS + "\n    def __post_init__(self): self.n = 1",
     "named tuple": "class Purge(NamedTuple):",
 }
 PROGRAM = """
@@ -95,6 +98,22 @@ def test_a_field_of_a_subclass_matters(gaps):
     subclass = "\n@dataclasses.dataclass\nclass Deep(Purge):\n    depth: int = 0\n    {}"
     found = gaps("Deep('a', 1, True)", subclass.format(DRY_RUN), subclass.format(""))
     assert found == ["Deep.dry_run"]
+
+
+@pytest.mark.parametrize(
+    ("outer", "value"),
+    [
+        ("class Outer(pydantic.BaseModel):\n    inner: Purge", "Outer(inner={})"),
+        ("class Outer(pydantic.BaseModel):\n    inner: Any", "Outer(inner={})"),
+        ("class Outer(pydantic.BaseModel, extra='allow'): ...", "Outer(inner={})"),
+        ("class Outer(pydantic.RootModel[list[Purge]]): ...", "Outer([{}])"),
+    ],
+)
+def test_a_field_of_a_nested_model_matters(gaps, outer, value):
+    """The outer model is the same on both sides."""
+    value = value.format("Purge(tenant='a', dry_run=True)")
+    found = gaps(value, f"{DRY_RUN}\n{outer}", f"\n{outer}", hint="Outer", head=HEADS["model"])
+    assert found == ["Purge.dry_run"]
 
 
 def test_a_key_of_a_typed_dict_matters_if_it_is_present(gaps):
