@@ -18,7 +18,8 @@ handler around the wait, possibly in a calling function:
 - Otherwise, a handler of ``TimeoutError`` or ``TooSlowError`` may be meant for another call. It is
   ignored if the code polls, or tests the condition itself afterwards.
 
-``TooSlowError`` never counts around ``fail_after``, which raises it.
+A handler never counts if other code in its block could raise its error (``error_origins``), as
+``fail_after`` does with ``TooSlowError``. For ``TimeoutError``, the run only logs the suspicion.
 
 ``timeout_sites`` reads all this from the source code, which a node may lack. The run is therefore
 parked rather than failed: no replay depends on the verdict, and a deploy of the fix lets the run
@@ -36,13 +37,15 @@ from flowactor._support.stack_frames import is_user
 from flowactor.levels import REFUSED_MISTAKES
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.errors.tracebacks import location_of
+from flowactor.workflow.guards.error_origins import may_raise
 from flowactor.workflow.guards.timeout_sites import Handler, Site, site_of
 from flowactor.workflow.logs import is_replaying, logger
 
 _USUAL: Final = frozenset({"TimeoutError", "TooSlowError"})
 """The errors that timeouts raise in asyncio, Trio and Temporal."""
 _ANY_TIMEOUT: Final = re.compile("Timeout|TimedOut|TooSlow|Deadline|Expired")
-_GENERAL: Final = frozenset({"Exception", "BaseException", "FlowactorError"})
+_GENERAL: Final = frozenset({"Exception", "FlowactorError"})
+"""``BaseException`` is missing, because it may be meant for a cancellation."""
 _REPORTED: Final[set[str]] = set()
 
 
@@ -56,13 +59,18 @@ def check_timed_wait(waiting: FrameType | None) -> None:
     if consumer is None:
         return
     frame, site = consumer
-    if site.discards_result and (error := _expected_error(sites)):
+    if not site.discards_result:
+        return
+    for error, has_other_origin in _expected_errors(sites):
+        if has_other_origin and error != "TimeoutError":
+            continue
         _report(
             frame,
             f"discards the result of wait_condition inside a block that handles {error}."
             " wait_condition does not raise that error. It returns False, so after a timeout the"
             " code would continue as if the condition were true. Write instead: if not await"
             " fa.wait_condition(...): ... If the timeout does not matter, assign the result to _",
+            is_certain=not has_other_origin,
         )
 
 
@@ -72,7 +80,9 @@ def check_moving_on(creating: FrameType | None) -> None:
     if frame is None or not _is_new_activation() or not is_user(frame):
         return
     for handler in site_of(frame).handlers_of_scope:
-        if error := _name_among(handler, frame, is_alone=True):
+        for error in _names_among(handler, frame, is_alone=True):
+            if may_raise(error, handler.block.names, frame):
+                continue
             _report(
                 frame,
                 f"moves on after a deadline, inside a block that handles {error}. That scope"
@@ -86,11 +96,11 @@ def _is_new_activation() -> bool:
     return ACTIVE.scheduler is not None and ACTIVE.scheduler.recorded is None
 
 
-def _report(frame: FrameType, mistake: str) -> None:
+def _report(frame: FrameType, mistake: str, *, is_certain: bool = True) -> None:
     scheduler = ACTIVE.scheduler
     assert scheduler is not None, "only workflow code is checked"
     location = location_of(frame, frame.f_lineno)
-    if scheduler.level >= REFUSED_MISTAKES:
+    if is_certain and scheduler.level >= REFUSED_MISTAKES:
         scheduler.refuse(f"{location} {mistake}")
     elif location not in _REPORTED and not is_replaying():  # an older run continues as it began
         _REPORTED.add(location)
@@ -105,8 +115,10 @@ def _callers(frame: FrameType | None) -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def _expected_error(sites: list[tuple[FrameType, Site]]) -> str:
-    """The name of an error that the code expects from the wait, or "" if there is none."""
+def _expected_errors(sites: list[tuple[FrameType, Site]]) -> Iterator[tuple[str, bool]]:
+    """Yield the errors that the code seems to expect from the wait, and whether other code in the
+    handler's block could raise them.
+    """
     is_alone = True  # the functions so far await nothing but this wait
     is_sleep = False
     may_be_too_slow = False
@@ -118,38 +130,36 @@ def _expected_error(sites: list[tuple[FrameType, Site]]) -> str:
             is_harmless = handler.only_suppresses and (is_dead or not depth)
             if is_harmless or (not is_dead and (is_sleep or handler.block.polls)):
                 continue
-            error = _name_among(
+            errors = _names_among(
                 handler,
                 frame,
                 is_alone=is_dead,
                 is_only_statement=handler.has_one_statement and not depth,
                 may_be_too_slow=may_be_too_slow,
             )
-            if error:
-                return error
+            for error in errors:
+                yield error, may_raise(error, handler.block.names, frame)
         is_alone &= site.function.awaits_nothing_else
         is_sleep |= site.function.polls
         may_be_too_slow |= site.function.has_deadline
-    return ""
 
 
-def _name_among(
+def _names_among(
     handler: Handler,
     frame: FrameType,
     *,
     is_alone: bool,
     is_only_statement: bool = False,
     may_be_too_slow: bool = False,
-) -> str:
-    """The first error of a handler that must have been meant for the timeout, or ""."""
+) -> Iterator[str]:
+    """Yield the errors of a handler that seem to be meant for the timeout."""
     for error in handler.errors:
         name = _class_name(error, frame)
         if name == "TooSlowError" and (may_be_too_slow or handler.block.has_deadline):
             continue
         is_general = is_only_statement and name in _GENERAL and not handler.raises_again
         if name in _USUAL or (is_alone and (is_general or _ANY_TIMEOUT.search(name))):
-            return name
-    return ""
+            yield name
 
 
 def _class_name(error: ast.expr, frame: FrameType) -> str:

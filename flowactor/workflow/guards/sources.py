@@ -31,6 +31,11 @@ def versions_of(filename: str, namespace: dict[str, Any]) -> Iterator[str]:
         yield source
 
 
+def is_saved(filename: str) -> bool:
+    """True if the source of this file was saved, as it is for the user's program."""
+    return bool(_VERSIONS.get(filename))
+
+
 def read_program(packages: frozenset[str], owns: Callable[[str], bool]) -> None:
     """Save the source of newly imported modules, whose classes may be compiled much later.
 

@@ -24,19 +24,21 @@ class Block(NamedTuple):
         awaits_nothing_else: they have no other ``await``, and no ``raise``.
         polls: the wait is in a loop that repeats it, as opposed to a loop over items.
         has_deadline: they use ``fail_after`` or ``fail_at``.
+        names: the names in their calls and ``raise`` statements.
     """
 
     awaits_nothing_else: bool = False
     polls: bool = False
     has_deadline: bool = True
+    names: frozenset[str] = frozenset()
 
 
 class Handler(NamedTuple):
     """An ``except`` clause or a ``with suppress(...)`` around a wait.
 
     Attributes:
-        only_suppresses: it does nothing, and the wait is the last statement of its block.
-        raises_again: it ends with a bare ``raise``.
+        only_suppresses: it at most logs, and the wait is the last statement of its block.
+        raises_again: it ends by raising the error that it has caught.
     """
 
     errors: Sequence[ast.expr]
@@ -144,20 +146,31 @@ def _handlers(block: ast.stmt, inside: list[ast.stmt]) -> Iterator[Handler]:
     ends_with_wait &= all(_body(outer)[-1:] == [inner] for outer, inner in pairwise(inside))
     if isinstance(block, ast.Try | ast.TryStar):
         for clause in block.handlers:
-            caught = clause.type or ast.Name("BaseException")
+            caught = clause.type or ast.Name("Exception")  # what a bare ``except`` usually means
             last = clause.body[-1]
-            does_nothing = isinstance(clause.body[0], ast.Pass) and not block.orelse
+            does_nothing = all(map(_has_no_effect, clause.body)) and not block.orelse
             yield Handler(
                 caught.elts if isinstance(caught, ast.Tuple) else [caught],
                 described,
                 has_one_statement,
                 only_suppresses=does_nothing and ends_with_wait,
-                raises_again=isinstance(last, ast.Raise) and last.exc is None,
+                raises_again=isinstance(last, ast.Raise)
+                and (last.exc is None or _name(last.exc) == clause.name),
             )
     elif isinstance(block, ast.With):
         for item in block.items:
             if isinstance(call := item.context_expr, ast.Call) and _name(call.func) == "suppress":
                 yield Handler(call.args, described, has_one_statement, ends_with_wait)
+
+
+def _has_no_effect(statement: ast.stmt) -> bool:
+    match statement:
+        case ast.Pass():
+            return True
+        case ast.Expr(ast.Call(ast.Attribute(logger))):
+            return _name(logger) in ("logger", "log", "logging")
+        case _:
+            return False
 
 
 def _body(statement: ast.stmt) -> list[ast.stmt]:
@@ -173,7 +186,19 @@ def _block(body: list[ast.stmt], inside: list[ast.stmt]) -> Block:
         awaits_nothing_else=sum(isinstance(node, exits) for node in _nodes(body)) <= 1,
         polls=any(_repeats(statement) for statement in inside),
         has_deadline=bool(_names(body) & {"fail_after", "fail_at", "TooSlowError"}),
+        names=frozenset(name for node in _nodes(body) for name in _names_of_origin(node)),
     )
+
+
+def _names_of_origin(node: ast.AST) -> set[str]:
+    """The names of what a call or a ``raise`` statement could raise, or get an error from."""
+    match node:
+        case ast.Call(function) if _name(function) in ("wait_condition", "suppress"):
+            return set()
+        case ast.Call() | ast.Raise():
+            return set(map(_name, ast.walk(node)))
+        case _:
+            return set()
 
 
 def _repeats(statement: ast.stmt) -> bool:

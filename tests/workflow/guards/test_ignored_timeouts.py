@@ -3,6 +3,7 @@
 # ruff: noqa: BLE001, UP041  # ported code is written like this
 
 import asyncio
+import threading
 from contextlib import suppress
 
 import pytest
@@ -21,6 +22,37 @@ DECISION = None
 
 @fa.step
 async def pay() -> None: ...
+
+
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=2))
+async def book() -> None: ...
+
+
+@fa.step
+async def ask_bank() -> None:
+    threading.Lock().acquire(timeout=5)
+
+
+ask_bank_once = ask_bank.options(retry=fa.FAIL_ON_ERROR)
+
+
+class OfferExpired(Exception):
+    pass
+
+
+def check_offer():
+    if not APPROVED:
+        raise OfferExpired
+
+
+async def limited():
+    with fa.fail_after(1):
+        await fa.sleep(5)
+
+
+async def asks_later():
+    await sleeps()
+    await ask_bank_once()
 
 
 async def sleeps():
@@ -77,7 +109,7 @@ class Wrong:
         try:
             await fa.wait_condition(lambda: APPROVED, 0)
         except* Late:
-            fa.logger.info("expired")
+            await pay()
 
     async def expects_another_timeout():
         try:
@@ -89,6 +121,27 @@ class Wrong:
         try:
             await fa.wait_condition(lambda: APPROVED, timeout=1)
         except Exception:
+            return
+
+    async def calls_steps_that_raise_no_timeout():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+            await book()
+            await ask_bank()  # it is retried forever
+        except TimeoutError:
+            return
+
+    async def expects_an_error_beside_a_real_one():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+            await ask_bank_once()
+        except (TimeoutError, fa.TooSlowError):
+            return
+
+    async def has_a_bare_except():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+        except:  # noqa: E722
             return
 
     async def tests_something_else():
@@ -181,6 +234,45 @@ class Right:
         except BaseException:
             fa.logger.info("stopped")
             raise
+
+    async def handles_the_timeout_of_a_step():
+        try:
+            await asks_later()
+        except TimeoutError:
+            return
+
+    async def handles_the_deadline_of_a_helper():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+            await limited()
+        except fa.TooSlowError:
+            return
+
+    async def handles_the_error_of_a_plain_function():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+            check_offer()
+        except OfferExpired:
+            pass
+        try:
+            with fa.move_on_after(1):
+                await fa.wait_condition(lambda: APPROVED)
+            check_offer()
+        except OfferExpired:
+            return
+
+    async def only_logs():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+        except TimeoutError:
+            fa.logger.info("no answer")
+
+    async def cleans_up_after_anything():
+        try:
+            await fa.wait_condition(lambda: APPROVED, timeout=1)
+        except BaseException:
+            with fa.CancelScope(shield=True):
+                await pay()
 
     async def moves_on_from_a_step():
         try:

@@ -95,6 +95,11 @@ class HasRepairOption:
     name: str
     after_repair: AfterRepair | None
 
+    @property
+    def _may_give_up(self) -> bool:
+        """True if its retry policy can pass an ordinary error on to the workflow."""
+        raise NotImplementedError
+
 
 @define
 class TaskCursor:
