@@ -34,8 +34,8 @@ from flowactor.workflow.engine.outgoing import Queued
 from flowactor.workflow.engine.retries.cleanups import handled_error, related_errors
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.tasks import Task, suspend
-from flowactor.workflow.engine.unwinding import cleanup_time, is_cleaning_up
-from flowactor.workflow.guards.cleanup_blocks import is_fallback
+from flowactor.workflow.engine.unwinding import cleanup_time, handled_cancellation, is_cleaning_up
+from flowactor.workflow.guards.cleanup_blocks import is_fallback, swallowing_block
 from flowactor.workflow.logs import logger
 from flowactor.workflow.scopes import CancelScope, from_ns
 from flowactor.workflow.steps.stopped_calls import WAIT_STEP, StoppedCalls
@@ -88,6 +88,8 @@ class CleanupCall:
         if task is None or scheduler.reader:
             return  # the call raises the error
         is_cleanup = is_cleaning_up(task.status)
+        if is_cleanup and cleanup_time(task.status):
+            _refuse_if_swallowed(scheduler)  # before the wait, which the fixed code may not make
         if is_cleanup or not task.status.cancelled:
             task.is_held_back = True
             try:
@@ -133,6 +135,16 @@ def may_be_cleaning_up(scheduler: Scheduler) -> bool:
     task = scheduler.task
     is_cancelled = task is not None and (task.status.cancelled or task.status.handling is not None)
     return is_cancelled or handled_error() is not None
+
+
+def _refuse_if_swallowed(scheduler: Scheduler) -> None:
+    if scheduler.recorded is None and (location := swallowing_block(handled_cancellation())):
+        scheduler.refuse(
+            f"{location} is in a block that catches every exception, and has caught a cancellation."
+            " It does not raise it again, so this call may be a fallback that must not run now. For"
+            " a fallback, write `except Exception`. For cleanup, write `except fa.Cancelled` or"
+            " `finally`, or end the block with `raise`"
+        )
 
 
 def stopped_around(scheduler: Scheduler, task: Task) -> Iterator[StoppedCalls]:

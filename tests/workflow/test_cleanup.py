@@ -8,7 +8,8 @@ import pytest
 import flowactor as fa
 from flowactor.levels import CLEANUP_RUNS
 from flowactor.limits import CLEANUP_PERIODS_MAX, CLEANUP_RENEWALS_MAX, NANOSECONDS
-from tests.workflow.cleanup_runs import Declined, do, finished, pending, started
+from flowactor.workflow.engine.interpreter import RefusedCall
+from tests.workflow.cleanup_runs import CODE, Declined, do, finished, pending, started
 from tests.workflow.driver import Driver
 
 
@@ -292,3 +293,70 @@ def test_a_deadline_or_a_race_without_cleanup_waits_for_nothing():
             await do("close")
 
     assert finished(started(code)) == ["quick", "close"]
+
+
+async def falls_back_after_anything():
+    try:
+        await do("hangs")
+    except:  # noqa: E722
+        await do("charge the other card")
+
+
+async def reports_anything_in_a_loop():
+    while True:
+        try:
+            await do("hangs")
+        except BaseException:  # noqa: BLE001
+            await do("alert")
+
+
+@pytest.mark.parametrize("code", [falls_back_after_anything, reports_anything_in_a_loop])
+def test_a_block_that_swallows_everything_parks_a_cancelled_run(code):
+    """It would charge a cancelled order, or repeat its calls for minutes. Older runs just end."""
+    with pytest.raises(RefusedCall, match=r"test_cleanup\.py:\d+ is in a block that catches every"):
+        started(code).cancel()
+    older = started(code, level=CLEANUP_RUNS - 1)
+    older.cancel()
+    assert finished(older) == []
+
+
+def test_the_parked_run_ends_once_its_fallback_is_narrowed(monkeypatch):
+    """Nothing of the refused cleanup is in the history, not even the wait for the stopped step."""
+
+    async def narrowed():
+        try:
+            await do("hangs")
+        except Exception:  # noqa: BLE001
+            await do("charge the other card")
+
+    driver = started(falls_back_after_anything)
+    with pytest.raises(RefusedCall):
+        driver.cancel()
+    monkeypatch.setitem(CODE, "falls_back_after_anything", narrowed)
+    driver.fail_over()
+    driver.cancel()
+    assert finished(driver) == []
+
+
+def test_a_block_that_catches_everything_may_say_that_it_cleans_up():
+    """It raises the exception again, tests its class, or has a shield."""
+
+    async def code():
+        try:
+            try:
+                await fa.sleep_forever()
+            except BaseException:
+                await do("raises")
+                raise
+        except BaseException as error:  # noqa: BLE001
+            if isinstance(error, fa.Cancelled):
+                await do("tests")
+        try:
+            await fa.sleep_forever()
+        except BaseException:  # noqa: BLE001
+            with fa.CancelScope(shield=True):
+                await do("shields")
+
+    driver = started(code)
+    driver.cancel()
+    assert finished(driver) == ["raises", "tests", "shields"]

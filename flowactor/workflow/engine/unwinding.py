@@ -28,11 +28,11 @@ from flowactor.workflow.engine.tasks import CancelStatus, Task
 from flowactor.workflow.guards.cleanup_blocks import open_exit_blocks
 
 
-def cancellation_in(status: CancelStatus, level: int) -> Cancelled:
-    """Create the exception for code whose innermost scope is ``status``."""
-    if level < CLEANUP_RUNS:
-        return Cancelled(status.why())
-    cancelled = _ported_class()(status.why())
+def cancellation_in(status: CancelStatus, *, is_exact: bool) -> Cancelled:
+    """Create the exception for code whose innermost scope is ``status``. If ``is_exact``, its class
+    is ``Cancelled`` itself.
+    """
+    cancelled = (Cancelled if is_exact else _ported_class())(status.why())
     cancelled._scope = status  # noqa: SLF001  # only this module uses it
     return cancelled
 

@@ -5,6 +5,10 @@ managers are not, and neither is any code whose source is unavailable.
 
 An *exit block* is cleanup whichever way it is entered. It is a ``finally`` block, an ``__aexit__``
 method, or an ``except`` block that can only end with an error.
+
+A bare ``except`` or ``except BaseException`` also catches a cancellation. If it never raises, it
+may be a fallback that would charge a cancelled order, or be in a loop that would go on for minutes.
+It may also be cleanup that must run, so the run is parked instead of guessing.
 """
 
 import ast
@@ -13,14 +17,19 @@ from collections import Counter
 from types import FrameType
 from typing import Final, NamedTuple
 
+from flowactor._support.stack_frames import is_user
 from flowactor.workflow.engine.call_sites import CALLERS
+from flowactor.workflow.engine.errors.tracebacks import location_of
 from flowactor.workflow.guards.sources import versions_of
 
 
 class _Blocks(NamedTuple):
-    """The lines of a file that are in fallbacks, and the number of exit blocks by line."""
+    """The lines of a file that are in fallbacks, those in blocks that swallow every exception, and
+    the number of exit blocks by line.
+    """
 
     fallback_lines: set[int]
+    swallowing_lines: set[int]
     exit_depths: Counter[int]
 
 
@@ -38,6 +47,17 @@ def is_fallback(error: BaseException | None) -> bool:
         return True
     frame = error.__traceback__.tb_frame
     return frame.f_lineno in _blocks_of(frame).fallback_lines
+
+
+def swallowing_block(cancellation: BaseException | None) -> str:
+    """The location of the code that handles ``cancellation``, if that is a block that catches
+    everything and never raises. Otherwise "".
+    """
+    if cancellation is None or cancellation.__traceback__ is None:
+        return ""
+    frame = cancellation.__traceback__.tb_frame
+    is_swallowed = is_user(frame) and frame.f_lineno in _blocks_of(frame).swallowing_lines
+    return location_of(frame, frame.f_lineno) if is_swallowed else ""
 
 
 def open_exit_blocks() -> int:
@@ -64,11 +84,11 @@ def _blocks_of(frame: FrameType) -> _Blocks:
 
 
 def _blocks_in(source: str) -> _Blocks:
-    fallback_lines, exit_depths = set[int](), Counter[int]()
+    fallback_lines, swallowing_lines, exit_depths = set[int](), set[int](), Counter[int]()
     try:
         tree = ast.parse(source)
     except (SyntaxError, ValueError, RecursionError):
-        return _Blocks(fallback_lines, exit_depths)
+        return _Blocks(fallback_lines, swallowing_lines, exit_depths)
     for node in ast.walk(tree):  # an inner block comes after the blocks around it, and so wins
         if isinstance(node, ast.Try | ast.TryStar):
             for handler in node.handlers:
@@ -76,6 +96,8 @@ def _blocks_in(source: str) -> _Blocks:
                     fallback_lines -= _lines_of(handler.body)
                 else:
                     fallback_lines |= _lines_of(handler.body)
+                if _swallows_everything(handler):
+                    swallowing_lines |= _lines_of(handler.body)
                 if _always_raises(handler):
                     exit_depths.update(_lines_of(handler.body))
             if node.finalbody:
@@ -84,7 +106,19 @@ def _blocks_in(source: str) -> _Blocks:
         elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             for line in _lines_of(node.body):  # it runs where it is called, not where it is defined
                 del exit_depths[line]
-    return _Blocks(fallback_lines, exit_depths)
+    return _Blocks(fallback_lines, swallowing_lines, exit_depths)
+
+
+def _swallows_everything(handler: ast.ExceptHandler) -> bool:
+    """True if it catches cancellations, but neither mentions them nor has a ``raise``."""
+    catches_all = handler.type is None or "BaseException" in _names_in(handler.type)
+    has_raise = any(isinstance(node, ast.Raise) for node in ast.walk(handler))
+    is_aware = not _names_in(handler).isdisjoint({"Cancelled", "CancelledError"})
+    return catches_all and not has_raise and not is_aware
+
+
+def _names_in(tree: ast.AST) -> set[str]:
+    return {getattr(node, "id", "") or getattr(node, "attr", "") for node in ast.walk(tree)}
 
 
 def _always_raises(handler: ast.ExceptHandler) -> bool:
