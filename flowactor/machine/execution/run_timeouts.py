@@ -4,7 +4,8 @@ At its deadline, the run is cancelled and gets a second deadline. It closes as `
 its code ends, whatever the outcome is, or else at the second deadline. A run that has nothing to
 clean up, or whose code cannot run, closes at once. So does a run that began below level 13.
 
-If the second deadline is noticed late, the cluster was down, and the run gets its time again.
+If the second deadline is noticed late, the cluster was down, and the run gets its time again. The
+same holds if its owner has left its events waiting, as the only node does while it drains.
 """
 
 from typing import Final
@@ -19,7 +20,7 @@ from flowactor.limits import (
     CLEANUP_SECONDS,
     NANOSECONDS,
 )
-from flowactor.machine.events import CancelRequested
+from flowactor.machine.events import CancelRequested, RunEvent, TimerFired
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.run_records import ResidentTable
@@ -32,11 +33,13 @@ class TimingOut:
     """A run is cleaning up after its timeout, and will close with this reason. Since level 13.
 
     Attributes:
-        renewals: how often it has got its time again after an outage.
+        renewals: how often it has got its time again.
+        was_held: its events were waiting at the latest deadline, so it has had less time.
     """
 
     reason: str
     renewals: int = 0
+    was_held: bool = False
 
 
 TIMING_OUT: Final = ResidentTable[TimingOut]("timing_out")
@@ -67,11 +70,19 @@ def close_if_timed_out(live: LiveState, run: RunState) -> bool:
 
 def _reach_second_deadline(live: LiveState, run: RunState, timing_out: TimingOut) -> None:
     is_late = live.clock_ns - run.deadline_ns > CLEANUP_OUTAGE_SECONDS * NANOSECONDS
-    if is_late and timing_out.renewals < CLEANUP_RENEWALS_MAX and _can_clean_up(live, run):
-        _allow_cleanup(live, run, TimingOut(timing_out.reason, timing_out.renewals + 1))
+    is_held = bool(run.owner) and any(_is_held_back(live, run, each) for each in run.inbox.values())
+    has_lost_time = is_late or is_held or timing_out.was_held
+    if has_lost_time and timing_out.renewals < CLEANUP_RENEWALS_MAX and _can_clean_up(live, run):
+        _allow_cleanup(live, run, TimingOut(timing_out.reason, timing_out.renewals + 1, is_held))
     else:
         reason = f"{timing_out.reason}, and its cleanup did not finish in time"
         live.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
+
+
+def _is_held_back(live: LiveState, run: RunState, event: RunEvent) -> bool:
+    """False for a timer that has only just fired, and if the run's code has recently run."""
+    since_ns = max(run.now_ns, event.due_ns if isinstance(event, TimerFired) else 0)
+    return live.clock_ns - since_ns > CLEANUP_OUTAGE_SECONDS * NANOSECONDS
 
 
 def _allow_cleanup(live: LiveState, run: RunState, timing_out: TimingOut) -> None:

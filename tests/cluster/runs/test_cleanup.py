@@ -272,3 +272,36 @@ async def test_an_outage_does_not_use_up_the_time_for_cleanup(
         await c.start()
         ended = await c.client(1).get_handle("seat").wait()
         assert (ended.status.value, effects()) == (status, ["refund", "release"])
+
+
+@fa.step(at_most_once=True)
+async def export() -> None:
+    await trio.sleep(130)
+
+
+@fa.workflow
+async def offer() -> None:
+    with fa.move_on_after(5):
+        try:
+            await fa.sleep_forever()
+        finally:
+            await do("withdraw")
+
+
+@pytest.mark.long
+async def test_a_drain_does_not_use_up_the_time_for_cleanup(tmp_path, autojump_clock):
+    """The only node waits for a long job before it stops, and begins no steps meanwhile."""
+    async with cluster(tmp_path, fa.App([reservation, offer, export]), 1) as c:
+        await c.stop()
+        c.members[1].drain = None
+        await c.start()
+        await c.client(1).start(export.run)
+        await c.client(1).start(offer, id="offer")
+        await c.client(1).start(reservation, id="seat", timeout=5)
+        await trio.sleep(2)
+        await c.stop()
+        await trio.sleep(45)
+        await c.start()
+        await c.client(1).get_handle("offer").wait()
+        ended = await c.client(1).get_handle("seat").wait()
+        assert (ended.status.value, effects()) == ("timed_out", ["withdraw", "refund", "release"])
