@@ -60,6 +60,11 @@ def reach_deadline(live: LiveState, run: RunState) -> None:
         live.enqueue(run, CancelRequested(reason))
 
 
+def is_timing_out(live: LiveState, run: RunState) -> bool:
+    """True if the run has reached its timeout, and is still cleaning up."""
+    return bool(run.deadline_ns) and live.records.table(TIMING_OUT).get(run.run_id) is not None
+
+
 def close_if_timed_out(live: LiveState, run: RunState) -> bool:
     """The run's code has ended. Close the run and return True if it had reached its timeout."""
     timing_out = live.records.table(TIMING_OUT).get(run.run_id) if run.deadline_ns else None

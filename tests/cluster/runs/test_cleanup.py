@@ -305,3 +305,36 @@ async def test_a_drain_does_not_use_up_the_time_for_cleanup(tmp_path, autojump_c
         await c.client(1).get_handle("offer").wait()
         ended = await c.client(1).get_handle("seat").wait()
         assert (ended.status.value, effects()) == ("timed_out", ["withdraw", "refund", "release"])
+
+
+@fa.workflow
+class Basket:
+    def __init__(self) -> None:
+        self.items: list[str] = []
+
+    async def run(self) -> list[str]:
+        try:
+            await fa.wait_condition(lambda: self.items)
+            return self.items
+        finally:
+            await save_basket()
+
+    @fa.signal
+    def add(self, item: str) -> None:
+        self.items.append(item)
+
+
+@fa.step
+async def save_basket() -> None:
+    await trio.sleep(3)
+
+
+async def test_a_signal_with_a_start_is_not_lost_in_a_run_that_has_timed_out(
+    tmp_path, autojump_clock
+):
+    """It waits for the cleanup, and then starts the next run."""
+    async with cluster(tmp_path, fa.App([Basket]), 1) as c:
+        await c.client(1).start(Basket.run, id="basket", timeout=1)
+        await trio.sleep(2)
+        await c.client(1).get_handle("basket").signal(Basket.add, "tea", start=fa.call(Basket.run))
+        assert await c.client(1).get_handle("basket").result() == ["tea"]

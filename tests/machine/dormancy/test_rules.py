@@ -23,7 +23,7 @@ from flowactor.machine.operations import (
     ReassignRuns,
     UnloadRuns,
 )
-from flowactor.machine.replies import Done
+from flowactor.machine.replies import Done, Ending
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.machine.requests.promise import SettlePromise
 from tests.machine.rows import Rows
@@ -172,9 +172,13 @@ def test_only_an_outage_uses_up_a_timeout(back_seconds, left_seconds):
     rows.write(machine.take_writes())
     machine = Machine((1,), rows)
     apply(machine, 120 * SECOND)
-    assert machine.next_due_ns == (left_seconds and (120 + left_seconds) * SECOND)
+    if left_seconds is None:
+        assert machine.runs[late].cancel_requested
+    else:
+        assert machine.next_due_ns == (120 + left_seconds) * SECOND
     apply(machine, 130 * SECOND)
-    assert machine.find(late, "").reason.endswith("timeout of 110 s")
+    *_, cancellation = machine.runs[late].inbox.values()
+    assert cancellation.reason.endswith("timeout of 110 s")
     rows.write(machine.take_writes())
     assert not rows.scan(pace.WAKE_OUTAGES.name)
 
@@ -185,23 +189,20 @@ def test_a_signal_does_not_overtake_the_overdue_timers_of_its_run(times_out):
     machine = with_sleepers(Rows(), WAKES_AT_ONCE_MAX + 1, timeout_ns=times_out * TIMER.due_ns)
     apply(machine, TIMER.due_ns)
     (late,) = machine.dormant
-    applied = apply(machine, 0, ClientOperation("s", 99, 99, SignalRun(late, "", "go", b"")))
-    if times_out:
-        assert applied.replies[0][2].code == "AlreadyClosed"
-    else:
-        events = [type(event).__name__ for event in machine.runs[late].inbox.values()]
-        assert events == ["TimerFired", "SignalReceived"]
+    apply(machine, 0, ClientOperation("s", 99, 99, SignalRun(late, "", "go", b"")))
+    *overdue, last = [type(event).__name__ for event in machine.runs[late].inbox.values()]
+    assert sorted(overdue) == ["CancelRequested"] * times_out + ["TimerFired"]
+    assert last == "SignalReceived"
 
 
 def test_a_start_does_not_attach_to_a_run_whose_timeout_is_overdue():
-    """A loaded run would have timed out by now, so a signal with a start gets a new run."""
+    """A loaded run would have timed out by now, so a signal with a start waits for its end."""
     machine = with_sleepers(Rows(), WAKES_AT_ONCE_MAX + 1, timeout_ns=TIMER.due_ns)
     apply(machine, TIMER.due_ns)
     (late,) = machine.dormant
     signal = SignalRun(late, "", "go", b"", start=StartRun(late, "next", "T", 1, b"", 1, 0))
     applied = apply(machine, 0, ClientOperation("s", 99, 99, signal))
-    assert applied.replies[0][2] == Done()
-    assert machine.find(late, "").run_id == "next"
+    assert applied.replies[0][2] == Ending(late)
 
 
 def test_a_promise_that_is_open_again_can_be_answered(sleeper):
