@@ -18,7 +18,7 @@ with. A *value* is a payload (``bytes``), or JSON text (``str``) if ``Join`` ask
 from typing import Final
 
 from flowactor._support.lazy_classes import frozen
-from flowactor.codec.payloads.bytes_kinds import Payload
+from flowactor.codec.payloads.bytes_kinds import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.row_keys import RowKeys
 from flowactor.levels import (
@@ -389,7 +389,7 @@ class AskGaps:
 
     number: int
     step: str
-    description: bytes
+    description: NotPayload
 
 
 @record(1304)

@@ -320,12 +320,17 @@ def advice_without_quotes(original: Original, run: Any, step_name: str, level: i
 
 @mutant(SignalRun.apply, rule="one_delivery_path", workload=SWARM)
 def signals_lost(
-    original: Original, signal: SignalRun, state: MachineState, cause: bytes = b""
+    original: Original,
+    signal: SignalRun,
+    state: MachineState,
+    cause: bytes = b"",
+    *,
+    may_be_dropped: bool = False,
 ) -> Reply:
     """One signal in 50 is acknowledged, but never reaches the inbox."""
     if state.live.clock_ns // 1000 % 50 == 0:
         return Done()
-    reply: Reply = original(signal, state, cause)
+    reply: Reply = original(signal, state, cause, may_be_dropped=may_be_dropped)
     return reply
 
 

@@ -16,6 +16,7 @@ from opentelemetry import trace
 from pydantic import create_model
 
 import flowactor as fa
+from flowactor.protocol.problems import problems_of_workers
 from flowactor.security import Account, Role, Tokens, new_token
 from flowactor.security.authority import Authority
 from flowactor.security.tokens import TOKEN_BYTES
@@ -262,7 +263,7 @@ def test_each_process_of_gunicorn_starts_its_own_worker(node, tmp_path):
 @pytest.mark.long
 @pytest.mark.processes
 def test_each_side_reads_values_with_its_own_classes(tmp_path):
-    """Removed fields are dropped in both directions, and a missing required field is an error."""
+    """Removed fields are dropped in both directions, and a worker that needs more gets no step."""
     ours = create_model("Scene", __module__="on_nodes", name=(str, ...), quality=(str, "low"))
     theirs = create_model("Scene", __module__="on_gpus", name=(str, ...), frames=(int, 1))
     stricter = create_model("Scene", __module__="on_new_gpus", camera=(int, ...))
@@ -281,11 +282,11 @@ def test_each_side_reads_values_with_its_own_classes(tmp_path):
     with fa.sync.Node(declared, config) as node:
         with fa.sync.Worker(app_for(theirs), node.address):
             assert node.client.execute(declared.steps[0].run, scene) == ours(name="chase")
-        with (
-            fa.sync.Worker(app_for(stricter), node.address),
-            pytest.raises(fa.WorkflowFailed, match="'camera' is missing"),
-        ):
-            node.client.execute(declared.steps[0].run, scene)
+        with fa.sync.Worker(app_for(stricter), node.address):
+            run = node.client.start(declared.steps[0].run, scene)
+            until(lambda: "Scene.camera" in str([*problems_of_workers(node.client.workers())]))
+            with fa.sync.Worker(app_for(theirs), node.address):
+                assert run.result(timeout=60) == ours(name="chase")
 
 
 @pytest.mark.parametrize(

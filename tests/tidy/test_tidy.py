@@ -133,6 +133,8 @@ def a_function_fits_a_screen(source: Source) -> Iterator[str]:
 
 
 def errors_are_named_where_caught(source: Source) -> Iterator[str]:
+    if source.within("tests/workflow"):  # these show what the engine does with users' bare excepts
+        return
     for node in source.of(ast.ExceptHandler):
         if node.type is None:
             yield at(source, node, "a bare except: name what is expected")
