@@ -1,6 +1,6 @@
 """Turns pages that are written for GitHub into a site, without any Sphinx syntax in them.
 
-- The sidebar comes from the links in ``index.md``.
+- The sidebar comes from the links in ``index.md`` and ``internals/index.md``.
 - A link to an example or a deployment file leads to a page that shows the file.
 - A link to a file outside ``docs`` is checked, and shown as text.
 """
@@ -22,7 +22,7 @@ NOT_IN_SIDEBAR = "internals/packages/"
 """The architecture page lists these pages. In the sidebar they would slow down the build a lot."""
 
 LINK = re.compile(r"\[([^\]]*)\]\((\.{0,2}[\w./-]+)\)")
-LISTED_PAGE = re.compile(r"^\| \[[^\]]+\]\(([\w/]+)\.md\)", re.MULTILINE)
+LISTED_PAGE = re.compile(r"^\| \[[^\]]+\]\(([\w./]+)\.md\)", re.MULTILINE)
 
 
 @cache
@@ -93,6 +93,8 @@ def adapt_page(app: Sphinx, docname: str, source: list[str]) -> None:
     text = "".join(parts)
     if docname == "index":
         text += sidebar(text)
+    elif docname == "internals/index":
+        text += toctree(LISTED_PAGE.findall(text))
     elif docname in SUBPAGES:
         text += toctree(SUBPAGES[docname])
     elif docname.startswith(NOT_IN_SIDEBAR):

@@ -50,13 +50,16 @@ def test_links_of_the_page_lead_somewhere(page):
     assert broken == []
 
 
-def test_the_index_lists_every_page():
-    """Each page is in a table of ``docs/index.md``, from which the site makes its sidebar. The
-    architecture page lists the design pages.
+def test_the_indexes_list_every_page():
+    """Each page is in a table of the manual's index or the maintainers' index, from which the site
+    makes its sidebar. The architecture page lists the design pages.
     """
-    listed = re.findall(r"^\| \[[^\]]+\]\(([^)]+)\)", (DOCS / "index.md").read_text(), re.MULTILINE)
-    pages = [*DOCS.glob("*.md"), *DOCS.glob("*/*.md")]
-    assert {*listed, "index.md"} == {page.relative_to(DOCS).as_posix() for page in pages}
+    listed = [
+        (index.parent / path).resolve()
+        for index in (DOCS / "index.md", DOCS / "internals/index.md")
+        for path in re.findall(r"^\| \[[^\]]+\]\(([^)]+)\)", index.read_text(), re.MULTILINE)
+    ]
+    assert {*listed, DOCS / "index.md"} == {*DOCS.glob("*.md"), *DOCS.glob("*/*.md")}
 
 
 def test_every_example_is_listed():

@@ -164,7 +164,7 @@ def test_kinds_of_events_are_documented():
         "operating/backups.md",
         "reference/cli.md",
         "reference/scope.md",
-        "reference/versions.md",
+        "changelog.md",
         "tutorial.md",
     ],
 )

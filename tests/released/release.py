@@ -20,7 +20,6 @@ from tests.released.releases import HERE, TABLE, archive_of
 
 ROOT = HERE.parents[1]
 LEVELS_PAGE = ROOT / "docs/internals/levels.md"
-VERSIONS_PAGE = ROOT / "docs/reference/versions.md"
 FORMAT_ROWS = re.compile(r"^\| format and level .*\n(?:\|.*\n)+", re.MULTILINE)
 
 
@@ -59,22 +58,23 @@ def obstacle(releases: dict, version: str, level: int, *, updates_archive: bool)
 
 def with_released_level(page: str, level: int, version: str) -> str:
     """The page on levels, with the version in the row of this level."""
-    page, count = re.subn(rf"(?m)^\| {level} \| [^|]+ \|", f"| {level} | {version} |", page)
+    before, heading, changes = page.partition("## Changes of each level")
+    changes, count = re.subn(rf"(?m)^\| {level} \| [^|]+ \|", f"| {level} | {version} |", changes)
     if count != 1:
         sys.exit(f"the table in {LEVELS_PAGE} needs one row for level {level}")
-    return page
+    return before + heading + changes
 
 
 def with_data_format(page: str, level: int, version: str, commit: str) -> str:
-    """The page on versions, with a row for this format. It replaces the row of a failed attempt."""
+    """The page on levels, with a row for this format. It replaces the row of a failed attempt."""
     [table] = FORMAT_ROWS.findall(page)
     rows = [row for row in table.splitlines() if not row.startswith(f"| {level} |")]
     return page.replace(table, "\n".join([*rows, f"| {level} | {version} | {commit} |\n"]))
 
 
 def freeze_level(version: str, commit: str) -> None:
-    LEVELS_PAGE.write_text(with_released_level(LEVELS_PAGE.read_text(), LEVEL, version))
-    VERSIONS_PAGE.write_text(with_data_format(VERSIONS_PAGE.read_text(), LEVEL, version, commit))
+    page = with_released_level(LEVELS_PAGE.read_text(), LEVEL, version)
+    LEVELS_PAGE.write_text(with_data_format(page, LEVEL, version, commit))
     run_module(f"tests.released.make_data_{LEVEL}")
 
 
@@ -107,7 +107,7 @@ def main() -> None:
 
     run_module("pytest", "-m", "", HERE, *sorted(ROOT.glob("tests/processes/test_upgrade*.py")))
     run_module("pytest", "-m", "", *sorted(ROOT.glob("tests/ext/**/test_released.py")))
-    paths = (HERE, LEVELS_PAGE, VERSIONS_PAGE)
+    paths = (HERE, LEVELS_PAGE)
     why = "Later versions must open its data, keep its surface and share a cluster with it."
     git("add", "--", *paths)
     git("commit", "-m", f"Record {commit} as version {version}", "-m", why, "--", *paths)

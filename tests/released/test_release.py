@@ -40,7 +40,7 @@ def test_mistakes_are_refused(version, level, updates_archive, problem):
 
 def test_the_command_finds_the_tables_of_the_manual():
     """A second attempt replaces the row of the first."""
-    page = before = release.VERSIONS_PAGE.read_text()
+    page = before = release.LEVELS_PAGE.read_text()
     for commit in ("aaaaaaaa", "bbbbbbbb"):
         page = release.with_data_format(page, 91, "9.1.0", commit)
     assert set(page.splitlines()) ^ set(before.splitlines()) == {"| 91 | 9.1.0 | bbbbbbbb |"}

@@ -46,7 +46,8 @@ def test_each_term_is_defined_once():
     """No docstring or comment defines a term again, whether with the same meaning or another."""
     paths = [*(ROOT / "flowactor").rglob("*.py"), *(ROOT / "simulations").rglob("*.py")]
     sources = {path.relative_to(ROOT): path.read_text() for path in sorted(paths)}
-    assert repeated_definitions((ROOT / "docs/reference/glossary.md").read_text(), sources) == []
+    glossaries = "".join(page.read_text() for page in ROOT.glob("docs/*/glossary.md"))
+    assert repeated_definitions(glossaries, sources) == []
 
 
 @pytest.mark.parametrize(
