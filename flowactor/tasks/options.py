@@ -46,7 +46,7 @@ KINDS: Final = SHARED_KINDS | {
 
 @attrs.frozen
 class TaskOptions:
-    """The options of one task. ``docs/reference/tasks.md`` describes them."""
+    """The options of one task. ``docs/guides/tasks.md`` describes them."""
 
     retry: RetryPolicy | None = None
     retry_on: Sequence[type[Exception] | str] | None = None
