@@ -4,8 +4,7 @@ from typing import Final
 
 from flowactor.concurrency.gil import PACER
 from flowactor.limits import OVERLOAD_SECONDS, OVERLOAD_SLOTS_SECONDS
-from flowactor.steps.django_connections import connection_waits
-from flowactor.steps.engine_share import engine_waits
+from flowactor.orms.attempts import connection_waits
 from flowactor.steps.slots import Slots
 
 RESOURCES: Final = ("connections", "cpu", "slots")
@@ -16,7 +15,7 @@ def overload_of(slots: Slots) -> tuple[str, int] | None:
     steps. Steps that wait for a slot count toward the resource that running steps are short of.
     """
     # The seconds for which each step has been waiting for a database connection.
-    waits = connection_waits() + engine_waits()
+    waits = connection_waits()
     if max(waits, default=0) >= OVERLOAD_SECONDS:
         return "connections", len(waits) + slots.waiting
     # The pacer delays steps while too many threads compete for the GIL.

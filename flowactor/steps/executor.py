@@ -35,13 +35,11 @@ from flowactor.concurrency.bridge import (
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.observability.events import Observer
+from flowactor.orms.attempts import add_attempt, close_idle_connections, with_own_connections
 from flowactor.ports import Clock
 from flowactor.steps.attempts.collector import Collector
 from flowactor.steps.attempts.stop_evidence import StopEvidence
 from flowactor.steps.block_watch import BlockWatch
-from flowactor.steps.connection_users import add_user
-from flowactor.steps.django_connections import close_spare_connections, with_own_connections
-from flowactor.steps.engine_share import share_engines
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.host_loop import host_loop
 from flowactor.steps.inline import InlineSteps
@@ -145,8 +143,7 @@ class IsolatedSteps:
             return self._processes
         # ``stir`` wakes a watchdog thread, which rests while there is no work.
         GIL_WATCH.stir()
-        add_user(job)
-        share_engines()
+        add_attempt(job)
         if has_side_loop(call):
             job.call = with_own_connections(without_async_hooks(call))
             return self._side_loops[call.loop or self._default_loop]()
@@ -204,7 +201,7 @@ def open_steps(
     watch = BlockWatch(clock, own_slots, back, observer)
     with ExitStack() as closing:
         # The callbacks run in reverse order, so these two follow the closing of all runners.
-        closing.callback(close_spare_connections)
+        closing.callback(close_idle_connections)
         closing.callback(watch.close)
 
         own_loops = partial(_open_loops, tasks, closing, back, watch, variables)

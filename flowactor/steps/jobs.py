@@ -88,6 +88,21 @@ class Job:
         """True once the node no longer waits for the outcome."""
         return None in self._takers
 
+    @property
+    def has_outcome(self) -> bool:
+        """See ``ConnectionUser``."""
+        return self.outcome.done
+
+    @property
+    def is_plain(self) -> bool:
+        """See ``ConnectionUser``."""
+        return self.call.is_plain
+
+    @property
+    def has_own_process(self) -> bool:
+        """See ``ConnectionUser``. A job stays in its node, even if the body runs elsewhere."""
+        return False
+
     def is_over(self) -> bool:
         """True once the node has the outcome, or no longer waits for it."""
         return self.outcome.done or self.is_given_up

@@ -21,9 +21,9 @@ from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.concurrency.gil import PACER, EngineLoop, Enrolled, PacedBody
 from flowactor.machine.attempts.reasons import Reason
+from flowactor.orms.attempts import invoke_with_own_connections
 from flowactor.steps.attempts.endings import ended_by, withdrawal
 from flowactor.steps.attempts.stop_evidence import STOP_CHECK
-from flowactor.steps.django_connections import invoke_like_a_request
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of
@@ -137,7 +137,7 @@ def _perform(job: Job, paced: PacedBody) -> Outcome | None:
                 job.set_waiting(True)
                 import_task(job.info, job.call.around)
                 job.set_waiting(False)
-            result = invoke_like_a_request(job.call)
+            result = invoke_with_own_connections(job.call)
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
         if isinstance(error, asyncio.CancelledError) and job.is_given_up:
             job.info.stopped_at[:] = stopped_at(error)

@@ -6,8 +6,8 @@ and is answered with ``LOADED``. For an attempt, the worker reports ``READY``, w
 timeout, and then its ``Ending``. If anything fails before ``READY``, it reports ``SETUP_FAILED``
 and exits.
 
-Like a thread of the node, the worker passes Django's database sessions on from one attempt to the
-next, after a reset.
+Like a thread of the node, the worker passes database sessions on from one attempt to the next,
+after a reset.
 """
 
 import asyncio
@@ -40,14 +40,14 @@ from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError, Unavailable, WorkflowMisuse
 from flowactor.limits import BRIEF_FAILURE_BYTES_MAX
 from flowactor.machine.failures import Failure
-from flowactor.steps.attempts.stop_evidence import STOP_CHECK
-from flowactor.steps.connection_users import add_user
-from flowactor.steps.django_connections import (
-    close_spare_connections,
-    invoke_like_a_request,
-    join_share,
+from flowactor.orms.attempts import (
+    add_attempt,
+    close_idle_connections,
+    invoke_with_own_connections,
     with_own_connections,
 )
+from flowactor.orms.node_share import join_share
+from flowactor.steps.attempts.stop_evidence import STOP_CHECK
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.steps.processes.logs import LogForwarder, LogLevels, current_levels
@@ -240,7 +240,7 @@ def serve(
         except _SetupError as error:
             _flush_output()
             reports.write(ReportKind.SETUP_FAILED, pickle.dumps(error.failure))
-    close_spare_connections()
+    close_idle_connections()
 
 
 def _run_jobs(
@@ -425,8 +425,8 @@ def _perform(
     reports.write(ReportKind.READY)
     reporter = PipeReporter(reports, job.last_details or b"")
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
-    attempt = _ConnectionUser(info, reports)  # the budget of connections holds it only weakly
-    add_user(attempt)
+    attempt = _ConnectionUser(info, reports)  # the share of connections holds it only weakly
+    add_attempt(attempt)
     began, cpu_began, forks = monotonic(), _cpu_seconds(), FORKS.events
     try:
         with logs.forwarding_run_logs():
@@ -434,9 +434,9 @@ def _perform(
                 _call_reviewed, function, hooks, job, info, signals
             )
     finally:
-        reporter.is_over = attempt.is_given_up = True
+        reporter.is_over = attempt.has_outcome = attempt.is_given_up = True
     if FORKS.events != forks:  # a fork may still use the session, or keep it alive after a kill
-        close_spare_connections()
+        close_idle_connections()
     return Ending(
         outcome, monotonic() - began, _cpu_seconds() - cpu_began, was_signalled=was_signalled
     )
@@ -449,10 +449,13 @@ def _cpu_seconds() -> float:
 
 @define(eq=False)
 class _ConnectionUser:
-    """An attempt, as the budget of Django's connections sees it."""
+    """An attempt, as a share of database connections sees it."""
 
     info: StepInfo
     _reports: ReportWriter
+    is_plain: bool = True
+    has_own_process: bool = True
+    has_outcome: bool = False
     is_given_up: bool = False
     _is_waiting: bool = False
 
@@ -532,7 +535,7 @@ def call_body(
         )
         with step_context(info):
             if loop is None:
-                result = invoke_like_a_request(call)
+                result = invoke_with_own_connections(call)
             else:
                 call = with_own_connections(call)
                 result = run_trio(call.invoke) if loop == "trio" else asyncio.run(call.invoke())

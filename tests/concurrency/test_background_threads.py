@@ -37,11 +37,11 @@ from flowactor.concurrency.bridge.own_thread import OwnThread
 from flowactor.ext import lost_attempts
 from flowactor.observability import background
 from flowactor.observability.events import StepBlocked
+from flowactor.orms.django import spares as spare_connections
 from flowactor.simulation.real_steps.bodies import RealBody
 from flowactor.simulation.real_steps.loops import real_loop
 from flowactor.simulation.run import simulate
 from flowactor.steps import block_watch, outcomes, threads
-from flowactor.steps.django_connections import spares as spare_connections
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.loop_threads import LoopThread
 from flowactor.steps.shared_loop import LoopOfProcess
@@ -219,7 +219,7 @@ def test_the_thread_of_an_executor_recovers(tmp_path, fail_once, method):
     assert has_failed.is_set()
 
 
-@covers("steps/django_connections/spares.py")
+@covers("orms/django/spares.py")
 def test_the_watch_of_spare_connections_closes_the_others(monkeypatch):
     """A driver's error must not leave the remaining sessions open."""
     monkeypatch.setattr(spare_connections, "CONNECTIONS_IDLE_SECONDS", 0.01)

@@ -3,7 +3,7 @@
 import pytest
 
 from flowactor.limits import CONNECTIONS_MIN
-from flowactor.steps.django_connections.budget import Usage, allowed_connections
+from flowactor.orms.django.budget import Usage, allowed_connections
 
 
 def grow(processes, others, *, are_long=False):

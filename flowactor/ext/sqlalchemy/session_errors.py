@@ -2,7 +2,7 @@
 
 SQLAlchemy does that only for a lost connection. But after a failover, a connection may still lead
 to the old server, which answers every ping and refuses every write. The rule is the same as for
-Django (``steps.django_connections.session_errors``).
+Django (``orms.django.session_errors``).
 """
 
 from contextlib import suppress

@@ -44,8 +44,8 @@ from flowactor.errors import Overloaded, Refused, Unavailable
 from flowactor.limits import EXIT_SECONDS, STEP_GRACE_SECONDS, WORKER_IDLE_SECONDS
 from flowactor.machine.attempts.reasons import Reason
 from flowactor.machine.failures import Failure
+from flowactor.orms.node_share import share_for_children
 from flowactor.steps.attempts.endings import ended_by
-from flowactor.steps.django_connections import share_for_children
 from flowactor.steps.interpreter_path import choose_interpreter
 from flowactor.steps.jobs import Job
 from flowactor.steps.processes.logs import handle_records

@@ -9,8 +9,8 @@ from django.db import connections
 
 import flowactor as fa
 from flowactor.ext.django.hook import OwnConnections
+from flowactor.orms.django import budget
 from flowactor.steps import backlog
-from flowactor.steps.django_connections import budget
 from tests.ext.django.conftest import until
 from tests.ext.django.setups import POOL
 

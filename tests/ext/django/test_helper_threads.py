@@ -15,7 +15,7 @@ from django.db import connections, transaction
 
 import flowactor as fa
 from flowactor.ext.django.hook import OwnConnections
-from flowactor.steps.django_connections import budget
+from flowactor.orms.django import budget
 from tests.ext.django.conftest import until
 from tests.ext.django.setups import POOL
 

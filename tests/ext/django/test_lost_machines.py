@@ -19,7 +19,7 @@ from flowactor.ext.django.framework import TaskResultStatus as Status
 from flowactor.ext.django.framework import task
 from flowactor.ext.django.hook import OwnConnections
 from flowactor.ext.django.tables import Tables
-from flowactor.steps.django_connections import budget, spares
+from flowactor.orms.django import budget, spares
 from tests.ext import freezing, lost_machines
 from tests.ext.conftest import pgbouncer
 from tests.ext.django import setups

@@ -14,7 +14,8 @@ from django.test import override_settings
 
 import flowactor as fa
 from flowactor.ext.django import make_app, start
-from flowactor.steps.django_connections import budget, node_share
+from flowactor.orms import node_share
+from flowactor.orms.django import budget
 from tests.ext.conftest import run_postgres_program
 from tests.ext.django.conftest import result_of, until
 from tests.ext.django.setups import POOL, forget_outboxes
@@ -57,7 +58,7 @@ if __name__ == "__main__":
 """
 MEMBER = """
 import sys
-from flowactor.steps.django_connections.node_share import NodeShare, Row, join_share
+from flowactor.orms.node_share import NodeShare, Row, join_share
 
 join_share(int(sys.argv[1]))
 NodeShare("database", lambda: Row(holders=3)).publish()

@@ -11,7 +11,7 @@ import pytest
 from django.db import connections, transaction
 
 import flowactor as fa
-from flowactor.steps.django_connections import spares
+from flowactor.orms.django import spares
 from tests.ext.django.conftest import until
 from tests.ext.django.setups import PGBOUNCER, POOL
 

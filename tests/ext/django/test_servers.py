@@ -11,7 +11,7 @@ from flowactor.ext.django import make_app, models, once, send, start
 from flowactor.ext.django.hook import OwnConnections
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.outbox.reading import has_rows_for
-from flowactor.steps.django_connections import budget
+from flowactor.orms.django import budget
 from tests.ext.conftest import MySQLDatabase, create_mysql_database, pgbouncer
 from tests.ext.django import setups
 from tests.ext.django.attempts import attempt

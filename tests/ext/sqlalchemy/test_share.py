@@ -12,8 +12,9 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
-from flowactor.steps import backlog, engine_share
-from flowactor.steps.engine_share import engine_waits
+from flowactor.orms import sqlalchemy as engine_share
+from flowactor.orms.sqlalchemy import engine_waits
+from flowactor.steps import backlog
 from tests.ext.lost_machines import until
 
 pytestmark = pytest.mark.processes

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import wraps
 from typing import Any, Final
 
-from flowactor.steps.django_connections.helper_threads import current_attempt
+from flowactor.orms.django.helper_threads import current_attempt
 
 _MAPS: Final = ("map", "map_async", "starmap", "starmap_async", "imap", "imap_unordered")
 

@@ -5,7 +5,7 @@ leave a part of the pool to the rest of the program. A step that finds their sha
 here, before it asks the pool. Unlike the pool, this has no timeout that would fail the attempt, and
 the clock of the step's own timeout stands still.
 
-The rules follow those for Django (``django_connections.budget``). Steps of different names take
+The rules follow those for Django (``orms.django.budget``). Steps of different names take
 turns. A step that holds a connection and needs another goes first, and one such step at a time may
 exceed the share. The relay of an outbox never waits.
 
@@ -34,8 +34,8 @@ from flowactor._support.fork_safety import after_fork
 from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_RESERVED_SHARE
-from flowactor.steps.connection_users import is_in_asyncio, is_in_event_loop, user_of
-from flowactor.steps.jobs import Job
+from flowactor.orms.connection_users import ConnectionUser, is_in_asyncio, is_in_event_loop, user_of
+from flowactor.orms.interface import Orm
 from flowactor.workflow import Cancelled
 from flowactor.workflow.steps.calls import current_step
 
@@ -62,7 +62,7 @@ class _Claim:
         is_extra: it was admitted without room, because other steps may be waiting for its step.
     """
 
-    job: Job
+    job: ConnectionUser
     wake: Callable[[], object]
     may_cancel: bool
     since: float = field(factory=monotonic)
@@ -155,7 +155,7 @@ class _Share:
         if not self.lines:
             return
         # A connection that has outlived its attempt counts as the program's own.
-        self.holders.difference_update([each for each in self.holders if each.job.outcome.done])
+        self.holders.difference_update([each for each in self.holders if each.job.has_outcome])
         for claim in list(self.lines.get(_FURTHER, ())):
             has_room = len(self.holders) < self.size
             if has_room or all(each.job is claim.job for each in self.holders if each.is_extra):
@@ -198,8 +198,10 @@ _SHARES: Final = WeakKeyDictionary[Any, _Share | None]()
 after_fork(_SHARES.clear)
 
 
-def share_engines() -> None:
-    """If the program uses SQLAlchemy, make steps wait for the connections of all its engines."""
+def _share_engines(attempt: ConnectionUser) -> None:
+    """Make steps wait for the connections of all engines. A worker process shares no pool."""
+    if attempt.has_own_process:
+        return
     sql = sys.modules.get("sqlalchemy")
     if sql is None or hasattr(getattr(sql, "Engine", None), "flowactor_shares"):
         return
@@ -242,7 +244,9 @@ def _waiting(connect: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(connect)
     def connect_in_turn(engine: Any, *args: Any, **kwargs: Any) -> Any:
         job = user_of(current_step())
-        if not isinstance(job, Job) or job.info.is_housekeeping or not (share := _share_of(engine)):
+        if job is None or job.has_own_process or job.info.is_housekeeping:
+            return connect(engine, *args, **kwargs)
+        if (share := _share_of(engine)) is None:
             return connect(engine, *args, **kwargs)
         claim = _Claim(job, wake=lambda: None, may_cancel=not job.is_given_up)
         try:
@@ -280,7 +284,7 @@ def _wait(engine: Any, share: _Share, claim: _Claim) -> None:
         claim.wake, sleep = _thread_alarm()
         # An async step has borrowed this thread from a pool. The steps that hold the connections
         # may need such a thread to return them, so it must not be occupied forever.
-        if not claim.job.call.is_plain:
+        if not claim.job.is_plain:
             has_limit = pool_capacity(engine.pool) is not None
             patience = engine.pool.timeout() if has_limit else _STARVED_SECONDS
     share.add(claim)
@@ -329,3 +333,6 @@ def _asyncio_alarm() -> _Alarm:
         return bool(sys.modules["sqlalchemy.util"].await_only(wait(seconds)))
 
     return partial(asyncio.get_running_loop().call_soon_threadsafe, is_woken.set), sleep
+
+
+SQLALCHEMY: Final = Orm("sqlalchemy", engine_waits, prepare=_share_engines)

@@ -49,17 +49,17 @@ from flowactor._support.fork_safety import after_fork
 from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_LONG_SECONDS, CONNECTIONS_MIN, CONNECTIONS_RESERVED_SHARE
-from flowactor.steps.connection_users import ConnectionUser, is_in_event_loop, user_of
-from flowactor.steps.django_connections.helper_threads import current_attempt, is_in_shared_thread
-from flowactor.steps.django_connections.node_share import (
+from flowactor.orms.connection_users import ConnectionUser, is_in_event_loop, user_of
+from flowactor.orms.django.helper_threads import current_attempt, is_in_shared_thread
+from flowactor.orms.django.session_errors import watch_errors
+from flowactor.orms.django.spares import Session, Spares
+from flowactor.orms.django.surroundings import forget_spare_caches
+from flowactor.orms.node_share import (
     NodeShare,
     Row,
     is_child_process,
     waiting_processes,
 )
-from flowactor.steps.django_connections.session_errors import watch_errors
-from flowactor.steps.django_connections.spares import Session, Spares
-from flowactor.steps.django_connections.surroundings import forget_spare_caches
 from flowactor.workflow import Cancelled
 from flowactor.workflow.steps.calls import current_step
 

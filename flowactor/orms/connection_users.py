@@ -1,7 +1,6 @@
 """Finds the attempt that asks for a database connection, so that it can be made to wait."""
 
 import asyncio
-import sys
 from typing import Final, Protocol
 from weakref import WeakValueDictionary
 
@@ -20,6 +19,18 @@ class ConnectionUser(Protocol):
     def is_given_up(self) -> bool:
         """True once nobody waits for the attempt any more."""
 
+    @property
+    def has_outcome(self) -> bool:
+        """True once the body has ended."""
+
+    @property
+    def is_plain(self) -> bool:
+        """True unless the step is an async function."""
+
+    @property
+    def has_own_process(self) -> bool:
+        """True in a worker process, which runs one attempt at a time."""
+
     def set_waiting(self, is_waiting: bool) -> None:
         """Called when the attempt begins or ends a wait for a connection."""
 
@@ -31,8 +42,7 @@ after_fork(_USERS.clear)
 
 def add_user(user: ConnectionUser) -> None:
     """Let ``user_of`` find this attempt for as long as it exists."""
-    may_connect = "django" in sys.modules or "sqlalchemy" in sys.modules
-    if may_connect and user.info.reporter is not None:
+    if user.info.reporter is not None:
         _USERS[id(user.info.reporter)] = user
 
 

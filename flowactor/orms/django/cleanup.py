@@ -6,7 +6,7 @@ the connections of its own thread and of its ``helper_threads`` when it ends.
 
 import sys
 import threading
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import (
     AbstractAsyncContextManager,
     asynccontextmanager,
@@ -17,16 +17,16 @@ from typing import Any, Final
 import trio
 from attrs import evolve
 
-from flowactor.steps.connection_users import is_in_asyncio
-from flowactor.steps.django_connections.budget import limit_connections, pass_on
-from flowactor.steps.django_connections.helper_threads import (
+from flowactor.orms.connection_users import is_in_asyncio
+from flowactor.orms.django.budget import limit_connections, pass_on
+from flowactor.orms.django.helper_threads import (
     AttemptConnections,
     separate_connections,
 )
-from flowactor.steps.django_connections.session_errors import note_error
-from flowactor.steps.django_connections.spares import reset_for_the_pool
-from flowactor.steps.django_connections.surroundings import django_surroundings
-from flowactor.steps.django_connections.thread_pools import follow_attempts_into_pools
+from flowactor.orms.django.session_errors import note_error
+from flowactor.orms.django.spares import reset_for_the_pool
+from flowactor.orms.django.surroundings import django_surroundings
+from flowactor.orms.django.thread_pools import follow_attempts_into_pools
 from flowactor.workflow import StepCall
 from flowactor.workflow.steps.calls import current_step
 
@@ -34,19 +34,20 @@ _PREPARING: Final = threading.Lock()
 _IS_PREPARED: Final = threading.Event()
 
 
-def invoke_like_a_request(call: StepCall) -> bytes:
+def invoke_like_a_request(invoke: Callable[[], bytes]) -> bytes:
     """Call a plain step. If the program uses Django, the step gets its own connections."""
     if "django.conf" not in sys.modules:
         try:
-            return call.invoke_plainly()
+            return invoke()
         finally:
-            leave_django_connections()  # the step itself may have set up Django
+            if "django.conf" in sys.modules:  # the step itself has set up Django
+                leave_django_connections()
     # A transaction that is already open belongs to the caller, such as a test, and must survive.
     foreign = [each for each in _used_connections() if each.in_atomic_block]
     attempt = _begin_attempt(threading.current_thread())
     try:
         with django_surroundings(), attempt.entered():
-            return call.invoke_plainly()
+            return invoke()
     finally:
         leave_django_connections(foreign)
         attempt.end()

@@ -29,7 +29,7 @@ from flowactor._support.silent_sockets import DriverSocket
 from flowactor._support.timed_queue import sleep
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_IDLE_SECONDS, CONNECTIONS_MIN
-from flowactor.steps.django_connections.session_errors import has_failed, last_failure
+from flowactor.orms.django.session_errors import has_failed, last_failure
 
 _RESET_SETTINGS: Final = "RESET ALL; RESET ROLE"
 _RESET_SESSION: Final = (

@@ -31,7 +31,7 @@ from weakref import WeakSet
 from flowactor._support.fork_safety import after_fork
 from flowactor._support.timed_queue import sleep
 from flowactor.concurrency.gil.on_demand import OnDemandThread
-from flowactor.steps.connection_users import is_in_asyncio
+from flowactor.orms.connection_users import is_in_asyncio
 from flowactor.workflow import StepInfo
 
 _LOOK_SECONDS: Final = 0.05

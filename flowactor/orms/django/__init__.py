@@ -15,25 +15,23 @@ For an app from ``make_app``, the hook in ``ext.django.hook`` also gives async s
 ``surroundings``.
 """
 
-from flowactor.steps.django_connections.budget import (
-    close_spare_connections,
-    connection_waits,
-)
-from flowactor.steps.django_connections.cleanup import (
+from typing import Final
+
+from flowactor.orms.django.budget import close_spare_connections, connection_waits
+from flowactor.orms.django.cleanup import (
     invoke_like_a_request,
     leave_django_connections,
     with_own_connections,
 )
-from flowactor.steps.django_connections.node_share import join_share, share_for_children
-from flowactor.steps.django_connections.surroundings import django_surroundings
+from flowactor.orms.django.surroundings import django_surroundings
+from flowactor.orms.interface import Orm
 
-__all__ = [
-    "close_spare_connections",
-    "connection_waits",
-    "django_surroundings",
-    "invoke_like_a_request",
-    "join_share",
-    "leave_django_connections",
-    "share_for_children",
-    "with_own_connections",
-]
+__all__ = ["DJANGO", "django_surroundings", "leave_django_connections"]
+
+DJANGO: Final = Orm(
+    "django",
+    connection_waits,
+    invoke_plain=invoke_like_a_request,
+    wrap_async=with_own_connections,
+    close_idle=close_spare_connections,
+)
