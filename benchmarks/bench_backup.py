@@ -22,10 +22,9 @@ from functools import partial
 from pathlib import Path
 
 import apsw
-from rich.console import Console
-from rich.table import Table
-from support.common import Member, leader_of, machine, members, options, progress, versions
+from support.common import Member, describe_machine, leader_of, members, options, progress
 from support.member import member_main
+from support.tables import print_table
 
 import flowactor as fa
 from flowactor.backups.catalog import find_backup
@@ -196,14 +195,9 @@ def main() -> None:
     for size_mb in (10, 100) if chosen.quick else (100, 1000):
         with tempfile.TemporaryDirectory(prefix="flowactor-bench-") as folder:
             rows.append(measure(size_mb, Path(folder)))
-    if chosen.json:
-        about = {"benchmark": title, "machine": machine(), "versions": versions()}
-        print(json.dumps(about | {"rows": rows}))
-    else:
-        table = Table(*COLUMNS.values(), title=title)
-        for figures in rows:
-            table.add_row(*(f"{figures[name]:,.1f}" for name in COLUMNS))
-        Console(width=None if sys.stdout.isatty() else 140).print(table)
+    print(describe_machine())
+    cells = [[f"{figures[name]:,.1f}" for name in COLUMNS] for figures in rows]
+    print_table(title, list(COLUMNS.values()), cells)
     pause_ms = max(figures["pause_ms"] for figures in rows)
     verdict = "kept" if pause_ms <= PAUSE_MS_MAX else "MISSED"
     progress(

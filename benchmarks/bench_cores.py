@@ -20,6 +20,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from comparison.workload import STEPS, Order, next_order, order_of
+from support.common import describe_machine
+from support.tables import print_row, print_table
 
 import flowactor as fa
 from flowactor.limits import SLOTS
@@ -132,15 +134,11 @@ def main():
         with cluster(*map(int, setup.split("x"))) as pids:
             found = asyncio.run(measure(pids, work, chosen.seconds))
         results.setdefault((work, setup), []).append(found)
-    print(
-        "| machines x cores | CPU ms per step | steps per second | multiple | estimated multiple |"
-    )
-    print("| --- | --- | --- | --- | --- |")
-    medians = {k: [*map(statistics.median, zip(*x, strict=True))] for k, x in results.items()}
-    for (work, setup), (speed, estimate) in medians.items():
-        base_speed, base_estimate = medians[work, chosen.setups[0]]
-        multiples = f"{speed / base_speed:.2f} | {estimate / base_estimate:.2f}"
-        print(f"| {setup} | {work} | {speed:,.0f} | {multiples} |")
+    print(describe_machine())
+    headings = ["machines x cores", "CPU ms per step", "steps per second", "with a core each"]
+    print_table("Cores and machines", headings)
+    for (work, setup), rounds in results.items():
+        print_row(setup, work, *(f"{statistics.median(x):,.0f}" for x in zip(*rounds, strict=True)))
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ from pathlib import Path
 from xml.dom import minidom
 
 from support.common import describe_machine, free_addresses
+from support.tables import print_table
 
 import flowactor as fa
 
@@ -91,10 +92,15 @@ def main() -> None:
         events = Counter(Path(folder, "log").read_text().split('"'))
     sizes, pauses, cpu_pauses = zip(*reports, strict=True)
     half = len(sizes) // 2
-    print(f"memory after the first job: {sizes[0]} MiB")
-    print(f"peak in each half of the jobs: {max(sizes[:half])} and {max(sizes[half:])} MiB")
-    print(f"longest pause: {max(pauses):.2f} s, or {max(cpu_pauses):.2f} s of CPU time")
-    print(f"logged changes of a run's owner: {events['OwnerChanged']}")
+    rows = {
+        "memory after the first job, MiB": sizes[0],
+        "peak in the first half of the jobs, MiB": max(sizes[:half]),
+        "peak in the second half of the jobs, MiB": max(sizes[half:]),
+        "longest pause, s": f"{max(pauses):.2f}",
+        "CPU time of the longest pause, s": f"{max(cpu_pauses):.2f}",
+        "logged changes of a run's owner": events["OwnerChanged"],
+    }
+    print_table("Garbage collection", ["figure", "value"], rows.items())
 
 
 if __name__ == "__main__":

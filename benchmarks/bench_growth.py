@@ -21,12 +21,13 @@ from random import Random
 from typing import Annotated, Any, TypedDict
 
 import pydantic
-from comparison.rounds import positive, print_table
+from comparison.rounds import positive
 from langgraph.graph import START, StateGraph
 from pydantic_ai import Agent
 from pydantic_ai.messages import ModelMessage, ModelResponse, TextPart
 from pydantic_ai.models.function import AgentInfo, FunctionModel
 from support.common import describe_machine
+from support.tables import print_table
 
 import flowactor as fa
 from flowactor.ext.langgraph import GraphThread, Saver

@@ -3,7 +3,7 @@
 Three processes; a run executes a step every 20 ms, each writes its time into a file. The owner is
 killed, and what counts is the time from the kill to the next execution of a step, anywhere.
 
-    python benchmarks/bench_handover.py [--quick] [--json]
+    python benchmarks/bench_handover.py [--quick]
 """
 
 import os
@@ -85,7 +85,7 @@ def main() -> None:
             seconds.append(hand_over(__file__, leader_too=leader_too))
         line = row(f"{name}, lease {OWNER_LEASE_SECONDS:g} s", 1, seconds, sum(seconds), None)
         rows.append(attrs.evolve(line, ratio=line.p50_ms / 1000 / OWNER_LEASE_SECONDS))
-    report("bench_handover", "runs", rows, chosen, ratio_name="x lease")
+    report("Failover", "runs", rows, "x lease")
 
 
 if __name__ == "__main__":

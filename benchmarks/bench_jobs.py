@@ -7,19 +7,24 @@ so run nothing else. The memory is the proportional set size of the processes th
 PostgreSQL and Redis. Every contender gets new servers on loopback in each round.
 
 The contender "task" is a Django task with the default settings, which needs Django 6. "direct"
-starts a step for each job instead, and "queued" does so in a queue. With "--job report", each job
-also computes, by formatting 400 numbers in a template. With "--job mail", it waits for 0.5 s.
+starts a step for each job instead, and "queued" does so in a queue. "app-outbox" is a task of
+``@app.task`` that commits with a SQLAlchemy session. "app" has no outbox: like Celery, it sends the
+task after the commit. That needs a running node, so its backlog is placed in a paused queue.
+
+With "--job report", each job also computes, by formatting 400 numbers in a template. With
+"--job mail", it waits for 0.5 s. With "--against", the first contender also runs on another version
+of flowactor, in the same alternating rounds.
 
 With "--kill", the node or one process of its pool gets SIGKILL three times during each backlog. The
 tasks then have retries. The benchmark fails if a job is lost, and counts those that ran twice.
 
     sudo apt-get install postgresql redis-server
-    pip install -e '.[django]' 'psycopg[binary,pool]' 'celery[redis]' procrastinate
+    pip install -e '.[django,sqlalchemy]' 'psycopg[binary,pool]' 'celery[redis]' procrastinate
     pip install django-tasks-db 'django-vtasks[valkey]'
 
     python benchmarks/bench_jobs.py --rounds 5 --steady 50
     python benchmarks/bench_jobs.py --contenders task queued --backlogs 3000 30000
-    python benchmarks/bench_jobs.py --contenders direct cores
+    python benchmarks/bench_jobs.py --contenders task app --against main
     python benchmarks/bench_jobs.py --job report --backlogs 400 --contenders task task-process
     python benchmarks/bench_jobs.py --contenders task-process --kill node
 """
@@ -36,11 +41,13 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
+from comparison.workload import wait_for_port
+from support.common import checkout, describe_machine
 from support.programs import POSTGRES, Postgres, family, free_ports, send
+from support.tables import print_row, print_table
 
 HERE = Path(__file__).resolve().parent
 CONTENDERS = {
@@ -51,6 +58,8 @@ CONTENDERS = {
     "task-process": "a task with `process`",
     "task-process-4": "a task with `process`, `--processes 4`",
     "task-workers": "a task on two workers",
+    "app": "flowactor, `@app.task`",
+    "app-outbox": "flowactor, `@app.task` with a session",
     "queued": "flowactor, a step in a queue",
     "direct": "flowactor, a step",
     "cores": "flowactor, a step, `--cores 2`",
@@ -67,8 +76,10 @@ STEADY_SECONDS, PATIENCE_SECONDS = 3, 90
 
 
 def worker_command(contender: str, folder: str, port: str) -> list[str]:
-    node = [*MANAGE, "flowactor", "node", "--bootstrap", "--data", f"{folder}/node"]
-    node += ["--listen", f"127.0.0.1:{port}"]
+    options = ["--bootstrap", "--data", f"{folder}/node", "--listen", f"127.0.0.1:{port}"]
+    if contender.startswith("app"):
+        return [sys.executable, "-m", "flowactor", "node", "--app", "apps.jobs_site:app", *options]
+    node = [*MANAGE, "flowactor", "node", *options]
     celery = [sys.executable, "-m", "celery", "-A", "apps.jobs_site"]
     return {
         "celery": [*celery, "worker", "-c", "4", "--without-mingle"],
@@ -172,15 +183,27 @@ class Race:
         times = receipts.values_list("sent", "order__placed")
         return 1000 * statistics.median(sent - placed for sent, placed in times)
 
+    @contextmanager
+    def held_back(self) -> Iterator[None]:
+        """Let no job run during the block."""
+        if self.site.CONTENDER == "app":
+            with self.site.fa.sync.connect(self.site.NODE) as client:
+                client.queues.pause("default")
+                yield
+                client.queues.resume("default")
+        else:
+            send(processes := self.processes(), signal.SIGSTOP)
+            yield
+            send(processes, signal.SIGCONT)
+
     def drain(self, count: int) -> dict[str, float]:
-        send(processes := self.processes(), signal.SIGSTOP)
-        began, timed = time.monotonic(), min(count, TIMED_VIEWS)
-        receipts = self.place(timed)
-        placing = time.monotonic() - began
-        with self.site.transaction.atomic():  # this only saves time
-            self.place(count - timed)
-        before, switches = cpu_seconds(), context_switches()
-        send(processes, signal.SIGCONT)
+        with self.held_back():
+            began, timed = time.monotonic(), min(count, TIMED_VIEWS)
+            receipts = self.place(timed)
+            placing = time.monotonic() - began
+            with self.site.transaction.atomic():  # this only saves time
+                self.place(count - timed)
+            before, switches = cpu_seconds(), context_switches()
         for remaining in range(KILLS if self.victim else 0, 0, -1):
             self.kill_at(self.placed - count * remaining // (KILLS + 1))
         self.wait()
@@ -214,6 +237,8 @@ def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str
         race = Race(site, partial(start, command, "worker"), chosen.kill)
         for name in ("first", "second") if contender == "task-workers" else ():
             race.workers.append(start([*MANAGE, "flowactor", "worker", "--label=jobs"], name))
+        if contender == "app":  # without an outbox, the first view needs the node
+            wait_for_port(int(site.BROKER))
         race.delay_ms(1, 0)
         # Runs move to the second process when it joins, and that would interrupt their steps.
         time.sleep(6 if contender.endswith("cores") else 0)
@@ -229,7 +254,7 @@ def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str
         return figures | {"jobs that ran twice": race.repeated}
 
 
-def run_once(contender: str, programs: Path) -> dict[str, float]:
+def run_once(contender: str, code: Path, programs: Path) -> dict[str, float]:
     """Start the servers, and measure in a new process. PostgreSQL keeps its defaults."""
     with tempfile.TemporaryDirectory() as folder, ExitStack() as servers:
         ports = free_ports(3)
@@ -239,9 +264,10 @@ def run_once(contender: str, programs: Path) -> dict[str, float]:
         if contender in ("celery", "django-vtasks"):
             redis = ["redis-server", "--bind", "127.0.0.1", "--port", broker, "--appendonly", "yes"]
             servers.enter_context(running(redis, Path(folder, "redis.log"), cwd=folder))
+        variables = {"CONTENDER": contender, "PORTS": f"{database.port} {broker}"}
         output = subprocess.check_output(
             [sys.executable, __file__, *sys.argv[1:], "--measure", folder],
-            env=os.environ | {"CONTENDER": contender, "PORTS": f"{database.port} {broker}"},
+            env=os.environ | variables | {"PYTHONPATH": str(code)},
         )
         return json.loads(output)
 
@@ -254,14 +280,10 @@ def print_results(results: dict[str, list[dict[str, float]]]) -> None:
         numbers = (statistics.median(values), min(values), max(values))
         return "{} ({}-{})".format(*(f"{each:,.{digits}f}" for each in numbers))
 
-    print("| |", " | ".join(CONTENDERS[each] for each in results), "|")
-    print("| --- " * (len(results) + 1) + "|")
+    print(describe_machine())
+    print_table("Background jobs", ["", *results])
     for figure in next(iter(results.values()))[0]:
-        cells = (cell([each[figure] for each in rounds]) for rounds in results.values())
-        print(f"| {figure} |", " | ".join(cells), "|")
-    names = ["flowactor", "django", "psycopg", *(each for each in PEERS if each in results)]
-    versions = ", ".join(f"{name} {version(name)}" for name in names)
-    print(f"\n{os.cpu_count()} cores, Python {sys.version.split()[0]}, {versions}")
+        print_row(figure, *(cell([each[figure] for each in x]) for x in results.values()))
 
 
 def main() -> None:
@@ -275,6 +297,7 @@ def main() -> None:
     add("--backlogs", nargs="*", type=int, default=[3000], metavar="JOBS")
     add("--steady", type=int, metavar="RATE", help="also measure the delay at this many jobs/s")
     add("--kill", choices=["child", "node"], help='for "task-process"; "task" has only a node')
+    add("--against", metavar="COMMIT", help="a commit, or the checkout in a folder")
     add("--postgres", type=Path, metavar="FOLDER", help="the folder of initdb and pg_ctl")
     add("--measure", help=argparse.SUPPRESS)
     chosen = parser.parse_args()
@@ -284,12 +307,17 @@ def main() -> None:
     programs = chosen.postgres or POSTGRES
     if programs is None or min(chosen.rounds, *(count - 1 for count in chosen.backlogs), 1) < 1:
         parser.error("this needs PostgreSQL (see --postgres), a round, and two jobs in a backlog")
-    results: dict[str, list[dict[str, float]]] = {each: [] for each in chosen.contenders}
-    for number in range(chosen.rounds):
-        for contender in reversed(results) if number % 2 else results:
-            results[contender].append(figures := run_once(contender, programs))
-            rounded = [round(each, 1) for each in figures.values()]
-            print(f"round {number + 1}, {contender}: {rounded}", file=sys.stderr)
+    plan = [(CONTENDERS[each], each, HERE.parent) for each in chosen.contenders]
+    with checkout(chosen.against or str(HERE.parent)) as other:
+        if chosen.against:
+            title, contender, _ = plan[0]
+            plan.insert(1, (f"{title}, at {chosen.against}", contender, other))
+        results: dict[str, list[dict[str, float]]] = {title: [] for title, _, _ in plan}
+        for number in range(chosen.rounds):
+            for title, contender, code in reversed(plan) if number % 2 else plan:
+                results[title].append(figures := run_once(contender, code, programs))
+                rounded = [round(each, 1) for each in figures.values()]
+                print(f"round {number + 1}, {title}: {rounded}", file=sys.stderr)
     print_results(results)
 
 

@@ -34,6 +34,7 @@ from typing import Any
 import apsw
 import trio
 from support.common import Member, describe_machine, free_addresses, progress
+from support.tables import print_row, print_table
 
 import flowactor as fa
 from flowactor.identity import GroupId, slot_of
@@ -232,7 +233,7 @@ class Bench:
         yield notes
         seconds = (time.perf_counter() - began, self.cpu_seconds() - cpu)
         figures = [f"{each / repeats:.4g}" for each in seconds]
-        print("|", " | ".join([name, *figures, ", ".join(notes)]), "|", flush=True)
+        print_row(name, *figures, ", ".join(notes))
 
     def repeat(self, name: str, work: Callable[[], object]) -> None:
         with self.row(name, REPEATS):
@@ -324,7 +325,8 @@ def main() -> None:
     if options.action == "fill":
         fill(options.directory, options.jobs)
         return
-    print(describe_machine(), "\n\n| operation | s | CPU s | notes |\n| --- | --- | --- | --- |")
+    print(describe_machine())
+    print_table("Operations", ["operation", "s", "CPU s", "notes"])
     with tempfile.TemporaryDirectory(prefix="flowactor-bench-") as folder, ExitStack() as stack:
         shutil.copytree(options.directory, Path(folder, "0"))
         os.sync()

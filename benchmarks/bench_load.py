@@ -30,6 +30,7 @@ from apps import load_app
 from comparison.system_flowactor import is_complete
 from comparison.workload import START_SECONDS_MAX, server, work_on_rows
 from support.common import checkout, describe_machine, free_addresses
+from support.tables import print_row, print_table
 
 import flowactor as fa
 
@@ -290,14 +291,13 @@ def main() -> None:
     if unknown := set(chosen.loads) - LOADS.keys():
         parser.error(f"unknown load {unknown.pop()!r}. The loads are: {', '.join(LOADS)}")
     print(describe_machine())
-    print(
-        "| load | steps | seconds | pool | repeated steps | slowest status (s) | elections"
-        " | CPU time of bodies | longest wait for a lock (s) |"
-    )
+    headings = ["load", "steps", "seconds", "pool", "repeated steps", "slowest status (s)"]
+    headings += ["elections", "CPU time of bodies", "longest wait for a lock (s)"]
+    print_table("Bursts", headings)
     with checkout(chosen.against or str(Path(__file__).parents[1])) as code:
         for name in chosen.loads or LOADS:
             for scale in chosen.scales if name != "failover" or chosen.nodes > 2 else ():
-                print(f"| {' | '.join(run_load(name, scale, code, chosen))} |", flush=True)
+                print_row(*run_load(name, scale, code, chosen))
 
 
 if __name__ == "__main__":

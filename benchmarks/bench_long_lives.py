@@ -5,10 +5,9 @@ recovery is timed from the start of a new node to the answer of a query, while a
 the replay is. Each actor gets an update that sets a reminder; the memory of the process is read
 after each fifth of them.
 
-    python benchmarks/bench_long_lives.py [--quick] [--json]
+    python benchmarks/bench_long_lives.py [--quick]
 """
 
-import json
 import tempfile
 import time
 from collections.abc import Iterator
@@ -18,8 +17,9 @@ from pathlib import Path
 
 import trio
 from bench_memory import resident_bytes
-from support.common import machine, options, progress, versions
+from support.common import describe_machine, options, progress
 from support.past import past
+from support.tables import print_table
 
 import flowactor as fa
 from flowactor.cluster.group.compaction import Compaction
@@ -136,11 +136,8 @@ def main() -> None:
     for case, size in ((long_run, 200_000), (many_actors, 100_000)):
         with tempfile.TemporaryDirectory(prefix="flowactor-bench-") as folder:
             figures |= trio.run(case, folder, size // 20 if chosen.quick else size)
-    if chosen.json:
-        facts = {"benchmark": "bench_long_lives", "machine": machine(), "versions": versions()}
-        print(json.dumps(facts | {"rows": [figures]}))
-    else:
-        print("\n".join(f"{name:32}{value}" for name, value in figures.items()))
+    print(describe_machine())
+    print_table("Long runs and actors", ["figure", "value"], figures.items())
 
 
 if __name__ == "__main__":

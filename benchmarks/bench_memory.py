@@ -4,12 +4,11 @@ Resident memory is that of the whole process, so the first runs share what every
 says which part of flowactor allocated the memory. It comes from a second node that traces its
 allocations, which makes it several times slower.
 
-    python benchmarks/bench_memory.py [--runs N ...] [--quick] [--json]
+    python benchmarks/bench_memory.py [--runs N ...] [--quick]
 """
 
 import argparse
 import gc
-import json
 import os
 import sys
 import tracemalloc
@@ -19,10 +18,9 @@ from typing import Any
 
 import attrs
 import trio
-from rich.console import Console
-from rich.table import Table
-from support.common import machine, members, progress, versions
+from support.common import describe_machine, members, progress
 from support.member import member_main
+from support.tables import print_row, print_table
 
 import flowactor as fa
 
@@ -134,39 +132,22 @@ def measure(runs: int) -> Line:
     return Line(runs, resident / 2**20, (resident - empty) / runs / 1024, parts)
 
 
-def report(lines: list[Line], *, as_json: bool) -> None:
-    if as_json:
-        facts = {"benchmark": "bench_memory", "machine": machine(), "versions": versions()}
-        print(json.dumps(facts | {"rows": [attrs.asdict(line) for line in lines]}))
-        return
-    table = Table(title="bench_memory")
-    for heading in (
-        "waiting runs",
-        "node MiB",
-        "KiB/run",
-        *(f"{part} KiB" for part in PARTS),
-        "rest",
-    ):
-        table.add_column(heading, justify="right")
+def report(lines: list[Line]) -> None:
+    print(describe_machine())
+    parts = (*PARTS, "rest")
+    print_table("Memory", ["waiting runs", "node MiB", "KiB/run", *(f"{x} KiB" for x in parts)])
     for line in lines:
-        parts = line.parts_kib or {}
-        table.add_row(
-            f"{line.runs:,}",
-            f"{line.resident_mib:,.0f}",
-            f"{line.resident_kib:.1f}",
-            *(f"{parts[part]:.1f}" if part in parts else "" for part in (*PARTS, "rest")),
-        )
-    Console(width=110).print(table)
+        split = (f"{line.parts_kib[part]:.1f}" if line.parts_kib else "" for part in parts)
+        print_row(f"{line.runs:,}", f"{line.resident_mib:,.0f}", f"{line.resident_kib:.1f}", *split)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="The memory of a node whose runs only wait.")
     parser.add_argument("--runs", type=int, nargs="+", help="how many; may be repeated")
-    parser.add_argument("--json", action="store_true", help="one JSON object instead of a table")
     parser.add_argument("--quick", action="store_true", help="under 40 seconds")
     chosen = parser.parse_args()
     counts = chosen.runs or (RUNS[:1] if chosen.quick else RUNS)
-    report([measure(runs) for runs in counts], as_json=chosen.json)
+    report([measure(runs) for runs in counts])
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 from apps.mixed_steps import Mix
 from support.common import describe_machine
+from support.tables import print_row, print_table
 
 import flowactor as fa
 
@@ -66,7 +67,8 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=1, help="the table has their median")
     chosen = parser.parse_args()
     print(describe_machine())
-    print("| seed | steps | share of the pool's throughput | repeated steps | slowest status (s) |")
+    headings = ["seed", "steps", "share of the pool's throughput", "repeated steps"]
+    print_table("Generated steps", [*headings, "slowest status (s)"])
     for seed in chosen.seeds:
         mix = Mix.of(seed)
         mix.work()
@@ -77,7 +79,7 @@ def main() -> None:
         )
         repeated = len(EXECUTIONS) - chosen.rounds * mix.at_once * mix.rounds
         slowest = max(status_seconds)
-        print(f"| {seed} | {mix} | {share:.2f} | {repeated} | {slowest:.2f} |", flush=True)
+        print_row(seed, mix, f"{share:.2f}", repeated, f"{slowest:.2f}")
 
 
 if __name__ == "__main__":

@@ -24,9 +24,10 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import trio
-from comparison.rounds import positive, print_table
+from comparison.rounds import positive
 from support.common import describe_machine, free_addresses, progress
 from support.past import past
+from support.tables import print_table
 
 import flowactor as fa
 from flowactor.cluster.group.compaction import Compaction

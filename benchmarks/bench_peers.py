@@ -26,10 +26,10 @@ from comparison.rounds import (
     alternate,
     flowactor_system,
     parser_with_rounds,
-    print_table,
 )
 from comparison.workload import PASSED, STYLES, VALUES
 from support.common import describe_machine
+from support.tables import print_table
 
 FIGURES = {"steps_per_second": "steps per second", "cpu_ms_per_step": "CPU time per step, ms"}
 PRINT_VERSION = "import sys, importlib.metadata as m; print(sys.argv[1], m.version(sys.argv[1]))"

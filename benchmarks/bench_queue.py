@@ -3,7 +3,7 @@
 Each caller starts a run and waits for its result. The last column is the share of the plain rate.
 Then one node fills a paused queue with 100,000 runs (--quick: 3,000), and works them off.
 
-    python benchmarks/bench_queue.py [--quick] [--json]
+    python benchmarks/bench_queue.py [--quick]
 """
 
 import resource
@@ -105,7 +105,7 @@ def main() -> None:
             found += [measure(cluster, f"{each} {runs:,}", order=each, runs=runs) for each in deep]
             plain = found[0].per_second
             rows += [attrs.evolve(each, ratio=each.per_second / plain) for each in found]
-    report("bench_queue", "callers", rows, chosen, "of plain")
+    report("Queues", "callers", rows, "of plain")
 
 
 if __name__ == "__main__":

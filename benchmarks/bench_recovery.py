@@ -8,14 +8,13 @@ other's copy until it works with it. Both nodes are in this process, over in-mem
 files; so the two ends of a catch-up share one interpreter. The past is written through log, machine
 and state store without a node.
 
-    python benchmarks/bench_recovery.py [--quick] [--json]
+    python benchmarks/bench_recovery.py [--quick]
     python benchmarks/bench_recovery.py --large      up to 10^6 entries, 10^5 runs, 1 GB
 
 ``--large`` takes a quarter of an hour.
 """
 
 import argparse
-import json
 import os
 import tempfile
 import time
@@ -25,10 +24,9 @@ from pathlib import Path
 
 import attrs
 import trio
-from rich.console import Console
-from rich.table import Table
-from support.common import Row, bare_limits, machine, progress, row, versions
+from support.common import Row, bare_limits, describe_machine, progress, row
 from support.past import GROUP, NODE, past
+from support.tables import print_row, print_table
 
 import flowactor as fa
 from flowactor.cluster.group.compaction import Compaction
@@ -209,21 +207,15 @@ def bare_disk() -> Row:
     return row(name, 1, latencies, elapsed, used)
 
 
-def report(bare: list[Row], lines: list[Line], *, as_json: bool) -> None:
-    if as_json:
-        rows = [attrs.asdict(line) for line in (*bare, *lines)]
-        facts = {"benchmark": "bench_recovery", "machine": machine(), "versions": versions()}
-        print(json.dumps(facts | {"rows": rows}))
-        return
-    limits = ", ".join(f"{line.name} {line.p50_ms:.3f} ms" for line in bare)
-    table = Table(title="bench_recovery", caption=limits)
+def report(bare: list[Row], lines: list[Line]) -> None:
+    print(describe_machine())
+    print(", ".join(f"{line.name} {line.p50_ms:.3f} ms" for line in bare))
     headings = ["entries", "open runs", "serves s", "performs s", "CPU s", "catch-up s"]
     headings += ["state MB", "in s", "MB/s"]
-    for heading in headings:
-        table.add_column(heading, justify="right")
+    print_table("Recovery", headings)
     for line in lines:
         sent = line.transfer
-        table.add_row(
+        print_row(
             f"{line.entries:,}",
             f"{line.runs:,}",
             f"{line.restart_seconds:.2f}",
@@ -234,7 +226,6 @@ def report(bare: list[Row], lines: list[Line], *, as_json: bool) -> None:
             f"{sent.seconds:.2f}" if sent else "",
             f"{sent.megabytes / sent.seconds:.0f}" if sent else "",
         )
-    Console(width=110).print(table)
 
 
 def cases(*, quick: bool, large: bool) -> list[Case]:
@@ -250,7 +241,6 @@ def cases(*, quick: bool, large: bool) -> list[Case]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="How long a node takes to serve again.")
-    parser.add_argument("--json", action="store_true", help="one JSON object instead of a table")
     parser.add_argument("--quick", action="store_true", help="under 40 seconds")
     parser.add_argument("--large", action="store_true", help="a quarter of an hour")
     chosen = parser.parse_args()
@@ -260,7 +250,7 @@ def main() -> None:
         progress(f"{case} ...")
         lines.append(trio.run(recover, case))
         progress(f"{lines[-1]}")
-    report(bare, lines, as_json=chosen.json)
+    report(bare, lines)
 
 
 if __name__ == "__main__":

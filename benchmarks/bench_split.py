@@ -32,10 +32,11 @@ from pathlib import Path
 from typing import Any
 
 import apsw
-from comparison.rounds import positive, print_table
+from comparison.rounds import positive
 from copy_waiting import Ids, copies_of
 from support.common import describe_machine
 from support.programs import family, free_ports, send
+from support.tables import print_table
 
 import flowactor as fa
 from flowactor.identity import slot_of

@@ -20,10 +20,10 @@ from comparison.rounds import (
     flowactor_system,
     parser_with_rounds,
     positive,
-    print_table,
 )
 from comparison.workload import PASSED, VALUES
 from support.common import checkout, describe_machine
+from support.tables import print_table
 
 FIGURES = {
     "steps_per_second": "Steps per second",

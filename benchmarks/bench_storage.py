@@ -4,7 +4,7 @@ fast a copy is made and received, and how long a start takes after a long past.
 A commit is one entry of 120 B by one group through the group commit, one at a time, on an event
 loop that also writes 20 rows of state every 10 ms and flushes them as a node does.
 
-    python benchmarks/bench_storage.py [--quick] [--json]
+    python benchmarks/bench_storage.py [--quick]
 """
 
 import tempfile
@@ -305,7 +305,7 @@ def main() -> None:
         rows = trio.run(copies, directory / "copies", chosen)
         rows += trio.run(compaction, directory / "compaction", chosen)
     rows = [attrs.evolve(line, ratio=line.per_second / bare[0].per_second) for line in rows]
-    report("bench_storage", "outstanding", bare + rows, chosen)
+    report("Storage", "outstanding", bare + rows, "x bare limit")
 
 
 if __name__ == "__main__":

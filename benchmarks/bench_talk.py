@@ -4,7 +4,7 @@ The cluster has two groups. The last column is the time of one operation in bare
 callers. A child has no step of its own. A promise is answered by a client that reads its token from
 a stream. For operations inside a run, latencies are those of the run divided by their number.
 
-    python benchmarks/bench_talk.py [--quick] [--json]
+    python benchmarks/bench_talk.py [--quick]
 """
 
 import sys
@@ -206,9 +206,8 @@ def main() -> None:
                 found = [measure(cluster, driver, case, load, seconds) for case in CASES]
                 step = found[0].per_second
                 rows += [attrs.evolve(each, ratio=step / each.per_second) for each in found]
-    if not chosen.json:
-        rows = [attrs.evolve(r, name=f"{r.name} ({r.commits_per_op:.2f} commits)") for r in rows]
-    report("bench_talk", "callers", rows, chosen, "x bare step")
+    rows = [attrs.evolve(r, name=f"{r.name} ({r.commits_per_op:.2f} commits)") for r in rows]
+    report("Messages", "callers", rows, "x bare step")
 
 
 if __name__ == "__main__":

@@ -28,9 +28,19 @@ from pathlib import Path
 
 import trio
 from support.common import describe_machine, free_addresses
+from support.tables import print_row, print_table
 
 import flowactor as fa
 
+HEADINGS = (
+    "event",
+    "seconds",
+    "slowest job, s",
+    "largest node, MiB",
+    "at the end, MiB",
+    "changes of a leader",
+    "changes of an owner",
+)
 MONTH = 30 * 86_400
 POLLS_MAX = 36_000
 """With ten polls a second, nothing is awaited for longer than an hour."""
@@ -144,11 +154,13 @@ async def watched(name: str, nodes: Nodes, client: fa.Client) -> AsyncIterator[N
         await trio.sleep(10)
         is_over.set()
     logged = nodes.logged() - before
-    print(
-        f"  {name}: took {seconds:.0f} s, slowest job {max(durations):.2f} s, largest node"
-        f" {max(sizes)} MiB at most and {sizes[-1]} MiB at the end; logged"
-        f" {logged['LeaderChanged']} changes of a leader and {logged['OwnerChanged']} of an owner"
-    )
+    figures = [f"{seconds:.0f}", f"{max(durations):.2f}", max(sizes), sizes[-1]]
+    print_event(name, *figures, logged["LeaderChanged"], logged["OwnerChanged"])
+
+
+def print_event(*cells: object) -> None:
+    """Print a row, whose last columns may be empty."""
+    print_row(*cells, *[""] * (len(HEADINGS) - len(cells)))
 
 
 async def start_runs(client: fa.Client, total: int, kind: str) -> None:
@@ -175,7 +187,7 @@ async def measure_signals(client: fa.Client, total: int) -> None:
             await run.signal(Trial.end_at, 1.0)
             await run.result()
             durations.append(time.monotonic() - sent)
-    print(f"  a signal: median {statistics.median(durations) * 1000:.1f} ms")
+    print_event("a signal, the median", f"{statistics.median(durations):.4f}")
 
 
 async def measure_check(nodes: Nodes, client: fa.Client) -> None:
@@ -212,7 +224,8 @@ async def measure(nodes: Nodes, options: argparse.Namespace) -> None:
     async with fa.connect(nodes.addresses, request_timeout=120) as client:
         for total in options.runs:
             await start_runs(client, total, options.kind)
-            print(f"{total} {options.kind} runs: largest node {nodes.largest_mib()} MiB")
+            print_table(f"{total} {options.kind} runs", HEADINGS)
+            print_event("at rest", "", "", nodes.largest_mib())
             if "kill" in options.events:
                 async with watched("kill -9", nodes, client):
                     down_seconds = 5 if options.nodes > 1 else 0
@@ -223,7 +236,7 @@ async def measure(nodes: Nodes, options: argparse.Namespace) -> None:
                         await trio.to_thread.run_sync(nodes.restart, number, signal.SIGTERM, 0)
                         for number in range(options.nodes)
                     ]
-                print(f"  the slowest start of a node: {max(seconds):.1f} s")
+                print_event("the slowest start of a node", f"{max(seconds):.1f}")
             if "check" in options.events:
                 await measure_check(nodes, client)
             if "signal" in options.events and options.kind == "sleeping":

@@ -18,7 +18,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from comparison.rounds import positive, print_table
+from comparison.rounds import positive
 from comparison.workload import (
     FIRST_WARM_UP_RUNS,
     PASSED,
@@ -34,6 +34,7 @@ from comparison.workload import (
     wait_for_port,
 )
 from support.common import describe_machine, progress
+from support.tables import print_table
 
 import flowactor as fa
 

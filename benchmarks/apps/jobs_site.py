@@ -13,7 +13,10 @@ from django.template import Context, Engine
 
 CONTENDER = os.environ["CONTENDER"]
 POSTGRES, BROKER = os.environ["PORTS"].split()
+NODE = f"127.0.0.1:{BROKER}"
 APPS = {
+    "app": [],
+    "app-outbox": [],
     "celery": [],
     "procrastinate": ["procrastinate.contrib.django"],
     "django-vtasks": ["django_vtasks"],
@@ -50,7 +53,7 @@ settings.configure(
         }
     },
     INSTALLED_APPS=APPS.get(CONTENDER, ["flowactor.ext.django"]),
-    FLOWACTOR={"connect": f"127.0.0.1:{BROKER}", "app": "apps.jobs_site:app"},
+    FLOWACTOR={"connect": NODE, "app": "apps.jobs_site:app"},
     USE_TZ=True,
     **({"TASKS": {"default": BACKEND}} if "task" in CONTENDER else {}),
 )
@@ -124,6 +127,30 @@ elif CONTENDER == "django-tasks-db":
     receipt = task(receipt)
     enqueue = receipt.enqueue
 
+elif CONTENDER == "app":
+    import flowactor as fa
+
+    os.environ["FLOWACTOR_CONNECT"] = NODE
+    app = fa.App()
+    receipt = app.task(receipt)
+
+    def enqueue(order):
+        transaction.on_commit(lambda: receipt.enqueue(order))
+
+elif CONTENDER == "app-outbox":
+    import sqlalchemy as sql
+    from sqlalchemy.orm import Session
+
+    import flowactor as fa
+    from flowactor.ext.sqlalchemy import Database
+
+    engine = sql.create_engine(f"postgresql+psycopg://postgres:benchmark@127.0.0.1:{POSTGRES}/")
+    metadata = sql.MetaData()
+    app = fa.App(databases=[Database(engine, metadata)])
+    metadata.create_all(engine)
+    receipt = app.task(receipt)
+    INSERT = sql.text("INSERT INTO shop_order (email, placed) VALUES (:email, :now) RETURNING id")
+
 elif CONTENDER.startswith("task"):
     from django.tasks import task
 
@@ -145,7 +172,16 @@ else:
         start(call, id=f"receipt-{order}")
 
 
+def view_with_session() -> int:
+    with Session(engine) as session, session.begin():
+        order = session.scalar(INSERT, {"email": "ann@example.com", "now": time.time()})
+        receipt.using(session=session).enqueue(order)
+    return order
+
+
 def view() -> int:
+    if CONTENDER == "app-outbox":
+        return view_with_session()
     with transaction.atomic():
         order = Order.objects.create(email="ann@example.com", placed=time.time())
         enqueue(order.pk)

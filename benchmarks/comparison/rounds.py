@@ -148,9 +148,3 @@ def measure(
         for case in cases:
             print(json.dumps(case._asdict() | {"seconds": seconds}), file=process.stdin, flush=True)
             yield case, answer()
-
-
-def print_table(title: str, headings: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
-    print(f"\n{title}\n")
-    for cells in (headings, ["---"] * len(headings), *rows):
-        print("|", " | ".join(cells), "|")

@@ -1,4 +1,4 @@
-"""What benchmarks do to the nodes that they measure."""
+"""The benchmarks check their results, and the manual has the tables that they publish."""
 
 import json
 import os
@@ -99,6 +99,30 @@ def test_the_soak_finds_the_periods_in_which_work_has_waited(monkeypatch, tmp_pa
     assert first == (10, 70, 2, 50)
     assert (last.since, last.waits) == (100, 1)
     assert progress.events_during(first, [(0, 9, "kill"), (5, 11, "freeze")]) == ["freeze"]
+
+
+def test_each_published_table_stands_once(monkeypatch):
+    """The README's headlines follow from them, and the guide names each table and script."""
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    publish, guide = load("publish"), (ROOT / "benchmarks/README.md").read_text()
+    names = [found["name"] for _, found in publish.pages.sections()]
+    assert sorted(names) == sorted([*publish.TABLES, "headlines"])
+    assert publish.pages.read("headlines") == publish.headlines()
+    scripts = [path.name for path in (ROOT / "benchmarks").glob("*.py")]
+    assert [name for name in (*publish.TABLES, *scripts) if f"`{name}`" not in guide] == []
+
+
+def test_publishing_replaces_only_its_own_table(monkeypatch, tmp_path):
+    """The text around a table stays, and a table without a place in the manual is refused."""
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    pages = load("published.pages")
+    monkeypatch.setattr(pages, "ROOT", tmp_path)
+    text = "A\n<!-- table: one -->\n\n1\n\n<!-- end -->\nB\n<!-- table: two -->\n2\n<!-- end -->\n"
+    (tmp_path / "README.md").write_text(text)
+    pages.write("one", "| new |")
+    assert (tmp_path / "README.md").read_text() == text.replace("1", "| new |")
+    with pytest.raises(SystemExit, match="must occur once, not 0 times"):
+        pages.write("three", "| new |")
 
 
 @pytest.mark.long

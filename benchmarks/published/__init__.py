@@ -1,0 +1,1 @@
+"""The published tables: which scripts measure them, and where in the manual they stand."""
