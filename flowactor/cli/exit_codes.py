@@ -1,4 +1,4 @@
-"""The exit codes of all commands. ``docs/reference/cli.md`` lists them too."""
+"""The exit codes of all commands. ``docs/reference/cli.md`` shows their docstrings."""
 
 import enum
 import errno
@@ -15,24 +15,29 @@ from flowactor.errors import (
 
 class Exit(enum.IntEnum):
     OK = 0
+    """Success."""
     RUN_ENDED_BADLY = 1
-    """The run failed, was cancelled, was terminated or timed out; a replay or a simulation found a
-    problem.
-    """
+    """The run did not complete successfully, or a replay or simulation failed."""
     USAGE = 2
-    """The command line is invalid."""
+    """The command line is wrong. Nothing was sent."""
     UNAVAILABLE = 3
-    """No answer in time, so the outcome may be unknown, or no address to listen on yet. A later try
-    may succeed.
+    """There was no answer in time, or stdout is not writable. The outcome may be unknown, and a
+    retry may succeed.
     """
     REFUSED = 4
-    """The cluster or flowactor refuses the command, and would refuse it again."""
+    """The request was refused, and a retry would be refused too. For example, the run does not
+    exist or has ended, the arguments are invalid, or the app cannot be imported.
+    """
     NODE_FAILED = 5
-    """A node or the demo could not start, or failed."""
+    """A node failed or could not start, a query raised an error, or the code disagrees with a run's
+    history.
+    """
     NO_MAJORITY = 6
-    """A group cannot commit, so the cluster serves only a part of the runs, or none."""
+    """A group cannot commit (``status``), or the node fails ``health --ready`` or ``health
+    --safe-to-stop``.
+    """
     INTERRUPTED = 130
-    """Ctrl-C, with the code that shells use."""
+    """Interrupted by Ctrl-C."""
 
 
 def exit_of(error: FlowactorError) -> Exit:

@@ -83,7 +83,10 @@ class SlotKept:
 
 @frozen
 class OwnerChanged:
-    """The run has a new owner, which must start every running step with its new attempt."""
+    """A run has a new owner. Moves to a less busy node are not logged.
+
+    The new owner must start every running step with its new attempt.
+    """
 
     run_id: RunId
     workflow_id: str
@@ -98,7 +101,10 @@ class OwnerBalanced(OwnerChanged):
 
 @frozen
 class RunParked:
-    """The run cannot continue, for this reason. ``task`` is the path of its task, if any."""
+    """A run was parked, and cannot continue for this reason.
+
+    ``task`` is the path of its task, if any.
+    """
 
     run_id: RunId
     workflow_id: str

@@ -7,13 +7,15 @@ from flowactor._support.lazy_classes import frozen
 
 @frozen
 class ConnectionRefused:
+    """The node has refused a connection."""
+
     remote: str
     reason: str
 
 
 @frozen
 class CertificateChanged:
-    """The node uses another certificate from now on."""
+    """The node has loaded a new certificate."""
 
     name: str
     expires_ns: int
@@ -21,7 +23,7 @@ class CertificateChanged:
 
 @frozen
 class CertificateProblem:
-    """A certificate ends soon, or changed files cannot be used."""
+    """A certificate expires soon, or a certificate or token file cannot be used."""
 
     reason: str
 
@@ -43,9 +45,7 @@ class KeysProblem:
 
 @frozen
 class RequestFailed:
-    """A bug struck while this node answered a request, named by its type; the node keeps
-    running.
-    """
+    """A bug has prevented the node from answering a request. The node keeps running."""
 
     request: str
     error: str

@@ -2,6 +2,9 @@
 
 Nothing here is replicated state and nothing decides by it. An observer is called synchronously and
 must not wait; it sees events of one node in the order they happened there.
+
+The first paragraph of each event's docstring appears in the manual. A field ``task`` has the path
+of the run's task, and is empty for other runs.
 """
 
 from collections.abc import Callable
@@ -27,6 +30,8 @@ from flowactor.observability.connection_events import (
 
 @frozen
 class NodeStarted:
+    """The node is ready."""
+
     node: NodeId
     cluster: str
     address: str
@@ -34,19 +39,23 @@ class NodeStarted:
 
 @frozen
 class NodeStopped:
+    """The node has stopped gracefully."""
+
     node: NodeId
 
 
 @frozen
 class HashSeedNotFixed:
-    """An embedded node has started in a process with a random hash seed."""
+    """An embedded node runs with a random hash seed. Set ``PYTHONHASHSEED=0``."""
 
     advice: str
 
 
 @frozen
 class SetOrderNotGuaranteed:
-    """Like ``HashSeedNotFixed``, and workflows use ``code`` whose sets cannot be ordered."""
+    """An embedded node runs with a random hash seed, and has ``code`` in which flowactor cannot fix
+    the order of sets.
+    """
 
     code: str
     advice: str
@@ -54,9 +63,7 @@ class SetOrderNotGuaranteed:
 
 @frozen
 class ForeignFiles:
-    """A new node keeps its data in a ``directory`` that already had ``count`` other files or
-    folders. ``names`` has the first of them.
-    """
+    """A new node's data directory already has other files. ``names`` lists the first few."""
 
     directory: str
     count: int
@@ -70,9 +77,7 @@ class ForeignFiles:
 
 @frozen
 class JoinIgnored:
-    """The node was told to join through ``seeds``, but its data directory belongs to ``cluster``,
-    which has no node at any of them, as far as is known here.
-    """
+    """``--join`` names no known node of the cluster to which the data directory belongs."""
 
     node: NodeId
     cluster: str
@@ -89,7 +94,9 @@ class JoinDelayed:
 
 @frozen
 class Recovered:
-    """A group came back from disk: applied state, and log entries above it to apply again."""
+    """The node has loaded a group's state up to the index ``applied``, and will apply the rest of
+    the log again.
+    """
 
     group: GroupId
     applied: int
@@ -99,7 +106,7 @@ class Recovered:
 
 @frozen
 class LeaderChanged:
-    """``leader`` 0 means unknown for now."""
+    """A group has a new leader. ``leader`` is 0 if none is known."""
 
     group: GroupId
     term: int
@@ -108,8 +115,8 @@ class LeaderChanged:
 
 @frozen
 class LogTimeLeapt:
-    """This node leads the group and has set its log time forward by more than a minute: the wall
-    clocks of a majority say so. Timers up to then are due now.
+    """The clock that a group's timers use has jumped forward by more than a minute, because the
+    clocks of a majority say so.
     """
 
     group: GroupId
@@ -128,7 +135,7 @@ class ClocksDiffer:
 
 @frozen
 class LogCompacted:
-    """A group's log no longer holds entries up to ``index``; the state does."""
+    """A group's log entries up to ``index`` were deleted. Its state includes them."""
 
     group: GroupId
     index: int
@@ -166,7 +173,7 @@ class SnapshotReceived:
 
 @frozen
 class SnapshotInstalled:
-    """The state that the leader sent has taken the place of this node's own."""
+    """This node has replaced a group's state with the leader's snapshot."""
 
     group: GroupId
     index: int
@@ -174,20 +181,24 @@ class SnapshotInstalled:
 
 @frozen
 class LinkUp:
+    """Another node has connected."""
+
     peer: NodeId
     address: str
 
 
 @frozen
 class LinkDown:
+    """The connection to another node has ended. The node keeps reconnecting."""
+
     peer: NodeId
     reason: str
 
 
 @frozen
 class AccountActed:
-    """Somebody with a certificate or token has changed something, or tried to: ``outcome`` is
-    ``done``, or the error.
+    """An entry of the audit log: an account has changed something, or tried to. ``outcome`` is
+    ``done`` or the error.
     """
 
     account: str
@@ -200,7 +211,7 @@ class AccountActed:
 
 @frozen
 class AccountRefused:
-    """Somebody lacks the right for a request."""
+    """An entry of the audit log: an account lacks the right for a request."""
 
     account: str
     role: str
@@ -212,7 +223,9 @@ class AccountRefused:
 
 @frozen
 class LevelNotRaised:
-    """A group accepts runs at a lower level, because a node has not reported its version."""
+    """A node has not reported its version, so new runs start under the rules of an older version.
+    Start or remove that node.
+    """
 
     group: GroupId
     level: int
@@ -221,7 +234,9 @@ class LevelNotRaised:
 
 @frozen
 class DeclarationIgnored:
-    """The app's declaration of a queue or schedule differs from the one that the cluster uses."""
+    """The app's declaration of a queue or schedule does not apply, because another app declares it
+    too, or because an upgrade from 0.9.0 is unfinished.
+    """
 
     name: str
     reason: str
@@ -229,9 +244,7 @@ class DeclarationIgnored:
 
 @frozen
 class ForeignCluster:
-    """The node at ``address`` belongs to another cluster, although one of the two nodes expected
-    the other to be its peer. ``reason`` gives the likely cause and what to do.
-    """
+    """A known address belongs to another cluster. ``reason`` says what to do."""
 
     address: str
     cluster: str
@@ -240,7 +253,7 @@ class ForeignCluster:
 
 @frozen
 class RunDiverged:
-    """This node's code disagrees with what is committed; both sides are in ``mismatch``."""
+    """This node's code disagrees with a run's history."""
 
     run_id: RunId
     workflow_id: str
@@ -249,6 +262,8 @@ class RunDiverged:
 
 @frozen
 class RunEnded:
+    """A run has ended."""
+
     run_id: RunId
     workflow_id: str
     status: str
@@ -256,9 +271,7 @@ class RunEnded:
 
 @frozen
 class RunFailed:
-    """The code of a run raised ``error``. ``traceback`` has the same format as in
-    ``AttemptFailed``. ``task`` is the path of its task, if any.
-    """
+    """Workflow code has raised an error."""
 
     run_id: RunId
     workflow_id: str
@@ -270,10 +283,11 @@ class RunFailed:
 
 @frozen
 class RunSuspected:
-    """The last process of this node died, and this run may have killed it: by the step of this
-    name, or by its workflow code if ``step`` is empty. ``place`` is the file and line of the step's
-    call or of the workflow. It and ``workflow_id`` are empty if the node does not know them.
-    For a task, ``task`` is its path, and ``place`` is empty.
+    """This run may have crashed the node's previous process, in ``step`` or, if that is empty, in
+    its workflow code.
+
+    ``place`` is the file and line of the step's call or of the workflow. It and ``workflow_id`` are
+    empty if the node does not know them. A task has no ``place``.
     """
 
     run_id: RunId
@@ -297,6 +311,8 @@ class RunSuspected:
 
 @frozen
 class StepStarted:
+    """An attempt has started on this node."""
+
     run_id: RunId
     step: str
     attempt: int
@@ -304,8 +320,8 @@ class StepStarted:
 
 @frozen
 class StepFinished:
-    """``outcome`` is ``completed``, ``failed``, ``timed out``, ``cancelled``, ``not begun`` or
-    ``deferred``.
+    """An attempt has ended as ``completed``, ``failed``, ``timed out``, ``cancelled``, ``not
+    begun`` or ``deferred``.
     """
 
     run_id: RunId
@@ -316,9 +332,10 @@ class StepFinished:
 
 @frozen
 class AttemptFailed:
-    """An attempt of a step failed with ``error``. ``retry_seconds`` is the time until the next one,
-    or None if there is none. ``traceback`` is a string of several lines, with the causes of the
-    error and the members of an exception group. ``task`` is the path of its task, if any.
+    """An attempt has failed. The next one, if there is any, starts in ``retry_seconds``.
+
+    ``traceback`` is a string of several lines, with the causes of the error and the members of an
+    exception group.
     """
 
     run_id: RunId
@@ -333,7 +350,7 @@ class AttemptFailed:
 
 @frozen
 class StepsCutOff:
-    """The node is stopping although ``count`` steps are still running."""
+    """The node stops although steps are still running. A longer ``--drain`` lets them end."""
 
     count: int
     advice: str
@@ -341,8 +358,8 @@ class StepsCutOff:
 
 @frozen
 class StepAbandoned:
-    """The body is still running, although it was cancelled or its time is up. The run does not wait
-    for it. It keeps its slots until it ends. ``task`` is the path of its task, if any.
+    """A step is still running after its cancellation or timeout. It keeps its slots until it ends,
+    but its run does not wait for it.
     """
 
     run_id: RunId
@@ -382,8 +399,8 @@ class WorkerOutdated:
 
 @frozen
 class StepBlocked:
-    """The body has blocked its event loop for ``seconds``, at the line ``place`` of the user's
-    code. Each line is reported once.
+    """A step has blocked its event loop at the line ``place``. Each line is reported once. A
+    library that the step has awaited gets 5 seconds, unless it makes no progress.
     """
 
     run_id: RunId
@@ -395,9 +412,11 @@ class StepBlocked:
 
 @frozen
 class WorkflowBlocked:
-    """Code of a workflow, of a query or of a payload class has run for ``seconds`` without an
-    ``await``, at the line ``place``. Other runs continue. Each line is reported once. ``run_id`` is
-    empty if the code checked the arguments of a request.
+    """Workflow code has run for ``seconds`` without an ``await``, at the line ``place``. Each line
+    is reported once.
+
+    That includes queries and the classes of values. Other runs continue. ``run_id`` is empty if the
+    code checked the arguments of a request.
     """
 
     run_id: RunId
@@ -407,7 +426,7 @@ class WorkflowBlocked:
 
 @frozen
 class ActorFailed:
-    """An actor crashed and is restarted by its supervisor."""
+    """An internal part of the node has crashed, and is restarted."""
 
     actor: str
     error: str
@@ -415,8 +434,8 @@ class ActorFailed:
 
 @frozen
 class NodeOverloaded:
-    """The node has refused a change with ``Overloaded``. ``waiting`` changes are queued, and it has
-    ``refused`` this many since it started. Reported at most every 10 seconds.
+    """The node has refused a change because it is too busy. ``refused`` counts the refusals since
+    its start. Logged at most every 10 seconds.
     """
 
     group: GroupId
@@ -427,6 +446,8 @@ class NodeOverloaded:
 
 @frozen
 class StorageFailed:
+    """The disk is nearly full, is full or has failed."""
+
     error: str
 
 

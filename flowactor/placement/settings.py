@@ -27,23 +27,29 @@ _SIZES: Final = (
 @record(400)
 @frozen
 class Settings:
-    """All sizes are numbers of nodes in a group.
+    """How the cluster places its nodes and groups. All sizes are numbers of nodes in a group.
 
     Attributes:
-        group_size_target: groups are filled up to this size.
-        group_size_min: a smaller group takes a node from one above the target.
+        failures: how many machines the cluster should be able to lose. It decides how many replicas
+            each group has.
+        replace_after_seconds: a node that is silent for this long is replaced. 0 means never.
+        new_group_after_seconds: how long a machine that has joined waits before a group is created
+            for it.
+        automatic: with 0, the cluster only replaces nodes that leave or die.
+        balanced: with 1, hash slots are spread evenly over the groups.
+        slots_per_move: balancing and draining move at most this many hash slots at once, and fewer
+            if they hold more than 500 runs.
+        group_count_min: the cluster keeps at least this many active groups.
+        management_voters_max: the management group has at most this many voters, unless
+            ``failures`` is set and needs more.
+        group_size_target: groups are filled up to this number of nodes.
+        group_size_min: a smaller group takes a node from a group that is above the target.
         group_size_max: a group of this size is split.
-        split_size: number of its nodes that form the new group.
-        drain_threshold_thousandths: groups per 1000 replicas; above this, one group is drained.
-        group_count_min: the planner drains no group if only this many are active.
-        shared: a node may serve in several groups, so that each can reach its target size.
-        automatic: the planner places nodes. If False, it only replaces nodes that leave or die.
-        balanced: slots are distributed evenly over the groups.
-        slots_per_move: the most slots that balancing and draining freeze at once.
-        replace_after_seconds: a node that was silent for this long is replaced; 0 means never.
-        management_voters_max: the most voters of the management group.
-        failures: how many machines the cluster should be able to lose, or ``AUTOMATIC``.
-        new_group_after_seconds: how long a new machine waits before a group is created for it.
+        split_size: this many nodes form the new group in a split.
+        drain_threshold_thousandths: a group is drained if there are more groups than this per 1,000
+            replicas.
+        shared: with 1, a node may be in several groups, so that each can reach its target size.
+            This is unrelated to ``NodeConfig(shared=True)``.
     """
 
     group_size_target: int = 3

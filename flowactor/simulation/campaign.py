@@ -38,7 +38,14 @@ class FailedSeed:
     is_refusal: bool = False
 
     def as_dict(self) -> dict[str, Any]:
-        """The failure as JSON-like values."""
+        """The failure as JSON-like values.
+
+        Keys:
+            seed, checker, message, at_seconds: the seed, the checker that has failed, its message,
+                and the virtual time.
+            schedule: a Python script that repeats the failure.
+            shrunk: the size of the smallest scenario found that still fails, or null.
+        """
         return {
             "seed": self.seed,
             "checker": self.failure.checker,
@@ -96,7 +103,21 @@ class Campaign:
         return amount / self.real_seconds if self.real_seconds else 0.0
 
     def as_dict(self) -> dict[str, Any]:
-        """The summary as JSON-like values."""
+        """The summary as JSON-like values.
+
+        Keys:
+            seeds, digests: the number of seeds, and a digest of each simulation.
+            failures: the seeds that have failed.
+            events, events_per_second, virtual_seconds, virtual_seconds_per_second: the size and
+                speed of the simulations.
+            workflow_runs, points: the number of runs, and of the moments in them at which
+                ``--exhaustive`` could inject a fault.
+            never_ended, waiting_at: the runs that were still waiting at the end, in total and by
+                ``file:line``.
+            ended_in_failure, failed_with: the failed runs, in total and by error.
+            marks, marks_missing: how often each rare state was reached, and the states that were
+                not reached.
+        """
         return {
             "seeds": self.seeds,
             "failures": [found.as_dict() for found in self.failures],

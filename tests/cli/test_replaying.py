@@ -76,8 +76,8 @@ def test_json_of_replay_is_documented(replay, folder):
     assert (signalled["replay"], signalled["id"], signalled["version"]) == ("ok", "order-1", 1)
     assert (notes["replay"], notes["id"]) == ("unreadable", None)
     reference = (Path(__file__).parents[2] / "docs/reference/output.md").read_text()
-    section = reference.partition("## `replay")[2].partition("\n## ")[0]
-    words = [*shown, *notes, *(f"| `{verdict.value}` |".strip("| `") for verdict in Verdict)]
+    section = reference.partition("### Replay")[2].partition("\n### ")[0]
+    words = [*shown, *(verdict.value for verdict in Verdict)]
     assert [word for word in words if f"`{word}`" not in section] == []
 
 

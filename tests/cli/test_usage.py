@@ -6,7 +6,6 @@ import re
 import subprocess
 import sys
 from contextlib import suppress
-from pathlib import Path
 
 import click
 import pytest
@@ -83,14 +82,9 @@ def test_no_node_is_code_3(command, as_json, monkeypatch):
 
 
 def test_every_command_is_documented():
-    """``docs/reference/cli.md`` lists each command. Each command and each option has a help text,
-    from which the reference of the site is generated.
-    """
-    reference = (Path(__file__).parents[2] / "docs/reference/cli.md").read_text()
-    overview = reference.partition("\n## ")[0]
+    """Each command and each option has a help text, from which the reference is generated."""
     context = click.Context(main)
     commands = [main.get_command(context, name) for name in main.list_commands(context)]
-    assert [name for name in main.list_commands(context) if f"`{name}`" not in overview] == []
     commands += [each for group in commands for each in getattr(group, "commands", {}).values()]
     assert [command.name for command in commands if not command.help] == []
     unexplained = [
@@ -118,12 +112,10 @@ def test_a_node_does_not_wait_for_the_simulator():
 
 
 def test_exit_codes_are_documented(command):
-    """The main help text and the reference contain every exit code."""
-    reference = (Path(__file__).parents[2] / "docs/reference/cli.md").read_text()
+    """The main help text contains every exit code."""
     helped = command("--help").stdout
     for code in Exit:
         assert re.search(rf"^ +{code.value} ", helped, re.MULTILINE), code
-        assert f"| {code.value} |" in reference, code
 
 
 @pytest.mark.parametrize(

@@ -288,7 +288,7 @@ def test_a_rolling_deployment_with_empty_disks(operator):
     "troubleshooting.md#a-run-is-parked",
     "troubleshooting.md#a-run-kills-its-node",
     "tracing.md#spans",
-    "metrics.md#metrics-and-probes",
+    "metrics.md#monitoring",
 )
 def test_a_run_that_kills_its_node_is_found_and_resumed(operator):
     """The metrics and ``show`` report the parked run, which finishes once its code is fixed."""

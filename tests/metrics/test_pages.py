@@ -1,4 +1,4 @@
-"""Dashboards, alerts and the page about metrics name what nodes have."""
+"""Dashboards and alerts name what nodes have."""
 
 import json
 import re
@@ -94,17 +94,6 @@ def test_panels_do_not_overlap():
         for x in range(place["x"], place["x"] + place["w"]):
             for y in range(place["y"], place["y"] + place["h"]):
                 assert taken.setdefault((x, y), panel["id"]) == panel["id"], panel["title"]
-
-
-def test_the_page_has_every_metric_with_its_labels():
-    """The tables of ``docs/operating/metrics.md`` are complete, and have nothing else."""
-    text = (DOCS / "operating/metrics.md").read_text()
-    documented = {}
-    for names, labels in re.findall(r"^\| (`[^|]+`) \|([^|]*)\|", text, re.MULTILINE):
-        for name in re.findall(r"`([^`]+)`", names):
-            documented[name] = tuple(re.findall(r"`(\w+)`", labels))
-    documented = {name: labels for name, labels in documented.items() if "/" not in name}
-    assert documented == {name: metric.labels for name, metric in CATALOG.items()}
 
 
 def test_events_in_alerts_exist():

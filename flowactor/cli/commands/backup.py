@@ -427,6 +427,14 @@ def _check_empty(data: Path) -> None:
 
 
 def _document(found: Backup) -> dict[str, Any]:
+    """Return a backup as JSON.
+
+    Keys:
+        name, time: the name of its folder, and the instant that it captures.
+        cluster, level, groups: the cluster's id and level, and the numbers of its groups.
+        size_bytes: its size.
+        keys: the ids of the encryption keys that it needs, or null if they could not be determined.
+    """
     return {
         "name": found.name,
         "time": time_text(found.time),

@@ -6,6 +6,7 @@
 import os
 import sys
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -16,7 +17,7 @@ from flowactor.cli.options import client_command, keys_option
 from flowactor.cli.output import Output
 from flowactor.client import Client
 from flowactor.errors import InvalidInput
-from flowactor.testing.deployment import check_deployment
+from flowactor.testing.deployment import DeploymentReport, check_deployment
 
 
 def _with_hash_seed(_context: click.Context, _parameter: click.Parameter, path: str) -> str:
@@ -74,21 +75,41 @@ async def check(
     if shows_progress and report.checked:
         click.echo(err=True)
     if output.as_json:
-        lists = ("would_park", "stay_parked", "could_resume")
-        output.document(
-            {
-                "safe": report.is_safe,
-                "checked": report.checked,
-                **{name: list(map(document, getattr(report, name))) for name in lists},
-                "missing_actors": report.missing_actors,
-                "stopped_schedules": report.stopped_schedules,
-                "removed_schedules": list(report.removed_schedules),
-                "unreadable": report.unreadable,
-                "ambiguous": list(report.ambiguous),
-                "unstable": list(report.unstable),
-                "warnings": list(report.warnings),
-            }
-        )
+        output.document(report_document(report))
     else:
         output.block(str(report))
     return Exit.OK if report.is_safe else Exit.RUN_ENDED_BADLY
+
+
+def report_document(report: DeploymentReport) -> dict[str, Any]:
+    """Return the report as JSON.
+
+    Keys:
+        safe: whether the code can be deployed without harm.
+        checked: the number of open runs and actors that were checked.
+        would_park: runs that work now, but that the new code cannot continue.
+        stay_parked: parked runs that the new code cannot continue either.
+        could_resume: parked runs that are compatible with the new code.
+        missing_actors: how many actors exist of each type that the app lacks.
+        stopped_schedules: schedules that need code that the app lacks.
+        removed_schedules: schedules that the deploy would remove, because the app no longer
+            declares them.
+        unreadable: variables and schedules, each with the reason why the code cannot read it.
+        ambiguous: changes that would affect values or runs from older versions without parking the
+            runs.
+        unstable: new fields whose default would differ between replays.
+        warnings: what could not be checked, and changes that may be harmless.
+    """
+    lists = ("would_park", "stay_parked", "could_resume")
+    return {
+        "safe": report.is_safe,
+        "checked": report.checked,
+        **{name: list(map(document, getattr(report, name))) for name in lists},
+        "missing_actors": report.missing_actors,
+        "stopped_schedules": report.stopped_schedules,
+        "removed_schedules": list(report.removed_schedules),
+        "unreadable": report.unreadable,
+        "ambiguous": list(report.ambiguous),
+        "unstable": list(report.unstable),
+        "warnings": list(report.warnings),
+    }

@@ -88,7 +88,18 @@ def row(result: Replayed) -> tuple[object, ...]:
 
 
 def document(result: Replayed) -> dict[str, Any]:
-    """Return one result as JSON. Without ``info`` or ``mismatch``, their fields are null."""
+    """Return one result as JSON. Without ``info`` or ``mismatch``, their fields are null.
+
+    Keys:
+        file, id, run_id, type, version: where the history comes from, and its run.
+        status, activations: ``open`` or how the run has ended, and the number of turns of its code.
+        replay: ``ok``, ``mismatch``, ``escape`` if the code reads a clock, random numbers or a
+            file, ``unregistered`` if the app lacks this type and version, or ``unreadable`` if the
+            history is incomplete or in a newer format.
+        position, recorded, produced: for a mismatch, the turn of the code (counted from 0), what
+            the history has, and what the code has produced instead.
+        problem: the details of an ``escape`` or an ``unreadable`` history.
+    """
     info = result.info
     mismatch = result.mismatch
     return {

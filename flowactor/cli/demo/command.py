@@ -59,9 +59,20 @@ class DemoFailed(FlowactorError):
 
 @frozen
 class DemoSummary:
-    """The final counts. ``steps_recorded`` counts events in the histories, ``steps_executed``
-    counts the lines that step bodies wrote to a file, and ``executed_again`` counts the steps that
-    ran twice because of the kill.
+    """The final counts.
+
+    Attributes:
+        orders, orders_finished: how many orders were started, and how many have finished.
+        runs_moved: how many runs moved to another node.
+        steps_recorded, steps_recorded_twice: how many steps the histories contain, and how many of
+            them are duplicates, which would be a bug.
+        steps_executed, executed_again: how often the code of steps really ran, and how many steps
+            ran twice because of the kill.
+        reassigned_seconds, handover_seconds: the time from the kill until the first run had moved,
+            and until a moved run had recorded a step.
+        catch_up_seconds, applied_index: how long the restarted node took to catch up, and the log
+            index that it reached.
+        seconds: the total time.
     """
 
     orders: int

@@ -21,6 +21,18 @@ def time_text(time: datetime | None) -> str | None:
 
 
 def queue(view: QueueView) -> dict[str, Any]:
+    """A queue's settings and state as one flat object.
+
+    Keys:
+        name, concurrency, per_key, shards: its name and settings.
+        rate, rate_per_key: its rate limits, or null.
+        waiting, running: how many runs and steps wait in it, and how many it has admitted that have
+            not finished.
+        deadlocked: how many runs wait for a child that this queue can never let begin.
+        oldest: when the longest-waiting run began to wait.
+        paused, note: whether it is paused, and why.
+        release: the release of the app whose declaration was applied last.
+    """
     return asdict(view.queue) | {
         "waiting": view.waiting,
         "running": view.running,
@@ -33,11 +45,36 @@ def queue(view: QueueView) -> dict[str, Any]:
 
 
 def queue_key(view: QueueKeyView) -> dict[str, Any]:
+    """The limits and the state of one key of a queue.
+
+    Keys:
+        key, per_key: the key, and how much of its work may run at once.
+        rate_per_key: its rate limit, or null.
+        changed: the names of the limits that were set for this key. The others are the queue's.
+        running: how many of its runs and steps the queue has admitted that have not finished.
+        held_until: when the delay of a ``RetryAfter`` ends, if it holds back the key.
+    """
     return asdict(view) | {"changed": [*view.changed], "held_until": time_text(view.held_until)}
 
 
 def schedule(view: ScheduleView) -> dict[str, Any]:
-    """A schedule's settings and state as one flat object. Only a queued call has a ``place``."""
+    """A schedule's settings and state as one flat object. Only a queued call has a ``place``.
+
+    Keys:
+        name, type, version, arguments, queue: its name, the workflow that it starts, and in which
+            queue.
+        cron, every, timezone, overlap, catch_up, jitter, since, until, runs, skip: its settings.
+        has_default_catch_up: whether it starts its newest missed time even after ``catch_up``.
+        next, runs_left: its next time, and how many more runs it may start if it has a limit.
+        paused, note: whether it is paused, and the note of the last pause or resume.
+        declared, release, changed: whether an app declares it, that app's release, and whether an
+            operator has put these settings.
+        problem: why it cannot compute its times at the moment. Usually empty.
+        running, buffered: how many of its runs are open, and how many wait for the open runs to
+            finish.
+        started, skipped, missed, refused: how many scheduled times had each outcome.
+        recent: the latest outcomes, each with the id of its run or the reason why there is none.
+    """
     shown = asdict(view.schedule) | asdict(view)
     call = view.schedule.call
     is_default = view.schedule.has_default_catch_up

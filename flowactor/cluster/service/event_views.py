@@ -31,6 +31,7 @@ from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import Rejected, RunStatus
 from flowactor.machine.retention.attributes import describe_attributes
 from flowactor.machine.start_policy import QueuePlace
+from flowactor.protocol.event_kinds import EventKind
 from flowactor.protocol.requests import EventView
 from flowactor.workflow import message_of, summary
 from flowactor.workflow.steps.checkpoint_positions import START_PREFIX
@@ -98,7 +99,7 @@ def event_views(
                 row.stamp_ns,
                 row.workflow_id,
                 RunId(row.run_id),
-                kind,
+                kind.value,
                 detail,
                 NodeId(row.node),
                 payload,
@@ -107,10 +108,10 @@ def event_views(
             )
 
 
-_Entry = tuple[str, str, bytes]
+_Entry = tuple[EventKind | None, str, bytes]
 """The kind, the detail and the payload of an event."""
 
-_NO_EVENT: _Entry = ("", "", b"")
+_NO_EVENT: _Entry = (None, "", b"")
 """Takes up an ordinal but is not shown, because another event has the same information."""
 
 
@@ -118,78 +119,86 @@ def _entries(record: history.HistoryRecord) -> Iterator[_Entry]:
     """Yield the entries of a row other than an activation."""
     match record:
         case history.Opened():
-            yield "started", f"{record.workflow_type} {describe_version(record.version)}", b""
+            yield (
+                EventKind.STARTED,
+                f"{record.workflow_type} {describe_version(record.version)}",
+                b"",
+            )
         case history.Arrived():
             yield _arrival(record.event)
         case history.AttemptFailed():
             attempt = f"{describe_key(record.step)} attempt {record.attempt}"
             why = "" if record.reason is Reason.RAISED else f"({record.reason.label}) "
-            yield "attempt_failed", f"{attempt}: {why}{_failure(record.failure)}", b""
+            yield EventKind.ATTEMPT_FAILED, f"{attempt}: {why}{_failure(record.failure)}", b""
         case history.AttemptStarted():
-            yield "attempt_started", f"{describe_key(record.step)} attempt {record.attempt}", b""
+            yield (
+                EventKind.ATTEMPT_STARTED,
+                f"{describe_key(record.step)} attempt {record.attempt}",
+                b"",
+            )
         case history.Checkpoint() if record.key.startswith(START_PREFIX):
             pass  # it only guards an idempotency key
         case history.Checkpoint():
-            yield "checkpoint", f"{describe_key(record.step)}: {record.key}", record.value
+            yield EventKind.CHECKPOINT, f"{describe_key(record.step)}: {record.key}", record.value
         case history.OwnerAssigned():
-            yield "owner_changed", f"node {record.owner}, epoch {record.epoch}", b""
+            yield EventKind.OWNER_CHANGED, f"node {record.owner}, epoch {record.epoch}", b""
         case history.Parked():
-            yield "parked", record.reason, b""
+            yield EventKind.PARKED, record.reason, b""
         case history.Resumed():
-            yield "resumed", "", b""
+            yield EventKind.RESUMED, "", b""
         case history.Held(place=QueuePlace(queue, key, priority)):
             key_text = f", key {key}" if key else ""
             priority_text = f", priority {priority}" if priority else ""
-            yield "queued", queue + key_text + priority_text, b""
+            yield EventKind.QUEUED, queue + key_text + priority_text, b""
         case history.Released() if record.by_queue:
-            yield "admitted", record.by_queue, b""
+            yield EventKind.ADMITTED, record.by_queue, b""
         case history.Held():
-            yield "delayed" if record.until_ns else "paused", record.note, b""
+            yield EventKind.DELAYED if record.until_ns else EventKind.PAUSED, record.note, b""
         case history.Released():
-            yield "delay_ended" if record.of_delay else "unpaused", "", b""
+            yield EventKind.DELAY_ENDED if record.of_delay else EventKind.UNPAUSED, "", b""
         case history.Closed():
-            yield from (("signal_unread", name, b"") for name in record.unread)
+            yield from ((EventKind.SIGNAL_UNREAD, name, b"") for name in record.unread)
             ended_by_code = (RunStatus.COMPLETED, RunStatus.FAILED, RunStatus.CANCELLED)
             if record.status in ended_by_code and not record.never_began:
                 yield _NO_EVENT  # a command of the last activation already shows the ending
             else:
-                yield record.status.value, record.reason, b""
+                yield EventKind(record.status.value), record.reason, b""
 
 
 def _arrival(event: events.RunEvent) -> _Entry:
     match event:
         case events.RunStarted():
             # ``position`` is 0 only for the run's first input.
-            return "input", "continued as new" if event.position else "", event.arguments
+            return EventKind.INPUT, "continued as new" if event.position else "", event.arguments
         case events.Forked():
-            return "forked", f"from {event.origin_id}, run {event.origin_run_id}", b""
+            return EventKind.FORKED, f"from {event.origin_id}, run {event.origin_run_id}", b""
         case events.CallDecided():
             choice = "reuse" if event.reuses else "rerun"
             remaining = " and the remaining calls of its step" if event.is_for_remaining else ""
             if event.subject is not events.Subject.RESULT:
                 choice = "reuse the key for" if event.reuses else "rerun with a new key:"
-            return "call_decided", f"{choice} {event.call}{remaining}", b""
+            return EventKind.CALL_DECIDED, f"{choice} {event.call}{remaining}", b""
         case events.SignalReceived():
-            return "signal_received", event.name, event.arguments
+            return EventKind.SIGNAL_RECEIVED, event.name, event.arguments
         case events.UpdateReceived():
-            return "update_received", f"{event.name} ({event.id})", event.arguments
+            return EventKind.UPDATE_RECEIVED, f"{event.name} ({event.id})", event.arguments
         case events.PromiseSettled(key, value, failure):
             if failure is not None:
-                return "promise_rejected", f"{key:.8}: {_failure(failure)}", b""
-            return "promise_resolved", f"{key:.8}", value
+                return EventKind.PROMISE_REJECTED, f"{key:.8}: {_failure(failure)}", b""
+            return EventKind.PROMISE_RESOLVED, f"{key:.8}", value
         case events.CancelRequested():
-            return "cancel_requested", event.reason, b""
+            return EventKind.CANCEL_REQUESTED, event.reason, b""
         case events.MessageAnswered() | events.ReplyReceived():
             return _message(event)
         case events.Reminder():
-            return "reminded", f"{event.name} {event.key}".rstrip(), event.arguments
+            return EventKind.REMINDED, f"{event.name} {event.key}".rstrip(), event.arguments
         case events.TimerFired():
-            return "timer_fired", describe_key(event.timer), b""
+            return EventKind.TIMER_FIRED, describe_key(event.timer), b""
         case events.StepEnded():
             text = f"{describe_key(event.step)} after {event.attempts}: {_failure(event.failure)}"
-            return "step_failed", text, b""
+            return EventKind.STEP_FAILED, text, b""
         case events.StepCompleted():
-            return "step_completed", describe_key(event.step), event.result
+            return EventKind.STEP_COMPLETED, describe_key(event.step), event.result
 
 
 def _in_activation(advance: Advance, offset: int) -> _Entry:
@@ -210,64 +219,72 @@ def _in_activation(advance: Advance, offset: int) -> _Entry:
 def _command(command: commands.Command) -> _Entry:
     match command:
         case commands.ScheduleStep():
-            return "step_scheduled", describe_key(command.step), command.arguments
+            return EventKind.STEP_SCHEDULED, describe_key(command.step), command.arguments
         case commands.Send():
             return _message(command)
         case commands.MarkPatch():
-            return "patched", command.name, b""
+            return EventKind.PATCHED, command.name, b""
         case commands.MarkReading():
             return _NO_EVENT
         case commands.MarkUndo():
             return _compensation(command)
         case commands.CancelStep():
-            return "step_cancelled", describe_key(command.step), b""
+            return EventKind.STEP_CANCELLED, describe_key(command.step), b""
         case commands.ArmTimer():
-            return "timer_armed", describe_key(command.timer), b""
+            return EventKind.TIMER_ARMED, describe_key(command.timer), b""
         case commands.CancelTimer():
-            return "timer_cancelled", describe_key(command.timer), b""
+            return EventKind.TIMER_CANCELLED, describe_key(command.timer), b""
         case commands.SetAttributes():
-            return "attributes_set", describe_attributes(command.changes), b""
+            return EventKind.ATTRIBUTES_SET, describe_attributes(command.changes), b""
         case commands.SetVariable():
-            return "variable_set", command.name, command.value
+            return EventKind.VARIABLE_SET, command.name, command.value
         case commands.AnswerUpdate():
             return _answer(command)
         case commands.SendValue():
-            return "value_sent", command.stream, command.value
+            return EventKind.VALUE_SENT, command.stream, command.value
         case commands.CreatePromise():
-            return "promise_created", f"{command.key:.8} of {command.expects}", b""
+            return EventKind.PROMISE_CREATED, f"{command.key:.8} of {command.expects}", b""
         case commands.BeginMessage() | commands.EndMessage():
             return _actor_message(command)
         case commands.ContinueAsNew():
             return _NO_EVENT  # the row is deleted at once
         case commands.CompleteRun():
-            return "completed", "", command.result
+            return EventKind.COMPLETED, "", command.result
         case commands.FailRun():
-            return "failed", _failure(command.failure), b""
+            return EventKind.FAILED, _failure(command.failure), b""
         case commands.RunEndedCancelled():
-            return "cancelled", command.reason, b""
+            return EventKind.CANCELLED, command.reason, b""
 
 
-def _message(item: Send | MessageAnswered | ReplyReceived) -> tuple[str, str, bytes]:
+def _message(item: Send | MessageAnswered | ReplyReceived) -> _Entry:
     """Describe an exchange with another run. The detail begins with the id of that run."""
     match item:
         case Send(message=StartChild() as start):
-            return "child_requested", f"{item.target}: {start.workflow_type}", start.arguments
+            return (
+                EventKind.CHILD_REQUESTED,
+                f"{item.target}: {start.workflow_type}",
+                start.arguments,
+            )
         case Send(message=message):
             return (
-                "message_sent",
+                EventKind.MESSAGE_SENT,
                 f"{item.target}: {describe_message(message)}",
                 payload_of(message),
             )
         case MessageAnswered(answer=Rejected(code, text)):
-            kind = "child_refused" if _is_start(item.key) else "message_refused"
+            kind = EventKind.CHILD_REFUSED if _is_start(item.key) else EventKind.MESSAGE_REFUSED
             return kind, f"{item.target}: {code}: {text}", b""
         case MessageAnswered():
-            return "child_started" if _is_start(item.key) else "message_delivered", item.target, b""
+            return (
+                EventKind.CHILD_STARTED if _is_start(item.key) else EventKind.MESSAGE_DELIVERED,
+                item.target,
+                b"",
+            )
         case ReplyReceived(outcome=outcome):
             why = summary(outcome.failure) if outcome.failure else outcome.reason
             detail = ": ".join(filter(None, (item.workflow_id, outcome.status.value, why)))
             return (
-                "child_ended" if _is_start(item.key) else "reply_received",
+                EventKind.CHILD_ENDED if _is_start(item.key) else EventKind.REPLY_RECEIVED,
                 detail,
                 outcome.result,
             )
@@ -279,7 +296,7 @@ def _compensation(mark: commands.MarkUndo) -> _Entry:
     if mark.spawned:
         noun = "branches" if mark.spawned > 1 else "branch"
         parts.append(f"beside {mark.spawned} earlier {noun}")
-    kind = "compensation_ended" if mark.is_finished else "compensation_started"
+    kind = EventKind.COMPENSATION_ENDED if mark.is_finished else EventKind.COMPENSATION_STARTED
     return kind, ", ".join(parts), b""
 
 
@@ -292,19 +309,19 @@ def _is_start(key: StepKey) -> bool:
 def _answer(answer: commands.AnswerUpdate) -> _Entry:
     update = f"{answer.name} ({answer.id})"
     if answer.failure is None:
-        return "update_completed", update, answer.result
-    kind = "update_refused" if answer.refused else "update_failed"
+        return EventKind.UPDATE_COMPLETED, update, answer.result
+    kind = EventKind.UPDATE_REFUSED if answer.refused else EventKind.UPDATE_FAILED
     return kind, f"{update}: {_failure(answer.failure)}", b""
 
 
 def _actor_message(command: commands.BeginMessage | commands.EndMessage) -> _Entry:
     if isinstance(command, commands.BeginMessage):
-        return "handler_waits", events.handler_name(command.event), b""
+        return EventKind.HANDLER_WAITS, events.handler_name(command.event), b""
     if command.failure is not None:
-        return "handler_failed", f"{command.name}: {_failure(command.failure)}", b""
+        return EventKind.HANDLER_FAILED, f"{command.name}: {_failure(command.failure)}", b""
     keys = (*command.cleared, *(key for key, _ in command.writes if key != LAYOUT))
     changed = ", ".join(sorted({*map(subject_of, keys)})) or "nothing"
-    return "handler_ended", f"{command.name} changed {changed}", b""
+    return EventKind.HANDLER_ENDED, f"{command.name} changed {changed}", b""
 
 
 def _failure(failure: Failure) -> str:
