@@ -1,15 +1,20 @@
-"""``fa.App``: the engine's app, with the decorator that declares tasks."""
+"""``fa.App``: the engine's app, with the decorator that declares tasks.
+
+Tasks need the client, Trio and asyncio. Their modules are imported late, so that a program that
+only defines workflows starts quickly.
+"""
+
+from __future__ import annotations
 
 import functools
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
 
 from flowactor.client.hosts import HOSTS
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import TASK_TYPE, TASK_VERSION
-from flowactor.tasks.hosting import AppTasks, Framework
 from flowactor.tasks.options import (
     CONCURRENCY,
     DEFAULT_QUEUE,
@@ -19,9 +24,6 @@ from flowactor.tasks.options import (
     with_durations,
 )
 from flowactor.tasks.periodic import listed_schedules, name_of, task_schedule
-from flowactor.tasks.registry import run_task
-from flowactor.tasks.task import Task, stored_call
-from flowactor.tasks.workflow import placed_step, task_workflow
 from flowactor.workflow import Queue, Retention, RetryPolicy, Schedule, Step
 from flowactor.workflow import app as engine
 from flowactor.workflow.attributes import encode_retention
@@ -30,6 +32,10 @@ from flowactor.workflow.engine.signatures import looks_async
 from flowactor.workflow.namesakes import importable_name
 from flowactor.workflow.starting.calls import Call
 from flowactor.workflow.starting.queues import place_of
+
+if TYPE_CHECKING:
+    from flowactor.tasks.hosting import AppTasks, Framework
+    from flowactor.tasks.task import Task
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -117,6 +123,8 @@ class App(engine.App):
     def _declare(
         self, name: str, function: Callable[..., Any], given: dict[str, Any]
     ) -> Task[..., Any]:
+        from flowactor.tasks.task import Task
+
         if unknown := [key for key in given if key not in TaskKeywords.__annotations__]:
             known = ", ".join(TaskKeywords.__annotations__)
             raise InvalidInput(f"the option {unknown[0]!r} is unknown. The options are: {known}")
@@ -165,6 +173,8 @@ class App(engine.App):
 
     def _schedules_with(self, task: Task[..., Any]) -> tuple[Schedule, ...]:
         """The app's schedules, with the task's in place of those of an earlier definition."""
+        from flowactor.tasks.task import stored_call
+
         earlier = self.tasks.get(task.name)
         given = listed_schedules(earlier and earlier.options.schedule)
         replaced = {name_of(task.name, each) for each in given}
@@ -191,12 +201,17 @@ class App(engine.App):
 
     def _host_tasks(self, framework: Framework | None = None) -> None:
         """Register the workflow of all tasks, unless the app has it."""
+        from flowactor.tasks.hosting import AppTasks
+        from flowactor.tasks.workflow import task_workflow
+
         if self._host is None:
             self._host = AppTasks(self, self.tasks, framework)
             self._add_workflows([task_workflow(self._host)])
 
     def _offer_to_workers(self, label: str | None) -> None:
         """Steps are otherwise built on demand, but a worker must know its steps in advance."""
+        from flowactor.tasks.workflow import placed_step
+
         assert self._host is not None
         body = self._host.body
         if label and not any(step.on == label and step.function is body for step in self.steps):
@@ -218,8 +233,11 @@ class App(engine.App):
 
     def _stand_in(self, workflow_type: str, version: int) -> WorkflowDefinition | None:
         # Registering the type in every app instead would give tasks to the nodes of other apps.
-        is_task = (workflow_type, version) == (TASK_TYPE, TASK_VERSION)
-        return definition_of(run_task.run) if is_task else None
+        if (workflow_type, version) != (TASK_TYPE, TASK_VERSION):
+            return None
+        from flowactor.tasks.registry import run_task
+
+        return definition_of(run_task.run)
 
     def _is_at_most_once_task(self, call: Call | None) -> bool:
         return self._host is not None and self._host.is_at_most_once(call)
@@ -234,6 +252,8 @@ def add_framework(app: App, framework: Framework) -> None:
 
 def _name_of(function: Any) -> str:
     """The path of a task. A function that is not at the top of its module gets ``outer:inner``."""
+    from flowactor.tasks.task import Task
+
     inner = inspect.unwrap(function) if callable(function) else None
     if isinstance(function, Step | Task) or not inspect.isfunction(inner):
         raise ConfigurationError(f"@app.task needs a function, not {function!r:.80}")

@@ -531,6 +531,8 @@ PRIVATE_IMPORTS = {
         "has_level",
     },
     "schedules": {
+        "LATE_STARTS",
+        "has_same_settings",
         "SCHEDULE_TYPE",
         "built_in",
         "ScheduleEvent",
@@ -543,6 +545,7 @@ PRIVATE_IMPORTS = {
         "has_level",
     },
     "timetables": {
+        "STRICT_CRON",
         "Cron",
         "checked_cron",
         "old_timer_time",

@@ -8,7 +8,7 @@ If the second deadline is noticed late, the cluster was down, and the run gets i
 same holds if its owner has left its events waiting, as the only node does while it drains.
 """
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
@@ -21,10 +21,12 @@ from flowactor.limits import (
     NANOSECONDS,
 )
 from flowactor.machine.events import CancelRequested, RunEvent, TimerFired
-from flowactor.machine.live_state import LiveState
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.run_records import ResidentTable
 from flowactor.machine.state import RunState, StepState
+
+if TYPE_CHECKING:
+    from flowactor.machine.live_state import LiveState
 
 
 @record(2960)
@@ -45,7 +47,7 @@ class TimingOut:
 TIMING_OUT: Final = ResidentTable[TimingOut]("timing_out")
 
 
-def reach_deadline(live: LiveState, run: RunState) -> None:
+def reach_deadline(live: "LiveState", run: RunState) -> None:
     """Handle a run's deadline, which has passed."""
     if timing_out := live.records.table(TIMING_OUT).get(run.run_id):
         _reach_second_deadline(live, run, timing_out)
@@ -60,12 +62,12 @@ def reach_deadline(live: LiveState, run: RunState) -> None:
         live.enqueue(run, CancelRequested(reason))
 
 
-def is_timing_out(live: LiveState, run: RunState) -> bool:
+def is_timing_out(live: "LiveState", run: RunState) -> bool:
     """True if the run has reached its timeout, and is still cleaning up."""
     return bool(run.deadline_ns) and live.records.table(TIMING_OUT).get(run.run_id) is not None
 
 
-def close_if_timed_out(live: LiveState, run: RunState) -> bool:
+def close_if_timed_out(live: "LiveState", run: RunState) -> bool:
     """The run's code has ended. Close the run and return True if it had reached its timeout."""
     timing_out = live.records.table(TIMING_OUT).get(run.run_id) if run.deadline_ns else None
     if timing_out is not None:
@@ -73,7 +75,7 @@ def close_if_timed_out(live: LiveState, run: RunState) -> bool:
     return timing_out is not None
 
 
-def _reach_second_deadline(live: LiveState, run: RunState, timing_out: TimingOut) -> None:
+def _reach_second_deadline(live: "LiveState", run: RunState, timing_out: TimingOut) -> None:
     is_late = live.clock_ns - run.deadline_ns > CLEANUP_OUTAGE_SECONDS * NANOSECONDS
     is_held = bool(run.owner) and any(_is_held_back(live, run, each) for each in run.inbox.values())
     has_lost_time = is_late or is_held or timing_out.was_held
@@ -84,19 +86,19 @@ def _reach_second_deadline(live: LiveState, run: RunState, timing_out: TimingOut
         live.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
 
 
-def _is_held_back(live: LiveState, run: RunState, event: RunEvent) -> bool:
+def _is_held_back(live: "LiveState", run: RunState, event: RunEvent) -> bool:
     """False for a timer that has only just fired, and if the run's code has recently run."""
     since_ns = max(run.now_ns, event.due_ns if isinstance(event, TimerFired) else 0)
     return live.clock_ns - since_ns > CLEANUP_OUTAGE_SECONDS * NANOSECONDS
 
 
-def _allow_cleanup(live: LiveState, run: RunState, timing_out: TimingOut) -> None:
+def _allow_cleanup(live: "LiveState", run: RunState, timing_out: TimingOut) -> None:
     live.records.table(TIMING_OUT).put(run.run_id, "", timing_out)
     # The time counts from now, because the cluster may have been down at the deadline.
     live.move_deadline(run, live.clock_ns + _wait_ns(live, run) + CLEANUP_SECONDS * NANOSECONDS)
 
 
-def _can_clean_up(live: LiveState, run: RunState) -> bool:
+def _can_clean_up(live: "LiveState", run: RunState) -> bool:
     if live.level < TIMEOUT_CLEANUP or not run.position:
         return False
     if run.status is not RunStatus.RUNNING or live.hold_of(run.run_id):
@@ -107,7 +109,7 @@ def _can_clean_up(live: LiveState, run: RunState) -> bool:
     return started is not None and started.level >= TIMEOUT_CLEANUP
 
 
-def _wait_ns(live: LiveState, run: RunState) -> int:
+def _wait_ns(live: "LiveState", run: RunState) -> int:
     """The time that the cleanup may spend waiting for the calls that the timeout stops."""
     steps = [step for step in run.steps.values() if step.state is StepState.RUNNING]
     if not steps and not live.outbox.relations.of((run.slot, run.run_id)).children:
