@@ -1,4 +1,4 @@
-"""The cost model of ``docs/reference/scalability.md``: predicted costs of a cluster, and their
+"""The cost model of ``docs/internals/scalability.md``: predicted costs of a cluster, and their
 tolerances.
 """
 

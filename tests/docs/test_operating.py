@@ -114,7 +114,6 @@ def await_ready(operator, address):
     "cluster.md#adding-and-removing-nodes",
     "cluster.md#if-a-removal-is-refused",
     "cluster.md#groups",
-    "cluster.md#monitoring",
     "cluster.md#the-data-directory",
     "upgrades.md#upgrading",
     "upgrades.md#keeping-the-option-of-going-back",
@@ -238,7 +237,7 @@ def test_a_cluster_is_lost_and_moved(operator):
     confirm(operator, "10.1.0.1:7400", orders[4:])
 
 
-@follows("cores.md#using-several-cores", "sizing.md#machines")
+@follows("sizing.md#using-several-cores", "sizing.md#machines")
 def test_a_node_with_four_cores(operator):
     """Its processes are one machine, which says what the setting needs."""
     operator.environment["FLOWACTOR_CONNECT"] = operator.local("127.0.0.1:7400")

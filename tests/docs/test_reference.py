@@ -5,6 +5,7 @@ import json
 import re
 from pathlib import Path
 
+import attrs
 import click
 import pytest
 
@@ -15,6 +16,7 @@ from flowactor.cli.commands import node as node_command
 from flowactor.cli.output import Output
 from flowactor.client.views import runs as run_views
 from flowactor.observability import events
+from flowactor.protocol.problems import Problem
 from flowactor.protocol.requests import Ended
 from flowactor.workflow import encode_failure
 from tests.docs.markup import CODE
@@ -62,6 +64,15 @@ def test_errors_named_in_operations_exist():
     named.discard("StorageFailed")  # an event
     assert len(named) > 5
     assert [name for name in sorted(named) if not hasattr(errors, name)] == []
+
+
+def test_troubleshooting_has_every_kind_of_problem():
+    """Each row leads to its remedy, so this table is written by hand."""
+    page = (DOCS / "operating/troubleshooting.md").read_text()
+    table = page.partition("## Problems")[2].partition("\n## ")[0]
+    cells = " ".join(re.findall(r"(?m)^\| (`.*?) \|", table))
+    kinds = attrs.fields(Problem).kind.type.__args__
+    assert sorted(re.findall(r"`(\w+)`", cells)) == sorted(kinds)
 
 
 def messages() -> set[str]:

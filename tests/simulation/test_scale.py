@@ -1,4 +1,4 @@
-"""The cost model of ``docs/reference/scalability.md``, checked on small clusters.
+"""The cost model of ``docs/internals/scalability.md``, checked on small clusters.
 ``simulations.scale`` checks large ones.
 """
 
