@@ -399,6 +399,10 @@ class RetryAfter(FlowactorError):
     ``maximum_interval``. The attempt still counts towards ``maximum_attempts``, and
     ``schedule_to_close`` still applies.
 
+    The delay is durable, and gets no jitter. If no attempt is left, this error is raised in the
+    workflow. If the delay would end after ``schedule_to_close``, the step fails immediately with
+    ``StepTimedOut``.
+
     Args:
         delay: seconds, a ``timedelta``, the ``datetime`` of the next attempt, or the value of an
             HTTP ``Retry-After`` header. With None or a malformed header, the policy decides.

@@ -197,6 +197,37 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     The call starts a node, blocks until the run ends, and stops the node. In async code, use
     ``await asyncio.to_thread(fa.run, ...)``. A service should keep a ``Node`` open instead.
 
+    **Interrupted runs.** Before it executes anything, a call pauses what another interrupted call
+    has left open: its run, its children, its busy actors, and the runs that its steps have started.
+    They continue if the current run waits for them, and an actor then first finishes its earlier
+    messages. A paused run's timeout still expires. It also keeps its slot in a queue, because the
+    slot may protect work that is half done. The open children of a finished call continue during
+    the next call, and are paused with it if it is interrupted.
+
+    **What counts as a script.** An installed command counts if its own package calls ``fa.run`` or
+    defines the workflow. A process that listens on a socket at its first call counts as a server,
+    and stores no outcomes. If two executions of a script run at the same time, the calls of the
+    second raise ``StorageError``, unless each has its own ``data``. With the musl C library, a
+    script's exit code is unknown, so the next execution of an unfinished job asks.
+
+    **Special cases of questions**, which ``FLOWACTOR_RETRY`` answers:
+
+    - A call may have undone work if it was made while an error was being handled, or if it came
+      after the loop and had only values of one earlier call, as ``refund(receipt)`` has. A single
+      step that declares ``after_repair`` does not count, and neither does a repetition of the
+      failed call. If such an execution stops at another question, either answer also confirms that
+      nothing was undone.
+    - A name in the context causes no question once it has had the same value in two executions,
+      because it is then not a request id.
+    - To decide whether a new call belongs to a failed item, ``fa.run`` also considers whether it is
+      made inside the loop that had the failure.
+    - After ``reuse-remaining`` or ``rerun-remaining``, you are still asked directly after a call
+      that had failed, because new work is expected there.
+    - Calls that are no longer made are reported after the ``atexit`` handlers have run. They are
+      not reported if the script also skips its very first call, because it then evidently selects
+      the remaining work itself.
+    - A run that had failed before its first call is not retried. A new run starts instead.
+
     Args:
         workflow: a workflow function, a workflow class or its ``run``.
         args: the arguments of the workflow.

@@ -64,6 +64,11 @@ class Blobs:
     All methods raise ``Unavailable`` if the store cannot be reached, which makes a step retry, and
     ``ConfigurationError`` if the location or its credentials are wrong.
 
+    An upload has no time limit as long as it transfers at least 8 KB/s. It fails within about five
+    minutes if the store stops answering. If only the upload's own connection hangs, the failure can
+    take half an hour, so give the step a timeout. On S3, add a lifecycle rule that aborts
+    incomplete multipart uploads, which a killed process leaves behind.
+
     Args:
         url: ``s3://BUCKET/PREFIX``, or a directory that all nodes, workers and clients share.
             Object storage needs the extra ``flowactor[objects]``.

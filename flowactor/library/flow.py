@@ -59,6 +59,13 @@ def flow(
 ) -> type[FlowWorkflow[A, C]]:
     """Build a workflow from nodes and edges.
 
+    Each node gets deep copies of its input and of the context, so it can modify them, and a merge
+    rule can work in place. Compare such values with ``==``, not with ``is``. Handles, promises,
+    locks, exceptions, functions, enum members, objects without attributes, and objects that Python
+    cannot copy are passed unchanged.
+
+    Assign each ready-made node, such as ``task(charge)``, to a name before you use it in edges.
+
     Args:
         name: the workflow type.
         start: the first node, which receives the run's argument.

@@ -122,6 +122,9 @@ def join(
 ) -> Edge[C]:
     """Collect all values from ``source`` and pass them to ``target`` together, in order, once no
     more can arrive. If several nodes join the same target, it receives the values from all of them.
+
+    A join collects the values of all branches, and in a cycle, each round has its own join. To join
+    each branch separately, make the branch a flow and call it with ``task(Branch.call)``.
     """
     return Edge(source, (target,), EdgeKind.JOIN)
 

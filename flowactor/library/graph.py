@@ -59,6 +59,9 @@ class Graph(Generic[I]):
     as a placeholder for the result, and type checkers see it as the result's type. You can only
     pass a node as an argument; any other use, such as ``if stock:``, raises ``ConfigurationError``.
 
+    A node gets deep copies of its arguments, as in ``flows.flow``. A node that is never used raises
+    ``ConfigurationError``.
+
     Args:
         name: the workflow type.
         input: the type of the argument of each run.

@@ -156,6 +156,16 @@ def saga() -> Saga:
     If the block raises or is cancelled, its steps are compensated in reverse order, and each
     compensation is retried until it succeeds. The error then propagates. Steps and children
     that were cancelled or have timed out first get their ``cancel_timeout`` to end.
+
+    A compensation is retried first by its retry policy, and then with a backoff from 1 second to 10
+    minutes. It is not retried if it raises ``InvalidInput`` or ``WorkflowMisuse``, or has called an
+    at-most-once step. Its error is then raised after the other compensations have run.
+
+    The wait before the compensations covers every step that was called inside the block, and a
+    child that the compensation ``child.cancel`` cancels. Each ``cancel_timeout`` counts from when
+    the call was stopped. A saga that succeeds does not wait. Nor does a saga wait for a signal or
+    an update, which arrives before any compensation that is sent to the same id. An actor finishes
+    one message before it begins the next, but the async handlers of a workflow can overlap.
     """
     return Saga()
 

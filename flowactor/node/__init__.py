@@ -107,6 +107,25 @@ class Node:
     directory. One of them runs it (see ``is_holder``), and ``node.client`` works in all of them. If
     a shared node fails after it was entered, the error is logged and another process takes over.
 
+    A shared node can be a member of a cluster, but cannot use ``leave=True``. Its processes talk
+    through a Unix socket in the data directory, and need no credentials. If async steps run in your
+    event loop, each process opens the app's lifespan. ``address``, ``node_id``, ``cluster_id`` and
+    the ``/metrics`` route of ``flowactor.metrics.asgi`` work only in the holder.
+
+    A node often starts during the first request that uses it, so steps never inherit the
+    ``contextvars`` of a WSGI or ASGI request. They inherit the variables that were set when the
+    main thread created the node, and those that the app's lifespan sets. If the same thread or task
+    creates the node and enters its block, the values at the start of the block count instead. The
+    same holds for a ``Worker``. Each step gets its own copy of the ``decimal`` context and of
+    asgiref's ``Local`` objects, but other values are shared. Steps reuse threads, so a
+    ``threading.local`` can keep what an earlier step has put there.
+
+    ``on_event`` must not block. With ``sync.Node`` or ``embedded=False``, it runs in its own
+    thread, and misses events if it falls more than 10,000 behind.
+
+    With ``leave=True``, a stopping node waits up to 5 minutes for the others to take over its data.
+    If it cannot leave, it logs a warning, sets ``leave_error`` and stops.
+
     Args:
         embedded: if False, the node runs in the event loop that enters it, and steps in threads.
 

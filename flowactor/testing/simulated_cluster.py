@@ -72,6 +72,15 @@ class SimulatedCluster:
     If steps have labels, there are two workers for each label, such as ``"gpu-1"`` and ``"gpu-2"``.
     ``crash``, ``restart``, ``pause``, ``resume`` and ``isolate`` also take the name of a worker.
 
+    A simulated worker has 4 slots and a lease of 3 seconds. A ``Scenario`` can change that, and has
+    the faults ``WorkerCrash``, ``WorkerPause`` and ``WorkerPartition``. If a workflow looks up a
+    step with ``getattr``, list that step in the ``App``. A step that uses ``fa.step_client()`` on a
+    worker needs the depth ``node``.
+
+    In pytest, the fixtures ``simulated_client`` and ``simulated_world`` are shortcuts for
+    ``client`` and ``world``. The ``simulated`` marker takes ``seeds=`` and the options of
+    ``simulate_test``.
+
     Attributes:
         client: a client that uses any node and fails over to another when needed.
         world: the steps' effects on the outside world. Inside a step, ``current_world()`` returns

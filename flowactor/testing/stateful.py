@@ -37,6 +37,10 @@ class SimulatedMachine(RuleBasedStateMachine):
 
     It has two built-in rules: one draws the seed, and the other advances time.
 
+    Rules only build a plan, so they cannot see results, and neither can Hypothesis's own
+    ``@invariant``. The complete plan is played as one simulation, and ``check_world`` then compares
+    the outcome with your model.
+
     Attributes:
         app: the code under test. Every derived class must set it.
         nodes: the number of nodes.

@@ -334,6 +334,26 @@ def scenarios(
 
     Each run also gets one of each signal for which arguments can be generated.
 
+    With ``real_steps``, the functions ``setup`` and ``state`` and the invariants may be async.
+    ``state`` returns rows, a single value, or a dict of them. The comparison ignores the order of
+    rows, timestamps, UUIDs, long hexadecimal ids, gaps in serial keys, and text columns that differ
+    between two runs without faults. States are not compared if a fault interrupts an at-most-once
+    step, or delays a signal so that the workflow calls other steps. A run that fails because of a
+    timeout does not fail the simulation.
+
+    Real steps have these limits:
+
+    - Steps take turns, and only at crash points, so races between threads are not found.
+    - A step takes no virtual time unless a crash point holds it, so its timeouts are not tested.
+      Its sleeps take real time. The simulation fails if a step takes more than 60 seconds or fails
+      25 times.
+    - Global variables and the lifespan survive a crash, and ``process=True`` steps run in a thread.
+      A crash raises a ``BaseException`` in the step, so ``finally`` blocks run, unlike after ``kill
+      -9``.
+    - If a workflow branches on a random result of a step, its failures may not repeat or shrink.
+    - Only the lifespan of the nodes' app is opened, and simulations cannot run in parallel
+      (``--jobs``), because they would share your database.
+
     Args:
         app: the code.
         workflow: the workflow to start, as a function, a class or the name of its type.

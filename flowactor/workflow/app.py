@@ -175,6 +175,13 @@ def _checked_handler(on_failure: Any, searchable: tuple[str, ...], failing_ns: i
 class App:
     """The tasks, workflows, queues and schedules that a service runs.
 
+    If one of the ``executors`` cannot be created or loses a step, the attempt fails with
+    ``WorkerLost`` and is retried. The attempt also starts again if the node restarts. Its
+    ``start_to_close`` includes the time in the executor's queue. A cancellation or a timeout
+    cancels the future, but a body that has started usually keeps running. The node cannot see the
+    body start, so after a crash, an at-most-once step has an unknown outcome even if it was only
+    queued.
+
     Args:
         workflows: functions and classes decorated with ``@workflow``; may contain several versions
             of a type. A step in the list can be started as a run by itself (``Step.run``).

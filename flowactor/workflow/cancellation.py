@@ -6,6 +6,14 @@ class Cancelled(BaseException):
 
     ``except asyncio.CancelledError`` catches it too.
 
+    Cleanup code has a limited time. If the cluster is down or its only node is stopping when that
+    time runs out, the cleanup gets its time again, also after the timeout of a run. A signal with
+    ``start=`` waits for a run that is timing out, and then starts a new run.
+
+    Cleanup code waits for cancelled steps before its first call. After the error of ``fail_after``
+    or of a parallel call, that applies to ``finally`` blocks, context managers, and ``except``
+    blocks that end with ``raise``.
+
     Attributes:
         reason: the string passed to ``cancel``, or ``"deadline"``.
     """

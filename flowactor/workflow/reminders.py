@@ -89,6 +89,10 @@ def delete_actor() -> None:
     an update still gets its result, and the next message finds a new actor. If the handler raises,
     nothing is deleted.
 
+    Children keep running. The actor's history and its answers to updates are removed after 24 idle
+    hours without open children or failed messages. A client deletes an actor with its handle's
+    ``delete``.
+
     Raises:
         WorkflowMisuse: the caller is not an update or signal handler of an actor.
     """

@@ -1,7 +1,8 @@
-"""The guide's import reads what spreadsheets save, or fails at once with the cause."""
+"""The example's import reads what spreadsheets save, or fails at once with the cause."""
 
 import csv
 import re
+import runpy
 
 import pytest
 
@@ -16,9 +17,7 @@ ROWS = [{"id": "1", "name": "Zoë"}, {"id": "2", "name": 'Ann, "A;B"\r\nSmith'}]
 def imported(tmp_path, monkeypatch):
     """A function that returns the rows of all parts into which the example splits a file."""
     monkeypatch.chdir(tmp_path)
-    guide = (DOCS / "guides" / "blobs.md").read_text(encoding="utf-8")
-    example = {"__name__": "csv_import"}
-    exec(re.search(r"# csv_import\.py\n.*?(?=```)", guide, re.DOTALL)[0], example)
+    example = runpy.run_path(str(DOCS / "examples/csv_import.py"), run_name="csv_import")
     files = example["files"]
 
     def rows_of(data):

@@ -141,7 +141,7 @@ def test_the_readme_shows_the_same_example():
 def test_the_tests_of_the_page_on_simulated_clusters_pass(tmp_path):
     """Its blocks, saved as one file, are two tests that pytest can run."""
     program = files_of(DOCS / "guides/simulated_clusters.md")[PROGRAM]
-    (tmp_path / "test_page.py").write_text(program.partition("from hypothesis.stateful")[0])
+    (tmp_path / "test_page.py").write_text(program)
     assert "2 passed" in run("pytest -q", tmp_path)
 
 

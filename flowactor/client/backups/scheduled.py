@@ -37,6 +37,19 @@ class Backups:
     run is skipped while the previous backup is in progress. In a simulation or a test with virtual
     time, the runs write nothing.
 
+    To find the references to ``blobs``, flowactor reads each new backup once, which needs room in
+    ``TMPDIR`` for the state of one group. If it cannot tell which blobs are still needed, it
+    deletes none and gives a warning. Keep ``blob_grace`` well above the longest time between
+    storing a blob and recording its reference, such as the duration of your slowest step.
+
+    Even after a backup with ``take_over_blobs=True``, blobs from another cluster's steps are never
+    deleted, unless this cluster was restored from that cluster's backup.
+
+    If you back up to several locations, do so at different times, and give the blob stores to all
+    of them. For each location, the folder ``in-backups`` of the blob store has a list of the blobs
+    that its backups need. When you stop using a location, delete its list. Once you have taken the
+    store over, blobs are deleted only by backups to the location that you used for that.
+
     Args:
         url: ``s3://BUCKET/PREFIX``, or a directory that all nodes share. Any node may take the
             backup. Object storage needs the extra ``flowactor[objects]``.

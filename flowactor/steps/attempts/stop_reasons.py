@@ -32,6 +32,9 @@ def stop_reason() -> StepStop | None:
     Call this when an async step is cancelled, before you clean up anything that its next attempt
     needs. A plain step can call it at any time, and return early.
 
+    A step with ``process=True`` is killed without notice, and a step on an executor always gets
+    None.
+
     Raises:
         WorkflowMisuse: the caller is not a step.
     """

@@ -99,6 +99,10 @@ class Map(MutableMapping[K, V], Generic[K, V]):
     Keys are ``str``, ``int``, ``bytes``, ``UUID`` or tuples of these. Subclasses such as
     ``StrEnum`` and ``NamedTuple`` work too: stored keys come back as the declared type. Values may
     be changed in place, and entries may be deleted during an iteration.
+
+    With keys like ``(priority, number)``, a map works as a priority queue, because ``popitem()``
+    takes the first entry. Python does not keep annotations that are inside ``__init__``, so if you
+    ship your program without source files, annotate the map in the class body.
     """
 
     @overload

@@ -91,6 +91,20 @@ def actor(cls: Any = None, /, *, idle: Span = ACTOR_IDLE_SECONDS, name: str | No
     An actor handles its updates and signals one at a time. Queries run concurrently with them. A
     handler that raises leaves the state unchanged.
 
+    For each message, flowactor calls ``__init__``, loads the attributes and writes back the ones
+    that changed. Their types are checked only if they are annotated in the class body. A child that
+    a handler starts with ``fa.call(...)`` returns an untyped result, so pass the workflow and its
+    arguments directly to keep the type.
+
+    A message's id is remembered for four days, which for an update begin with its answer. After
+    that, a message with the same id counts as new, so its steps need new idempotency keys. The
+    cluster derives these keys from how often the id has been used, and forgets that count after 39
+    days without a use.
+
+    An actor keeps at least 100 rows of history, so a slow reader of ``client.events()`` can miss
+    older events. By default, it is unloaded after 60 idle seconds, or earlier if its group has more
+    than 2,000 idle actors.
+
     Args:
         cls: the class, when used without parentheses.
         idle: how long an actor stays in memory without receiving a message. It may be evicted

@@ -65,6 +65,14 @@ def update(
 
     A synchronous method runs immediately. An async method runs as a branch and may await steps.
 
+    When ``run`` has returned, new updates fail. If ``run`` raises an error, a handler in progress
+    is cancelled at once, unless it has ``unfinished="wait"``.
+
+    A validator is called twice. After a rejection by the first call, the update's id can be used
+    again, unless the client had to resend its request. A rejection by the second call is recorded
+    as the update's answer. The first call is skipped if the update comes from another run, starts
+    its run, or is sent to a parked run.
+
     Args:
         function: the method, when used without parentheses.
         name: the name that callers use; defaults to the method's name.

@@ -45,6 +45,40 @@ class Queue:
     Each queue is managed by a built-in actor, such as ``flowactor.Queue/mails``. That actor refuses
     ``delete`` and ``skip``, because the queued runs would then wait forever.
 
+    **Order.** With several groups, the queue arranges concurrent starts roughly as they reached
+    their node, so that all processes have work. It does not rearrange runs with the same key,
+    delayed runs, or the runs of further shards. If hundreds of these join at once, one process may
+    work at a time, unless the concurrency is high.
+
+    A delayed run waits until the earlier runs of its key have joined, ended or been paused, and
+    does not count as waiting meanwhile. Runs without a key keep this order only if the concurrency
+    was already 1 when they were started. A restore can lose a delayed run, so the queue checks on
+    overdue runs after 10 seconds, and then at growing intervals of up to 10 minutes. If a run is
+    lost, or wrong clocks have left it over a minute from due in its own group, the queue logs a
+    warning and continues without it. Such a run may join out of order.
+
+    **Steps.** Call a queued step from a workflow or an actor. If another step calls it, that step
+    fails, and other code, such as a unit test, runs its function without any limit. ``RetryAfter``
+    in a step without a key holds back all work without a key in its shard.
+
+    A step that times out keeps its slot for up to ``cancel_timeout``, even if it was started as a
+    run, but ``running`` in the queue's view omits that slot. If the step is cancelled or its run
+    ends, it keeps the slot for at most 60 seconds, unless it has ``on_cancel="wait"``. A step that
+    loses its node gives up its slot at once. In a parked or paused run, a step keeps its slot only
+    while its code is running, and the other steps join again when the run continues.
+
+    **Limits.**
+
+    - Deadlocks are detected within a few seconds, unless they involve two queues or shards, or a
+      child with ``on_parent_close="abandon"``.
+    - When you change a key's rate, its earlier starts count against the new rate only if both rates
+      have the same ``per``.
+    - An admitted run that is paused before its code starts counts against the rate until it starts
+      or ends. Enough of these runs stop the queue.
+    - Each debounce ``id`` keeps a small actor on disk until a day after its last run has ended.
+    - An account that is limited to certain workflow types can queue and debounce their runs, but
+      cannot see or change queues and schedules.
+
     Attributes:
         concurrency: the maximum number of concurrent runs across the cluster. None means no limit.
         per_key: the maximum number of concurrent runs with the same key. It does not apply to runs

@@ -149,6 +149,25 @@ class Schedule(_Unstored):
     If the runs only poll an outside system, give the call ``attributes={"polling": True}``.
     Simulations then leave the schedule out, and time skipping runs the call once for each skip.
 
+    Each run has the attribute ``schedule``. A ``since`` in the past starts no past runs, and a
+    ``datetime`` needs a time zone. ``skip`` takes up to 1,000 dates, which are in UTC with
+    ``every``.
+
+    The count of ``runs`` begins when the schedule gets the limit, so raising it from 14 to 20
+    allows six more runs. To start again, delete the schedule first. A schedule that has ended stays
+    in the list, and its ``next`` time is None. A schedule that a deploy removes and a later deploy
+    restores keeps its pause and its count, and does not make up for the times in between. Deploys
+    leave a schedule alone if it was only created with ``put``, and a node whose app is empty
+    changes nothing. ``flowactor status`` names the schedules that no node declares.
+
+    A run that is already due is not lost if you change or pause the schedule. It starts after the
+    change, with the new arguments, or when you resume, unless it is then too late for both the old
+    and the new ``catch_up``. During a deploy, a run may still get the old arguments.
+
+    The log has one warning for each outage in which times were missed. If a node does not know the
+    time zone, ``flowactor status`` names the schedule. Upgrade the package ``tzdata`` or change the
+    zone, and the schedule continues.
+
     Attributes:
         start: the workflow to start, given as ``fa.call(Report.run, "eu")``. The ``call`` property
             returns it in that form. A task without arguments needs no ``fa.call``.

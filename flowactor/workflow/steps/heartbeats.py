@@ -24,6 +24,10 @@ def heartbeat(details: object = None) -> None:
     To send heartbeats from a thread that the step starts, take ``contextvars.copy_context()`` in
     the step and call ``context.copy().run(fa.heartbeat)`` in the thread.
 
+    The first 20 values in a row are recorded immediately. After that, only the newest value is
+    recorded, about twice a second and when the attempt fails. A value is never recorded before the
+    stream values that preceded it, so a step that resumes leaves no gap in its stream.
+
     Raises:
         Cancelled: in a plain step, if the attempt was cancelled or has timed out.
         InvalidInput: the details cannot be stored.
