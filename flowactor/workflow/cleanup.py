@@ -138,7 +138,7 @@ def may_be_cleaning_up(scheduler: Scheduler) -> bool:
 
 
 def _refuse_if_swallowed(scheduler: Scheduler) -> None:
-    if scheduler.recorded is None and (location := swallowing_block(handled_cancellation())):
+    if scheduler.replay.recorded is None and (location := swallowing_block(handled_cancellation())):
         scheduler.refuse(
             f"{location} is in a block that catches every exception, and has caught a cancellation."
             " It does not raise it again, so this call may be a fallback that must not run now. For"
@@ -194,9 +194,9 @@ def _next_awaited(scheduler: Scheduler, task: Task, *, is_cleanup: bool) -> Stop
     stopped = next(_stopped_by_error(scheduler), None)
     if stopped is None or stopped.waiting is not None:
         return stopped
-    if scheduler.recorded is None:
+    if scheduler.replay.recorded is None:
         return None if is_fallback(handled_error()) else stopped
     # The answer depends on the source code, which may have changed. So a replay follows its record.
-    recorded = scheduler.replayed.next
+    recorded = scheduler.replay.records.next
     has_waited = type(recorded) is ScheduleStep and recorded.step[:2] == (task.path, WAIT_STEP)
     return stopped if has_waited else None

@@ -171,7 +171,7 @@ def _with_kept_fields(scheduler: Scheduler, encode: Callable[[], bytes]) -> byte
         kept.check("continue_as_new")
     except FieldWouldBeLost as error:
         # Setting ``unreadable`` parks the run. A replay must follow its history instead.
-        if scheduler.recorded is None:  # this is not a replay
+        if scheduler.replay.recorded is None:  # this is not a replay
             scheduler.unreadable = str(error)
         return encode()
     return arguments

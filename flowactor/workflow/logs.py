@@ -59,11 +59,13 @@ def is_replaying() -> bool:
     scheduler = ACTIVE.scheduler
     if scheduler is None:
         return False
-    if scheduler.is_inherited:  # the run from which this one was forked has handled the event
+    if (
+        scheduler.replay.is_inherited
+    ):  # the run from which this one was forked has handled the event
         return True
-    if scheduler.live:  # the owner is executing this code for the first time
+    if scheduler.replay.live:  # the owner is executing this code for the first time
         return False
-    repeated = scheduler.repeated_handlers
+    repeated = scheduler.replay.repeated_handlers
     if repeated is None:
         return True
     # The owner is repeating an activation in order to deliver late messages. Only their handlers

@@ -22,7 +22,9 @@ def patched(name: str) -> bool:
         mark = MarkPatch(name, call_sites.here(""))
         # ``recorded`` is None when the code gets here for the first time, so it takes the new path
         # and records a mark. A replay takes the new path only if it finds that mark.
-        answer = scheduler.patches[name] = scheduler.recorded is None or mark in scheduler.recorded
+        answer = scheduler.patches[name] = (
+            scheduler.replay.recorded is None or mark in scheduler.replay.recorded
+        )
         if answer:
             scheduler.marks += (mark,)
     refuse_await("fa.patched")

@@ -21,7 +21,7 @@ from flowactor.simulation.scenario import Scenario
 from flowactor.workflow.engine.retries.call_matching import Matching
 from flowactor.workflow.engine.retries.cautions import Cautions
 from flowactor.workflow.engine.retries.kept_keys import KeptKeys
-from flowactor.workflow.engine.scheduler import Scheduler
+from flowactor.workflow.engine.retries.retry_state import RetryState
 from flowactor.workflow.forks.compensations import Compensations
 from flowactor.workflow.steps.calls import SagaMarks
 from simulations import forks, swarm
@@ -93,8 +93,8 @@ def cause_is_found_by_its_text(original: Original, history: Any, end: Any) -> An
     return original(history, evolve(end, causes=()))
 
 
-@mutant(Scheduler.note_call, rule="retry_repeats_cleanup", workload=FORKS)
-def retry_skips_the_cleanup(original: Original, scheduler: Any, key: Any) -> None:
+@mutant(RetryState.note_call, rule="retry_repeats_cleanup", workload=FORKS)
+def retry_skips_the_cleanup(original: Original, retries: Any, key: Any, level: int) -> None:
     """A retry reuses the step of a ``finally`` block, so what it has created stays."""
 
 

@@ -168,8 +168,8 @@ def write_value(
         tree = write(value, out, 1 if start else 0)
     if len(out) - start < BYTES_MIN or CALL.is_unusual:
         return None
-    # A replay (``run.live`` is False) executes no steps, so nobody would take the copy.
-    wants_copy = where in _READ_HERE and run.live
+    # A replay (``run.replay.live`` is False) executes no steps, so nobody would take the copy.
+    wants_copy = where in _READ_HERE and run.replay.live
     # The same size means that no items were appended, so the cache entry is still current.
     if watched and len(out) - start == watched.size:
         if not wants_copy:

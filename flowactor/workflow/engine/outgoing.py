@@ -155,8 +155,8 @@ class RunOutbox:
         if not isinstance(message, AwaitEnd):
             arguments = payload_of(message)
             scheduler = self._scheduler
-            _, sent.note, sent.earlier = scheduler.claim(
-                task, key, target, arguments, sent.signature
+            _, sent.note, sent.earlier = scheduler.retries.claim(
+                scheduler, task, key, target, arguments, sent.signature
             )
 
     def is_reused(self, key: StepKey) -> bool:
@@ -200,10 +200,12 @@ class RunOutbox:
         # strips the arguments, which the message already has.
         earlier = as_recorded(sent.earlier) if (sent := self._sent.get(key)) else None
         site = call_sites.here(task.site)
-        if sent and self._scheduler.recorded:
+        replay = self._scheduler.replay
+        if sent and replay.recorded:
             message = self._adopted(key, message, sent, site)
-        elif sent and (reworded := self._scheduler.reworded) and self._scheduler.recorded is None:
-            reworded.check(sent.described(key), without_context(payload_of(message)), site)
+        elif sent and replay.reworded and replay.recorded is None:
+            arguments = without_context(payload_of(message))
+            replay.reworded.check(sent.described(key), arguments, site)
         # The node may later fill in defaults for a call by name. ``given`` keeps the arguments as
         # the code passed them, so that a replay can compare those.
         is_untyped = sent and sent.signature is None and self._scheduler.level >= COMPLETED_CALLS
@@ -214,9 +216,9 @@ class RunOutbox:
         command = Send(key, *to, message, wanted, site, identity, earlier, given, note=note)
         if sent:
             # If the task is handling an error, remember that this message is part of the cleanup.
-            self._scheduler.note_call(key)
-            kept_keys = self._scheduler.kept_keys
-            if kept_keys and calls_code and self._scheduler.recorded is None:
+            self._scheduler.retries.note_call(key, self._scheduler.level)
+            kept_keys = self._scheduler.retries.kept_keys
+            if kept_keys and calls_code and self._scheduler.replay.recorded is None:
                 command = kept_keys.message(command)
         # The size decides where an activation ends, which must not depend on the context.
         size = len(without_context(payload_of(message))) + len(getattr(message, "reason", ""))
@@ -227,7 +229,7 @@ class RunOutbox:
 
     def _adopted(self, key: StepKey, message: Any, sent: SentMessage, site: str) -> Any:
         """In a replay, give a message its recorded arguments if they differ acceptably."""
-        replayed = self._scheduler.replayed
+        replayed = self._scheduler.replay.records
         old = replayed.next
         if type(old) is not Send or old.key != key:
             return message
@@ -236,7 +238,7 @@ class RunOutbox:
             recorded = without_parameters(recorded)  # the node has added the names
         if recorded != produced and replayed.may_adopt(sent.compared_by, recorded, produced):
             if sent.compared_by and sent.compared_by.may_change:
-                self._scheduler.note_reworded(sent.described(key), recorded, produced, site)
+                self._scheduler.replay.note_reworded(sent.described(key), recorded, produced, site)
             return evolve(message, arguments=recorded)
         return message
 

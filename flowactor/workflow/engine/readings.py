@@ -64,7 +64,7 @@ def marked(scheduler: Scheduler, kind: ReadingKind, subject: str) -> dict[str, b
     """
     if scheduler.readings is None:
         scheduler.readings = {}
-        for each in scheduler.recorded or ():
+        for each in scheduler.replay.recorded or ():
             if type(each) is MarkReading:
                 values = scheduler.readings.setdefault((each.kind, each.subject), {})
                 values[each.parameter] = each.value
@@ -94,8 +94,8 @@ def begin_context(scheduler: Scheduler, inherited_decimals: str = "") -> None:
     """
     if scheduler.level < RUN_CONTEXTS:
         return
-    if scheduler.recorded is not None:
-        decimals = recorded_decimals(scheduler.recorded)
+    if scheduler.replay.recorded is not None:
+        decimals = recorded_decimals(scheduler.replay.recorded)
     else:
         decimals = inherited_decimals or scheduler.context.program_decimals
         if decimals != STANDARD_SETTINGS:
@@ -128,7 +128,11 @@ def recorded_result(
     except InvalidInput as error:
         if scheduler is not None and has_readings:
             park(scheduler, str(error))
-        elif scheduler is not None and scheduler.recorded is not None and not scheduler.unreadable:
+        elif (
+            scheduler is not None
+            and scheduler.replay.recorded is not None
+            and not scheduler.unreadable
+        ):
             # An older run is being replayed. It may have seen the same error, so only report it.
             doubt(
                 f"{error}. {KEEP_OLD_CODE}" if keeps_type else str(error),
@@ -152,7 +156,7 @@ def recorded_error(failure: Failure) -> Exception:
     is_unknown = type(error) is StepFailed and error.error_type == name
     if was_unknown or not is_unknown:
         return error
-    if scheduler.recorded is None:
+    if scheduler.replay.recorded is None:
         number = str(len(fingerprints))
         mark(scheduler, MarkReading(ReadingKind.UNKNOWN_ERROR, name, number, _fingerprint(failure)))
     elif not _awaits_import(name):
@@ -199,7 +203,7 @@ def recorded_arguments(
 
     def defaults(names: Sequence[str]) -> dict[str, Any]:
         """Record the current defaults, or in a replay return the recorded defaults that differ."""
-        if scheduler.recorded is None:
+        if scheduler.replay.recorded is None:
             for name in names:
                 if value := _encoded(signature, name, signature.defaults[name]):
                     mark(scheduler, MarkReading(ReadingKind.DEFAULT, handler, name, value))

@@ -64,8 +64,8 @@ class RunTasks:
         An activation that is executed again may include new messages. Their handlers must not be
         treated as replaying.
         """
-        if self._scheduler.repeated_handlers is None:
-            self._scheduler.repeated_handlers = self._handlers
+        if self._scheduler.replay.repeated_handlers is None:
+            self._scheduler.replay.repeated_handlers = self._handlers
 
     def child_finished(self, task: Task, value: Any, error: BaseException | None) -> None:
         self._open -= 1

@@ -93,8 +93,8 @@ def _is_exiting(status: CancelStatus) -> bool:
         return False
     moment = describe_key(task.next_key(EXIT_BLOCK, "reading "))
     mark = MarkReading(ReadingKind.DEFAULT, EXIT_BLOCK, moment)
-    if scheduler.recorded is not None:
-        return mark in scheduler.recorded
+    if scheduler.replay.recorded is not None:
+        return mark in scheduler.replay.recorded
     if exit_depth(task) <= status.exit_depth:
         return False
     scheduler.marks += (mark,)

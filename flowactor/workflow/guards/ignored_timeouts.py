@@ -93,7 +93,7 @@ def check_moving_on(creating: FrameType | None) -> None:
 
 
 def _is_new_activation() -> bool:
-    return ACTIVE.scheduler is not None and ACTIVE.scheduler.recorded is None
+    return ACTIVE.scheduler is not None and ACTIVE.scheduler.replay.recorded is None
 
 
 def _report(frame: FrameType, mistake: str, *, is_certain: bool = True) -> None:

@@ -166,7 +166,7 @@ class MessageInterpreter(Interpreter):
 
     def _succeeds(self) -> bool:
         # A handler that has made no call relies on none, unless it has left out finished ones.
-        return self._root.error is None and bool(self._past or self._scheduler.earlier)
+        return self._root.error is None and bool(self._past or self._scheduler.retries.earlier)
 
     def _delivery(self) -> FailedDelivery | None:
         """Describe the calls of the handler, which has just failed."""

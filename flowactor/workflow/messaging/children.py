@@ -155,7 +155,7 @@ async def _child(
     returns = workflow.result_type if is_typed else call.returns
     keeps_type = call.signature is not None  # ``returns`` is from the child's own declaration
     outbox = scheduler.outbox
-    if scheduler.recorded is None and not isinstance(workflow, str):
+    if scheduler.replay.recorded is None and not isinstance(workflow, str):
         is_call = isinstance(workflow, Call)
         module = workflow.module if is_call else definition_of(workflow).cls.__module__
         outbox.started[call.name, start.version, module] = None
@@ -168,7 +168,7 @@ async def _child(
     else:
         child_id = checked_name(explicit_id, "child (its id)")
     sent = SentMessage(call.signature, has_reply=not start.on_end)
-    if call.signature is None and scheduler.recorded is not None:
+    if call.signature is None and scheduler.replay.recorded is not None:
         own = workflow.compared_by if isinstance(workflow, Call) else None
         sent.compared_by = own or _imported_signature(start)
     # In the retry of a failed run, look for the same start in that run, and reuse its child. A

@@ -155,7 +155,7 @@ def _derived_key(scheduler: Scheduler) -> str:
 
 def _recorded_key(scheduler: Scheduler, derived: str) -> str | None:
     """In a replay, return the key that the history has for this promise."""
-    recorded = scheduler.replayed.next
+    recorded = scheduler.replay.records.next
     if type(recorded) is CreatePromise and recorded.key.startswith(derived[:-SECRET_DIGITS]):
         return recorded.key
     return None

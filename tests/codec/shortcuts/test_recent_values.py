@@ -46,7 +46,7 @@ def fresh_memory(monkeypatch):
 
 
 def new_run():
-    return SimpleNamespace(level=LEVEL, live=True, unreadable="")
+    return SimpleNamespace(level=LEVEL, replay=SimpleNamespace(live=True), unreadable="")
 
 
 RUN = new_run()

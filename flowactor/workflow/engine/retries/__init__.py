@@ -2,6 +2,7 @@
 
 Further attempts of a single step are a different subject: see ``machine.execution.steps``.
 
+- ``retry_state`` holds the objects of the modules below for one run.
 - ``error_sources`` and ``cleanups`` record, when a run fails, where its retry has to begin.
 - ``call_matching`` has the rule by which a retry recognizes its origin's calls. ``item_values``,
   ``batch_calls`` and ``call_roles`` describe the calls for that rule.

@@ -112,7 +112,7 @@ class EarlierCalls:
 
     The interpreter calls ``begin`` before each activation, checks ``doubt`` after it, and calls
     ``check_end`` before the run succeeds. The scheduler calls ``spawned`` for each new task, and
-    ``claim`` for each step or message.
+    ``RetryState`` calls ``claim`` for each step or message.
 
     Attributes:
         doubt: set if the current activation must not be recorded.
@@ -320,7 +320,7 @@ class EarlierCalls:
         """
         if self._notes is None:
             self._notes = {}
-            for command in self._scheduler.recorded or ():
+            for command in self._scheduler.replay.recorded or ():
                 if isinstance(command, ScheduleStep | Send):
                     # A step's occurrence depends on the match (``_key_for``). So steps are indexed
                     # only by (path, name), and take their notes in order.
@@ -330,7 +330,7 @@ class EarlierCalls:
         notes = self._notes.get(new.key if new.is_message else (path, name))
         if notes:
             return notes.popleft() or CallNote()
-        is_replay = self._scheduler.recorded is not None
+        is_replay = self._scheduler.replay.recorded is not None
         return CallNote() if is_replay and not new.is_message else None
 
     def _key_for(self, task: Task, key: StepKey, call: EarlierCall | None) -> StepKey:
@@ -379,7 +379,7 @@ class EarlierCalls:
         if resolved is not None:
             return resolved
         # Older versions did not ask about batches, and a replay must send what they have sent.
-        was_sent = verdict.is_batch and self._scheduler.recorded is not None
+        was_sent = verdict.is_batch and self._scheduler.replay.recorded is not None
         if self.doubt is None and not was_sent:
             lines = explanation(
                 new, verdict, matching, cursor, signature.names if signature else ()
