@@ -17,10 +17,10 @@ from flowactor.codec.payloads.api import decode_payload
 from flowactor.errors import FlowactorError
 from flowactor.identity import RunId
 from flowactor.machine import Machine
+from flowactor.machine.actors.map_keys import unpack_key
 from flowactor.machine.actors.rows import ENTRY, PAST_ALL
 from flowactor.machine.events import SignalReceived
 from flowactor.machine.messages.kinds import Address, TellQueue
-from flowactor.workflow.keyed.map_keys import unpack_key
 
 _MAPS: Final = (b"running", b"places", b"aside")
 """The attributes of ``library.queues.QueueActor`` whose keys name runs and steps."""

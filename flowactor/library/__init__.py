@@ -5,7 +5,7 @@ Recovery, versioning, replay and simulation therefore work for them as for any o
 library uses only names that users can import, and a test checks this. These are the exceptions:
 
 - Built-in actors have reserved type names, and records that clients read.
-- Queues and debounce release runs that are held.
+- Queues and debounce release runs that are held. A queue shares its policy with the state machine.
 - A schedule identifies a start by its time (``serve``), so that the run's keys survive a restore.
 - The library's async functions report a forgotten ``await``, as steps do.
 - Sagas mark their compensations for metrics, traces and forks. A compensation runs in the context

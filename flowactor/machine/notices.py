@@ -9,6 +9,8 @@ Notices are only hints: actors read the state itself from the machine, by positi
 they are no longer in the state.
 """
 
+from collections.abc import Mapping, Sequence
+
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor._support.lazy_classes import frozen
 from flowactor.identity import NodeId, RunId, SessionId, Slot, StepKey, TimerKey
@@ -18,6 +20,7 @@ from flowactor.machine.forks.plan import ForkPlan
 from flowactor.machine.history import Checkpoint
 from flowactor.machine.messages.operations import Delivered, Lane
 from flowactor.machine.operations import Advance
+from flowactor.machine.queues.state import News
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 from flowactor.machine.state import RunSummary
 
@@ -286,6 +289,24 @@ class ActorHandled:
     outcome: str
 
 
+@fast_frozen
+class QueueDecided:
+    """The machine has handled messages of a queue's actor itself (``queues.direct``).
+
+    Attributes:
+        taken: the messages that it has taken from the inbox, by number.
+        news: the events of this log entry, which it has handled after these messages.
+        writes: the rows of the actor that have changed.
+    """
+
+    run_id: RunId
+    now_ns: int
+    taken: Mapping[int, RunEvent]
+    news: Sequence[News]
+    writes: Mapping[bytes, bytes]
+    admissions: Sequence[Send]
+
+
 @frozen
 class MessageRedelivered:
     """The failed message ``number`` of a keyed actor is in its inbox again, as ``new_number``."""
@@ -333,6 +354,7 @@ Notice = (
     | RunUnloaded
     | RunWoke
     | ActorHandled
+    | QueueDecided
     | MessageRedelivered
     | MessagesDiscarded
 )

@@ -37,6 +37,7 @@ from flowactor.levels import FOLLOWED_DEPLOYS
 from flowactor.limits import LEVEL
 from flowactor.machine.actors.lifecycle import IDLE
 from flowactor.machine.actors.rows import PAST_ALL, REMINDER, StatePage
+from flowactor.machine.actors.state_rows import StateRows
 from flowactor.machine.events import RunStarted
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.values.sealed_records import opened
@@ -55,7 +56,6 @@ from flowactor.workflow import App, Interpreter, RunInfo, WorkflowDefinition
 from flowactor.workflow.engine.interpreter import UnreadableValue
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.message import read_all
-from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.starting.schedules import ScheduleView
 
 _OPEN: Final = tuple(status for status in RunStatus if status.is_open)

@@ -6,11 +6,11 @@ from attrs import frozen
 
 from flowactor.client.connection.request_sender import expect
 from flowactor.errors import InvalidInput
+from flowactor.machine.actors.map_keys import unpack_key
 from flowactor.machine.actors.rows import ENTRY, HEAD, PAST_ALL
 from flowactor.protocol.calls import ActorRowsPage, ReadActorRows
 from flowactor.protocol.run_views import RunView
 from flowactor.web.visit import Visit
-from flowactor.workflow.keyed.map_keys import unpack_key
 
 _ENTRIES_SHOWN: Final = 20
 _COLLECTIONS_SHOWN: Final = 20

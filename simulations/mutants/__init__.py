@@ -285,6 +285,7 @@ RULES: Final = (
     "slot_until_the_end",
     "queue_keeps_its_rate",
     "queue_keeps_its_order",
+    "direct_decisions_match_the_actor",
     "key_keeps_its_limits",
     "parked_job_frees_its_slot",
     "backoff_frees_the_slot",

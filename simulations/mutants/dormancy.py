@@ -8,7 +8,6 @@ from attrs import evolve
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.unloading import Unloader
 from flowactor.cluster.service import listing
-from flowactor.library.due_order import DueOrder
 from flowactor.limits import SLOTS
 from flowactor.machine.dormancy.checks import CodeChecks
 from flowactor.machine.dormancy.index import DormantRuns
@@ -19,6 +18,7 @@ from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages import receive
 from flowactor.machine.migration import rows
 from flowactor.machine.owners.load import Load
+from flowactor.machine.queues.due_order import DueOrder
 from flowactor.machine.queues.queued_runs import QueuedRuns
 from flowactor.machine.replies import Done
 from flowactor.machine.requests.start import StartRun

@@ -4,9 +4,10 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.library import QueueActor
 from flowactor.machine.execution import holds, steps
 from flowactor.machine.queues import kept_slots
+from flowactor.machine.queues.direct import DirectQueues
+from flowactor.machine.queues.policy import QueuePolicy
 from flowactor.machine.queues.queued_steps import QueuedSteps, name_in_queue
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth, Pause, Scenario
@@ -24,21 +25,26 @@ KEY_LIMITS: Final = Workload(
 )
 
 
-@mutant(QueueActor._return_at, rule="key_keeps_its_limits", workload=KEY_LIMITS)
-def token_returns_early(original: Original, queue: QueueActor, due_ns: int, window: Any) -> None:
+@mutant(QueuePolicy._return_at, rule="key_keeps_its_limits", workload=KEY_LIMITS)
+def token_returns_early(original: Original, queue: QueuePolicy, due_ns: int, window: Any) -> None:
     """A run counts against the rate of its key for only half of the window."""
     original(queue, due_ns - window[1] // 2, window)
 
 
-@mutant(QueueActor._suspend_key, rule="key_keeps_its_limits", workload=KEY_LIMITS)
-def retry_after_holds_no_key(original: Original, queue: QueueActor, key: str, until: int) -> None:
+@mutant(QueuePolicy._suspend_key, rule="key_keeps_its_limits", workload=KEY_LIMITS)
+def retry_after_holds_no_key(original: Original, queue: QueuePolicy, key: str, until: int) -> None:
     """The other calls of a tenant continue after a ``RetryAfter``."""
 
 
-@mutant(QueueActor._limits_of, rule="key_keeps_its_limits", workload=KEY_LIMITS)
-def plan_applies_to_all_keys(original: Original, queue: QueueActor, key: str) -> Any:
+@mutant(QueuePolicy.limits_of, rule="key_keeps_its_limits", workload=KEY_LIMITS)
+def plan_applies_to_all_keys(original: Original, queue: QueuePolicy, key: str) -> Any:
     """Every key gets the limits that were set for one of them."""
-    return original(queue, next(iter(queue.own_limits), key))
+    return original(queue, next(iter(queue.state.own_limits), key))
+
+
+@mutant(DirectQueues.forget, rule="direct_decisions_match_the_actor", workload=KEY_LIMITS)
+def machine_keeps_old_rows(original: Original, queues: DirectQueues, run_id: Any) -> None:
+    """The machine decides on its cached state after the queue's actor has changed the rows."""
 
 
 @mutant(steps.send_to_queue, rule="every_attempt_is_admitted", workload=KEY_LIMITS)
@@ -104,11 +110,11 @@ def parked_job_blocks_its_queue(original: Original, live: Any, run: Any, queued:
     """A parked job keeps its slot until an operator comes."""
 
 
-@mutant(QueueActor._step_aside, rule="parked_job_frees_its_slot", workload=POISONED)
-def parked_job_is_overtaken(original: Original, queue: QueueActor, run_id: str) -> None:
+@mutant(QueuePolicy._step_aside, rule="parked_job_frees_its_slot", workload=POISONED)
+def parked_job_is_overtaken(original: Original, queue: QueuePolicy, run_id: str) -> None:
     """A parked job no longer counts for its key, so the next job of that key begins."""
     original(queue, run_id)
-    queue._line_up(queue.aside.pop(run_id)[0], -1)
+    queue.line_up(queue.state.aside.pop(run_id)[0], -1)
 
 
 RETRIED: Final = scripted(tasks_in_backoff.STORY)

@@ -12,6 +12,7 @@ from flowactor.machine.actors.failed_messages import FailedMessages
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.actors.reminders import Reminders
 from flowactor.machine.actors.rows import ClearedEntries
+from flowactor.machine.actors.state_rows import StateRows
 from flowactor.machine.execution import continuation
 from flowactor.machine.interaction.updates import Updates
 from flowactor.machine.migration import rows as slot_rows
@@ -19,7 +20,6 @@ from flowactor.machine.rows import history
 from flowactor.simulation.faults import Fault, SlowLink
 from flowactor.simulation.scenario import Act, AskQuery, Depth, Scenario, Update
 from flowactor.workflow import App, Interpreter
-from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.keyed.state import ActorObject
 from simulations import swarm
 from simulations.continue_as_new import check_continue_as_new, draw_continue_as_new

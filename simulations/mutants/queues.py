@@ -6,10 +6,11 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.library import QueueActor, ScheduleActor, flow_context
+from flowactor.library import ScheduleActor, flow_context
 from flowactor.machine.execution import holds
 from flowactor.machine.messages.exchange import MessageExchange
 from flowactor.machine.queues.declarations import Declarations
+from flowactor.machine.queues.policy import QueuePolicy
 from flowactor.machine.queues.queued_runs import QueuedRuns
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.index import RetentionIndex
@@ -48,14 +49,14 @@ def terminated_run_keeps_its_slot(original: Original, queued_runs: QueuedRuns, r
         original(queued_runs, run)
 
 
-@mutant(QueueActor._next_of, rule="slot_until_the_end", workload=QUEUES)
-def key_has_no_limit(original: Original, queue: QueueActor, key: str, admitted: int) -> Any:
+@mutant(QueuePolicy._next_of, rule="slot_until_the_end", workload=QUEUES)
+def key_has_no_limit(original: Original, queue: QueuePolicy, key: str, admitted: int) -> Any:
     """The admitted runs of a key do not count."""
     return original(queue, key, 0)
 
 
-@mutant(QueueActor._admit_without_keys, rule="slot_until_the_end", workload=KEYLESS)
-def batch_is_too_large(original: Original, queue: QueueActor, count: int) -> Any:
+@mutant(QueuePolicy._admit_without_keys, rule="slot_until_the_end", workload=KEYLESS)
+def batch_is_too_large(original: Original, queue: QueuePolicy, count: int) -> Any:
     """Runs without a key get one slot more than there is."""
     return original(queue, count + 1)
 
@@ -85,21 +86,21 @@ def queued_debounce_drops_the_arguments(
     return bool(hold and hold.is_in_line) or original(live, run, message, digest)
 
 
-@mutant(QueueActor._began, rule="queue_keeps_its_rate", workload=MISBEHAVING_CODE)
+@mutant(QueuePolicy._began, rule="queue_keeps_its_rate", workload=MISBEHAVING_CODE)
 def begun_run_is_forgotten(
-    original: Original, queue: QueueActor, run_id: str, key: str, reports: bool
+    original: Original, queue: QueuePolicy, run_id: str, key: str, reports: bool
 ) -> None:
     """A run counts against the rate only until it has begun."""
     original(queue, run_id, key, reports)
-    queue.begun.drop(len(queue.begun))
+    queue.state.begun.drop(len(queue.state.begun))
 
 
-@mutant(QueueActor._has_room, rule="queue_keeps_its_rate", workload=MISBEHAVING_CODE)
-def admitted_run_does_not_count(original: Original, queue: QueueActor, settings: Any) -> Any:
+@mutant(QueuePolicy._has_room, rule="queue_keeps_its_rate", workload=MISBEHAVING_CODE)
+def admitted_run_does_not_count(original: Original, queue: QueuePolicy, settings: Any) -> Any:
     """A run counts against the rate only when it has reported its beginning."""
-    starting, queue.starting = queue.starting, 0
+    starting, queue.state.starting = queue.state.starting, 0
     has_room = original(queue, settings)
-    queue.starting = starting
+    queue.state.starting = starting
     return has_room
 
 
@@ -111,11 +112,13 @@ def priority_is_lost(
     original(queued_runs, run, queued, evolve(message, priority=0))
 
 
-@mutant(QueueActor._next_of, rule="queue_keeps_its_order", workload=QUEUES)
-def newest_of_a_key_is_first(original: Original, queue: QueueActor, key: str, admitted: int) -> Any:
+@mutant(QueuePolicy._next_of, rule="queue_keeps_its_order", workload=QUEUES)
+def newest_of_a_key_is_first(
+    original: Original, queue: QueuePolicy, key: str, admitted: int
+) -> Any:
     """Runs of one key and priority begin in reverse order."""
     first = original(queue, key, admitted)
-    return first and max(place for place in queue.lines if place[:2] == first[:2])
+    return first and max(place for place in queue.state.lines if place[:2] == first[:2])
 
 
 @mutant(MessageExchange._with_turn, rule="queue_keeps_its_order", workload=QUEUES)

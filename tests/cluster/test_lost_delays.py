@@ -8,8 +8,8 @@ import trio
 
 import flowactor as fa
 from flowactor.identity import slot_of
-from flowactor.library import queues
 from flowactor.limits import SLOTS
+from flowactor.machine.queues import policy
 from flowactor.placement.operations import ChangeSettings, CreateGroup
 from tests.cluster.harness import Member, cluster
 from tests.cluster.restoring import run_restore
@@ -30,8 +30,8 @@ APP = fa.App([note], queues=[fa.Queue("jobs", concurrency=1)])
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch):
     """The queue asks soon, and needs several rounds for five runs."""
-    monkeypatch.setattr(queues, "AT_ONCE_MAX", 2)
-    monkeypatch.setattr(queues, "OVERDUE_SECONDS_MIN", 1)
+    monkeypatch.setattr(policy, "AT_ONCE_MAX", 2)
+    monkeypatch.setattr(policy, "OVERDUE_SECONDS_MIN", 1)
     BEGUN.clear()
 
 

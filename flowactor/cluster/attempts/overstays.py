@@ -1,9 +1,10 @@
 """Frees the queue slots that are kept for bodies which have outlived their attempts.
 
-After a timeout, the attempt's ``FailAttempt`` makes the queue keep the slot (``library.queues``).
-After a cancellation, the state machine does (``machine.queues.kept_slots``). When the body ends,
-this node tells the queue directly, because the run may have ended or moved by then. If that signal
-is lost with the node, the time runs out instead.
+After a timeout, the attempt's ``FailAttempt`` makes the queue keep the slot
+(``machine.queues.policy``). After a cancellation, the state machine does
+(``machine.queues.kept_slots``). When the body ends, this node tells the queue directly, because the
+run may have ended or moved by then. If that signal is lost with the node, the time runs out
+instead.
 """
 
 from collections.abc import Callable

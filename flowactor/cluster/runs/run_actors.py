@@ -239,6 +239,7 @@ class RunActors:
                     | notices.RunDeleted()
                     | notices.RunImported()
                     | notices.ActorHandled()
+                    | notices.QueueDecided()
                     | notices.MessageRedelivered()
                     | notices.MessagesDiscarded()
                 ):

@@ -21,12 +21,12 @@ from typing import Final, Literal
 from flowactor.codec.records import encode, encode_plain
 from flowactor.identity import RunId
 from flowactor.limits import QUEUE_KEYS_MAX
+from flowactor.machine.actors.map_keys import pack_key, unpack_key
 from flowactor.machine.actors.rows import ENTRY, PAST_ALL
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.machine.state import Hold, StepState
 from flowactor.protocol.calls import Backlog, ReadBacklog
 from flowactor.storage import Select
-from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
 
 # ruff: noqa: S608  # strings from clients are written in hexadecimal
 

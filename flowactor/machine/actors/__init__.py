@@ -14,8 +14,9 @@ A new owner reads the rows, and replays from the ``BeginMessage`` that has no ma
 
 **Invariants.**
 
-1. Rows change only at ``EndMessage``. A query sees one consistent state: while it runs, the machine
-   keeps the previous values of the rows that change.
+1. Rows change only at ``EndMessage``, except that the machine changes the rows of an idle queue
+   (``machine.queues.direct``). A query sees one consistent state: while it runs, the machine keeps
+   the previous values of the rows that change.
 2. The number of a message is the first part of its task paths, so the run ids of children never
    repeat. Idempotency keys and random numbers derive from ``machine.execution.call_identities``
    instead.

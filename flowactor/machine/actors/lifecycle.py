@@ -19,11 +19,11 @@ deleted actor remains keeps retried updates from taking effect twice. The actors
 schedules never expire. Since level 12, the actor of a debounce counts as deleted once it is idle
 and all its runs have ended, because it then has nothing to remember.
 
-**What a change must preserve.** Only an actor without a current message may rest, because
-``_may_idle`` does not check that. Rows are written through ``_write``, or a reminder would never
-fire.
+**What a change must preserve.** Only an actor without a current message may rest. Rows are written
+through ``_write`` or ``write_idle``, or a reminder would never fire.
 """
 
+from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from itertools import pairwise
 from typing import Final
@@ -135,6 +135,8 @@ class KeyedActors:
         rows: their attributes and reminders.
         failed: their failed messages.
         active: the active actors, read-only.
+        active_queues: the workflow ids of the active actors of queues, read-only.
+        on_change: is called with each actor whose messages have ended, and may have changed rows.
     """
 
     def __init__(
@@ -144,6 +146,8 @@ class KeyedActors:
         self.watch: Final = BuiltInWatch(rows, slots, self.rows)
         self.failed: Final = FailedMessages(rows, slots, live)
         self.active: Final[dict[RunId, ActorState]] = {}
+        self.active_queues: Final[set[str]] = set()
+        self.on_change: Callable[[RunId], None] = lambda _: None
         self._live: Final = live
         self._ownership: Final = ownership
         self._states: Final = live.records.table(ACTORS)
@@ -165,9 +169,12 @@ class KeyedActors:
         self.watch.reset(self._live.clock_ns)
         self._resting = DueQueue()  # the idle timers of the resting actors
         self.active.clear()
+        self.active_queues.clear()
         for run_id, run in self._live.open.items():
             if run.version == ACTOR_VERSION:
                 self._keep(run_id, self._states.require(run_id))
+            if run.workflow_type == QUEUE_TYPE:
+                self.active_queues.add(run.workflow_id)
 
     def _keep(self, run_id: RunId, state: ActorState) -> None:
         """Update an active actor's state and its idle timer in memory."""
@@ -228,6 +235,8 @@ class KeyedActors:
     def _activated(self, run: RunState, state: ActorState) -> RunState:
         """Register a new or woken actor as active, and park it if no node can run it."""
         self._put(run, state, rests=True)  # in case no message follows
+        if run.workflow_type == QUEUE_TYPE:
+            self.active_queues.add(run.workflow_id)
         if not run.owner:
             self._ownership.assign_owner(run)  # parks it
         return run
@@ -267,8 +276,30 @@ class KeyedActors:
 
     def _may_idle(self, run: RunState) -> bool:
         """True if the actor has no work left. Otherwise it rests again after its last message."""
-        is_clearing = run.run_id in self.rows.cleared.by_run or run.run_id in self.failed.backlogs
-        return not (run.inbox or self._live.hold_of(run.run_id) or is_clearing)
+        return not run.inbox and self.is_between_messages(run)
+
+    def is_between_messages(self, run: RunState) -> bool:
+        """True if nothing but its inbox keeps an active actor from becoming idle."""
+        run_id = run.run_id
+        is_clearing = run_id in self.rows.cleared.by_run or run_id in self.failed.backlogs
+        return not (self.active[run_id].current or self._live.hold_of(run_id) or is_clearing)
+
+    def take_over(self, run: RunState) -> None:
+        """Empty the inbox of an actor that ``is_between_messages``, and make the actor idle. The
+        caller has handled these messages.
+        """
+        self._live.inbox.clear(run)
+        self._put(run, self._trim(run, self.active[run.run_id], run.history_length), rests=False)
+        self._idle(run)
+
+    def write_idle(self, run: RunState | RunSummary, writes: Mapping[bytes, bytes]) -> None:
+        """Change the rows of an idle actor. No history row has these changes, so they are added to
+        the digest by which replicas are compared.
+        """
+        for key in [key for key in writes if key.startswith(REMINDER)]:
+            self._index_reminder(run, key, writes[key])
+        self.rows.put_idle(run.run_id, writes)
+        self._live.journal.fold(b"".join([*writes, *writes.values()]))
 
     def resumed(self, run: RunState) -> None:
         """Restart the idle timer after a pause, clearing or backlog, in case no message follows."""
@@ -278,6 +309,7 @@ class KeyedActors:
     def _idle(self, run: RunState) -> None:
         """Unload an actor. The new epoch rejects any late activation from its former owner."""
         del self.active[run.run_id]
+        self.active_queues.discard(run.workflow_id)
         end_delay(self._live, run)
         self._live.nodes.set_owner(run, NodeId(0))
         # ``suspicion`` measures how likely it is that the actor's code has crashed a node.
@@ -359,6 +391,7 @@ class KeyedActors:
         for end in ends:
             self._change(run, end)
         if ends:
+            self.on_change(run.run_id)
             state = evolve(state, current=None, current_row=0, idle_ns=ends[-1].idle_ns)
             state = self._trim(run, self._note_answers(advance, state), row)
         for before, command in pairwise((None, *advance.commands)):
@@ -406,10 +439,7 @@ class KeyedActors:
         statistics of built-in actors current.
         """
         if key.startswith(REMINDER):
-            if before := self.rows.get(run.run_id, key):
-                self.reminders.discard(run.slot, records.decode(before).due_ns, run.run_id, key)
-            if value:
-                self.reminders.add(run.slot, records.decode(value).due_ns, run.run_id, key)
+            self._index_reminder(run, key, value)
         elif key == SCHEDULE_COUNTS and run.workflow_type == SCHEDULE_TYPE:
             _, name = actor_of(run.workflow_id)
             for what, count in new_outcomes(self.rows.get(run.run_id, key), value):
@@ -421,6 +451,14 @@ class KeyedActors:
         elif run.workflow_type == QUEUE_TYPE and value and key.startswith(ADMITTED):
             self.watch.admitted(run.run_id, self._live.clock_ns)
         self.rows.put(run.run_id, key, value)
+
+    def _index_reminder(self, run: RunState | RunSummary, key: bytes, value: bytes) -> None:
+        """Update the index of reminders, before the row ``key`` gets this value."""
+        slot = slot_of(run.workflow_id)
+        if before := self.rows.get(run.run_id, key):
+            self.reminders.discard(slot, records.decode(before).due_ns, run.run_id, key)
+        if value:
+            self.reminders.add(slot, records.decode(value).due_ns, run.run_id, key)
 
     def _note_answers(self, advance: Advance, state: ActorState) -> ActorState:
         """Record when this activation answered its updates, so that ``_trim`` can forget them."""

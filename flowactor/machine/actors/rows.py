@@ -13,7 +13,7 @@ gets a ``Fresh`` record, which keeps it visible. For example:
    record.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
@@ -206,11 +206,29 @@ class ActorRows:
         return b"" if self.cleared.is_obsolete(run_id, key) else value
 
     def put(self, run_id: RunId, key: bytes, value: bytes) -> None:
-        for snapshot in self._snapshots.get(run_id, {}).values():
-            before = self.get(run_id, key)
-            snapshot.setdefault((run_id, key), (before,) if before else None)
+        self._save_for_snapshots(run_id, (key,))
         self.cleared.written(run_id, key, value)
-        self._rows.add((RowWrite(ACTOR_STATE.name, (run_id, key), (value,) if value else None),))
+        self._add(run_id, {key: value})
+
+    def put_idle(self, run_id: RunId, writes: Mapping[bytes, bytes]) -> None:
+        """Like ``put``, for the rows of an idle actor, which has no clearings."""
+        self._save_for_snapshots(run_id, writes)
+        self._add(run_id, writes)
+
+    def _save_for_snapshots(self, run_id: RunId, keys: Collection[bytes]) -> None:
+        for snapshot in self._snapshots.get(run_id, {}).values():
+            for key in keys:
+                before = self.get(run_id, key)
+                snapshot.setdefault((run_id, key), (before,) if before else None)
+
+    def _add(self, run_id: RunId, writes: Mapping[bytes, bytes]) -> None:
+        table = ACTOR_STATE.name
+        self._rows.add(
+            [
+                RowWrite(table, (run_id, key), (data,) if data else None)
+                for key, data in writes.items()
+            ]
+        )
 
     def clear_large(self, run_id: RunId, prefix: bytes, few: int) -> None:
         """Clear the collections under ``prefix`` that have more than ``few`` rows."""

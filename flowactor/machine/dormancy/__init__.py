@@ -28,5 +28,5 @@ policy can also change between releases, because it is not replicated.
   reaches the run, or when it wakes.
 - If many timers fall due together, they fire at the pace that the group can handle. An operation on
   one run can then overtake the timers of other runs, but never the timers of its own run. Queues
-  restore the order of their delayed runs (``library.due_order``).
+  restore the order of their delayed runs (``machine.queues.due_order``).
 """

@@ -138,7 +138,9 @@ def _reply(state: MachineState, sender: Address, send: Send, reply: SendReply) -
 
 
 def _report_if_missing(state: MachineState, queue: Address, send: Send, asked: TellQueue) -> Done:
-    """Tell a queue if it expects a run in vain (``library.due_order``). The run does not wake."""
+    """Tell a queue if it expects a run in vain (``machine.queues.due_order``). The run does not
+    wake.
+    """
     live = state.live
     run_id = RunId(send.run_id)
     with live.inspect(run_id):

@@ -1,4 +1,5 @@
-"""The replicated state of queues and schedules. Their logic is in ``flowactor.library``.
+"""The replicated state of queues and schedules, and the policy of queues.
 
-Each queue and schedule is run by a built-in keyed actor.
+Each queue and schedule is a built-in keyed actor of ``flowactor.library``. A queue's decisions are
+in ``policy``, which the state machine usually calls without waking that actor (``direct``).
 """

@@ -20,7 +20,8 @@ The actors get these signals, whose handlers are in ``library``:
 - ``recall``: these were the previous settings, which older levels did not make the actor keep.
 - ``suspend``: a deploy has removed the schedule. A removed queue gets no signal, and keeps working.
 - ``replan``, ``restored``: see ``revive_schedules`` and ``note_restore``.
-- ``hear``: a batch of events for a queue, such as runs that have joined or left it.
+- ``hear``: a batch of events for a queue, such as runs that have joined or left it. Since
+  level 13, ``direct`` usually handles these events without a signal.
 """
 
 from collections import defaultdict
@@ -54,6 +55,7 @@ from flowactor.machine.queues.declared import (
     Shard,
     shards_of,
 )
+from flowactor.machine.queues.state import News
 from flowactor.machine.queues.turns import TURNS, in_turn
 from flowactor.machine.replies import Done, Rejected
 from flowactor.machine.rows.chained import ChainedRows
@@ -117,8 +119,9 @@ class Declarations:
         self._live: Final = live
         self._actors: Final = actors
         self._owners: Final = owners
-        # The queue events of the current log entry by shard, until ``flush`` sends them.
-        self.events: Final[dict[str, list[tuple[object, ...]]]] = {}
+        # The queue events of the current log entry by shard, until ``direct`` handles them or
+        # ``flush`` sends them.
+        self.events: Final[dict[str, list[News]]] = {}
         self.known: Final[dict[str, Declaration]] = {
             actor: records.decode(data) for actor, data in rows.scan(DECLARATIONS.name)
         }
@@ -371,7 +374,7 @@ class Declarations:
         The queue's ``hear`` handler unpacks this layout, and inboxes store it, so it must not
         change. The *ticket* tells apart the times that one run or step has joined.
         """
-        item = (
+        item: News = (
             message.what,
             run.workflow_id,
             f"{run.run_id} {message.step}" if message.step else run.run_id,
@@ -388,13 +391,8 @@ class Declarations:
 
     def flush(self) -> None:
         """Send each queue the events of this log entry, batched into as few signals as possible."""
-        times = [self._live.clock_ns] if self._live.level >= DUE_ORDER else []
         for actor, events in self.events.items():
-            for first in range(0, len(events), QUEUE_NEWS_MAX):
-                part = [list(item) for item in events[first : first + QUEUE_NEWS_MAX]]
-                data = payloads.encode_payload(
-                    [part, *times], Any, "news", level=self._live.level, described=False
-                )
+            for data in encoded_news(events, self._live.clock_ns, self._live.level):
                 self._signal(actor, "hear", data)
         self.events.clear()
 
@@ -405,6 +403,19 @@ class Declarations:
         if not isinstance(run, RunState):
             run = self._actors.wake(run.run_id)
         self._live.enqueue(run, SignalReceived(name, arguments))
+
+
+def in_portions(news: Sequence[News]) -> list[list[News]]:
+    """Split the events of one log entry into those that a queue hears at once."""
+    return [list(news[at : at + QUEUE_NEWS_MAX]) for at in range(0, len(news), QUEUE_NEWS_MAX)]
+
+
+def encoded_news(news: Sequence[News], now_ns: int, level: int) -> Iterator[bytes]:
+    """The arguments of the signals ``hear`` for the events of one log entry."""
+    times = [now_ns] if level >= DUE_ORDER else []
+    for portion in in_portions(news):
+        arguments = [[list(item) for item in portion], *times]
+        yield payloads.encode_payload(arguments, Any, "news", level=level, described=False)
 
 
 def _by_actor(apps: Iterable[DeclareApp]) -> defaultdict[str, list[Declaration]]:

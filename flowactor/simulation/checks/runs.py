@@ -68,6 +68,7 @@ from flowactor.simulation.checks.features.balance import (
     check_move,
     check_no_body_is_left,
 )
+from flowactor.simulation.checks.features.direct_decisions import check_decision
 from flowactor.simulation.checks.features.dormancy import check_dormant_runs, contents_of
 from flowactor.simulation.checks.features.messages import MessagesChecker
 from flowactor.simulation.checks.features.queues import check_idle_slots
@@ -345,6 +346,8 @@ class RunsChecker:
         match notice:
             case notices.Advanced():
                 self._advanced(node, index, notice, machine)
+            case notices.QueueDecided():
+                self._queue_decided(notice, machine)
             case notices.RunOpened(run_id=run_id):
                 self._opened(node, index, run_id, machine)
             case notices.OwnerChanged(run_id=run_id, owner=owner, epoch=epoch):
@@ -369,15 +372,13 @@ class RunsChecker:
                 if not stale and operation != "AnnounceNode":
                     raise CheckFailed("I22", f"{operation} could never have been applied: {reason}")
             case notices.RunParked(run_id=run_id):
-                self.runs[run_id].status = RunStatus.PARKED
-                self.runs[run_id].owner = 0
+                self.runs[run_id].status, self.runs[run_id].owner = RunStatus.PARKED, 0
             case notices.ActorIdled(run_id=run_id, epoch=epoch):
                 self._idled(self.runs[run_id], epoch, machine)
             case notices.RunUnloaded():
                 self._unloaded(notice, machine)
             case notices.ActorWoke(run_id, owner) | notices.RunWoke(run_id, owner):
-                self.runs[run_id].owner = NodeId(owner)
-                self.runs[run_id].dormant = None
+                self.runs[run_id].owner, self.runs[run_id].dormant = NodeId(owner), None
             case notices.HoldChanged():
                 self._hold_changed(notice, machine)
             case notices.RunForked():
@@ -404,6 +405,13 @@ class RunsChecker:
                 pass
             case _:
                 assert_never(notice)
+
+    def _queue_decided(self, decided: notices.QueueDecided, machine: Machine) -> None:
+        actor = self.runs[decided.run_id].actor
+        assert actor is not None, "a queue is an actor"
+        messages = check_decision(actor, decided, machine.level)
+        self.books.admissions.decided(actor, decided.now_ns, messages, decided.admissions)
+        self._coverage["queue decided without its actor"] += 1
 
     def _steps_due(self, run_id: RunId, steps: Iterable[StepKey], machine: Machine) -> None:
         pending = machine.runs[run_id].steps if run_id in machine.runs else {}

@@ -35,11 +35,11 @@ from flowactor.codec.payloads.context import level_in_effect
 from flowactor.errors import InvalidInput
 from flowactor.levels import DESCRIBED_VALUES, NAMED_VALUES, TYPED_MAP_KEYS
 from flowactor.limits import LEVEL
+from flowactor.machine.actors.map_keys import key_mismatch, pack_key, unpack_key
+from flowactor.machine.actors.state_rows import StateRows
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.keyed.key_types import KeyType, key_type_from, with_shapes_of
-from flowactor.workflow.keyed.map_keys import key_mismatch, pack_key, unpack_key
-from flowactor.workflow.keyed.rows import StateRows
 
 # ruff: noqa: SLF001  # CollectionRows stores the collections of this module
 

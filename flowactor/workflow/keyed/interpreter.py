@@ -34,6 +34,7 @@ from flowactor.limits import (
     ACTOR_CACHE_BYTES_MAX,
     QUEUE_CACHE_BYTES_MAX,
 )
+from flowactor.machine.actors.state_rows import StateRows
 from flowactor.machine.commands import BeginMessage, Command
 from flowactor.machine.events import RunEvent, is_actor_message
 from flowactor.machine.history import Arrived, HistoryRecord
@@ -44,7 +45,6 @@ from flowactor.workflow.engine.scheduler import RunInfo
 from flowactor.workflow.keyed.collections import UnreadableState
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.message import MessageInterpreter
-from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.steps.calls import StepCall
 
 

@@ -41,7 +41,7 @@ from flowactor.codec.payloads.context import level_in_effect
 from flowactor.errors import InvalidInput
 from flowactor.limits import LEVEL
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, LAYOUT
-from flowactor.workflow.keyed.rows import StateRows
+from flowactor.machine.actors.state_rows import StateRows
 
 KeyHints = tuple[tuple[str, Any], ...]
 """The name of each attribute with the type of its keys, which is ``Any`` unless it is a ``Map``."""

@@ -29,6 +29,7 @@ from flowactor.identity import BUILT_IN_TYPES, actor_of
 from flowactor.levels import FAILED_MESSAGES, RETRIED_MESSAGES, SEARCHABLE_CONTEXTS, STABLE_KEYS
 from flowactor.limits import LEVEL
 from flowactor.machine.actors.rows import ENTRY, reminder_key
+from flowactor.machine.actors.state_rows import StateRows
 from flowactor.machine.commands import (
     AnswerUpdate,
     BeginMessage,
@@ -68,7 +69,6 @@ from flowactor.workflow.engine.scheduler import RunInfo, Scheduler
 from flowactor.workflow.forks.redeliveries import plan_redelivery, renumbered
 from flowactor.workflow.keyed.collections import lose
 from flowactor.workflow.keyed.definition import DELETE, ActorDefinition
-from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.keyed.state import ActorObject
 from flowactor.workflow.logs import logger
 from flowactor.workflow.messaging.handles import RunHandle

@@ -28,6 +28,7 @@ from flowactor.identity import BUILT_IN_TYPES
 from flowactor.levels import DESCRIBED_VALUES, NONE_ATTRIBUTES, TRACEBACKS
 from flowactor.limits import PAYLOAD_BYTES_MAX
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, LAYOUT
+from flowactor.machine.actors.state_rows import StateRows
 from flowactor.workflow.engine.errors.failures import encode_failure, error_texts
 from flowactor.workflow.engine.read_only import fields_of
 from flowactor.workflow.engine.run_level import has_level
@@ -44,7 +45,6 @@ from flowactor.workflow.keyed.collections import (
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.key_types import KeyType, has_source_of_init, key_type_of
 from flowactor.workflow.keyed.layout import ActorLayout, layout_in
-from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.starting.queues import Queue
 
 _IMMUTABLE: Final = frozenset({str, int, float, bool, bytes, type(None), Queue})

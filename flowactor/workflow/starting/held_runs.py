@@ -1,7 +1,6 @@
 """Lets the actors of the library admit and postpone runs that have not begun."""
 
 from flowactor.errors import AlreadyClosed, NotFound
-from flowactor.limits import QUEUE_PRIORITY_MAX
 from flowactor.machine.messages.kinds import Admit, Postpone, TellQueue, Wanted
 from flowactor.machine.values.input_digests import digest_in_advance
 from flowactor.workflow.engine.context import current
@@ -22,13 +21,6 @@ async def admit(workflow_id: str, entry: str, ticket: int, *, reports: bool) -> 
     outbox = scheduler.outbox
     message = Admit(ticket, reports, step)
     outbox.emit(task, outbox.key(task, "admit"), (workflow_id, run_id), message, Wanted.NONE)
-
-
-def is_interrupted_step(run_id: str, priority: int) -> bool:
-    """True if a ``joined`` event with this id and priority asks for the slot of an attempt that a
-    change of the owner has cut off (``machine.queues.queued_steps``).
-    """
-    return priority == QUEUE_PRIORITY_MAX and " " in run_id
 
 
 async def ask_about_overdue(workflow_id: str, run_id: str, due_ns: int, number: int) -> None:

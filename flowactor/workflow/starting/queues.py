@@ -38,12 +38,10 @@ class Queue:
     each key are admitted in the order they were started. An attempt of a step that is called with
     ``options(queue=...)`` counts like a run.
 
-    A queue applies backpressure: while more than 8 messages are waiting for its actor, starts in
-    the same group return a little later. If the actor's node dies, admissions stall for about one
-    owner lease (1.5 seconds).
-
-    Each queue is managed by a built-in actor, such as ``flowactor.Queue/mails``. That actor refuses
-    ``delete`` and ``skip``, because the queued runs would then wait forever.
+    A built-in actor, such as ``flowactor.Queue/mails``, stores each queue and applies changes of
+    its settings. That actor refuses ``delete`` and ``skip``, because the queued runs would then
+    wait forever. While more than 8 messages are waiting for it, starts in the same group return a
+    little later.
 
     **Order.** With several groups, the queue arranges concurrent starts roughly as they reached
     their node, so that all processes have work. It does not rearrange runs with the same key,

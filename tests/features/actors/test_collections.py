@@ -11,15 +11,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowactor as fa
+from flowactor.machine.actors.map_keys import pack_key, unpack_key
 from flowactor.machine.actors.rows import LAYOUT, ActorRows
+from flowactor.machine.actors.state_rows import StateRows
 from flowactor.machine.commands import EndMessage
 from flowactor.machine.history import HistoryJournal
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import RunRecords
 from flowactor.workflow import definition_of
 from flowactor.workflow.keyed.collections import UnreadableState
-from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
-from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.keyed.state import ActorObject
 from tests.machine.rows import Rows
 

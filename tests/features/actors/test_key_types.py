@@ -9,10 +9,10 @@ import pytest
 
 import flowactor as fa
 from flowactor.machine.actors.rows import StatePage
+from flowactor.machine.actors.state_rows import StateRows
 from flowactor.machine.commands import EndMessage
 from flowactor.workflow import definition_of
 from flowactor.workflow.keyed.collections import UnreadableState
-from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.keyed.state import ActorObject
 from tests.released.recordings import recording
 

@@ -6,25 +6,21 @@ from random import Random
 import pytest
 
 import flowactor as fa
-from flowactor.library import QueueActor, queues
+from flowactor.library import QueueActor
+from flowactor.machine.queues.policy import QueuePolicy
 
 
 @pytest.mark.parametrize("keys", [[""], ["", "", "", "a"], ["", "a", "b"]], ids=len)
-async def test_generated_news_keep_the_limits_and_the_order(keys, monkeypatch):
-    """The oracle is a plain list of the waiting runs, so it has none of the actor's shortcuts."""
+def test_generated_news_keep_the_limits_and_the_order(keys):
+    """The oracle is a plain list of the waiting runs, so it has none of the policy's shortcuts."""
     waiting, running = {}, {}
 
     def eligible():
         counts = Counter(running.values())
         return [run for run, (key, _) in waiting.items() if not key or counts[key] < 2]
 
-    async def admit(_, run, __, *, reports):
-        admitted.append(run)
-
-    monkeypatch.setattr(queues, "admit", admit)
-    monkeypatch.setattr(queues, "time_ns", lambda: 1)
     for seed in range(20):
-        rng, admitted = Random(seed), []
+        rng = Random(seed)
         waiting.clear()
         running.clear()
         limit = rng.randint(1, 6)
@@ -41,9 +37,10 @@ async def test_generated_news_keep_the_limits_and_the_order(keys, monkeypatch):
             for number in range(rng.randint(0, 6 if had_line else 1)):
                 waiting[run := f"{turn}-{number}"] = rng.choice(keys), rng.choice([0, 0, 1])
                 news.append(("joined", "", run, 1, *waiting[run]))
-            await actor.hear(news)
-            while admitted:
-                key, priority = waiting[run := admitted.pop(0)]
+            policy = QueuePolicy(actor, now_ns=1)
+            policy.hear(news)
+            for _, run, _, _ in policy.admissions:
+                key, priority = waiting[run]
                 assert priority == max(waiting[each][1] for each in eligible()), seed
                 assert run == next(x for x in eligible() if waiting[x] == (key, priority)), seed
                 running[run] = waiting.pop(run)[0]

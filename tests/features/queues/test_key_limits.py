@@ -8,7 +8,7 @@ import trio
 
 import flowactor as fa
 from flowactor.library import QueueActor
-from flowactor.workflow.keyed.rows import StateRows
+from flowactor.machine.actors.state_rows import StateRows
 from tests.cluster.harness import cluster
 from tests.features.messages.conftest import add_group
 from tests.features.queues.jobs import Job, most_at_once

@@ -4,8 +4,8 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.library import queues
 from flowactor.limits import QUEUE_BACKLOG_MAX, RESEND_SECONDS
+from flowactor.machine.queues import policy
 from flowactor.observability.events import DeclarationIgnored
 from tests.cluster.pasts import own_queues
 from tests.features.messages.conftest import add_group
@@ -224,7 +224,7 @@ async def test_every_way_to_start_takes_a_queue(autojump_clock, nodes):
 @pytest.mark.long
 async def test_changes_last_until_another_declaration(autojump_clock, nodes, monkeypatch):
     """A restart does not undo them. A new declaration also applies to the waiting runs."""
-    monkeypatch.setattr(queues, "AT_ONCE_MAX", 2)
+    monkeypatch.setattr(policy, "AT_ONCE_MAX", 2)
     async with nodes(per_key=1, release=2) as c:
         for key in "abcde" * 4:
             await c.client(1).start(Job.run, 900, queue="q", key=key)

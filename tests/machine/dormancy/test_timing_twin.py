@@ -14,9 +14,9 @@ import trio
 
 import flowactor as fa
 from flowactor.levels import DUE_ORDER
-from flowactor.library import queues
 from flowactor.limits import LEVEL, QUEUE_KEY_BYTES_MAX, WAKE_NS_MAX
 from flowactor.machine.dormancy import pace
+from flowactor.machine.queues import policy
 from flowactor.placement.operations import CreateGroup
 from tests.cluster.harness import cluster
 from tests.released.recordings import recording
@@ -55,7 +55,7 @@ def small_limits(monkeypatch):
     """Ten runs wake per second, so that a few dozen timers are a storm."""
     monkeypatch.setattr(pace, "WAKES_AT_ONCE_MAX", 2)
     monkeypatch.setattr(pace, "WAKE_NS_MIN", WAKE_NS_MAX)
-    monkeypatch.setattr(queues, "AT_ONCE_MAX", 2)
+    monkeypatch.setattr(policy, "AT_ONCE_MAX", 2)
     BEGUN.clear()
 
 

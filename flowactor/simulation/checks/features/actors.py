@@ -22,6 +22,7 @@ from flowactor.limits import REMINDER_PAUSE_NS
 from flowactor.machine import Machine
 from flowactor.machine.actors.lifecycle import SKIPPED
 from flowactor.machine.actors.rows import PAST_ALL, REMINDER, StatePage, subject_of
+from flowactor.machine.actors.state_rows import StateRows
 from flowactor.machine.commands import AnswerUpdate, BeginMessage, EndMessage
 from flowactor.machine.events import Reminder, RunEvent, SignalReceived, is_actor_message
 from flowactor.machine.execution.advance import level_of
@@ -35,7 +36,6 @@ from flowactor.workflow import RunInfo, compare
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
 from flowactor.workflow.keyed.message import object_at_rest
-from flowactor.workflow.keyed.rows import StateRows
 
 _PAGE_ROWS: Final = 3
 """Fewer than nodes read, so that an outcome that depends on pages is noticed."""
@@ -130,7 +130,7 @@ def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], boo
         if isinstance(command, AnswerUpdate):
             _record_answer(book, command, advance.now_ns)
         elif isinstance(command, EndMessage):
-            book.states.append(_rows_after(book.rows, command))
+            book.states.append(rows_after(book.rows, command))
             book.current.clear()
     if book.current or any(isinstance(each, BeginMessage) for each in advance.commands):
         # A handler is waiting, so ``_repeat`` will have to replay this activation.
@@ -148,7 +148,7 @@ def _record_answer(book: ActorBook, answer: AnswerUpdate, now_ns: int) -> None:
     book.answers[answer.id] = (len(book.states), answer)
 
 
-def _rows_after(rows: dict[bytes, bytes], end: EndMessage) -> dict[bytes, bytes]:
+def rows_after(rows: dict[bytes, bytes], end: EndMessage) -> dict[bytes, bytes]:
     """Apply a message's changes: clear key prefixes, then write. An empty value deletes its row."""
     uncleared = {key: data for key, data in rows.items() if not key.startswith(end.cleared)}
     written = uncleared | dict(end.writes)

@@ -3,10 +3,11 @@
 Each shard of a queue is a built-in actor. A run or step tells the actor that it has ``joined``,
 in a signal named ``hear``. The actor *admits* it with an ``Admit`` message, which gives it a
 concurrency slot, and later hears that it ``began`` and ``left``. The checker watches these
-signals and messages, and keeps its own lists of waiting and admitted runs in a ``_Shard``.
+signals and messages, and keeps its own lists of waiting and admitted runs in a ``_Shard``. A
+decision that the state machine makes in place of the actor counts as an activation.
 
 A delayed run announces its due time in advance, and is ``expected`` until it joins. Meanwhile the
-actor may defer runs that were due later (``library.due_order``).
+actor may defer runs that were due later (``machine.queues.due_order``).
 
 - I96: within any time window, no more runs begin than the rate limit of the queue or key
   allows. No key has more slots than its limit, or is admitted while a ``RetryAfter`` holds it
@@ -22,6 +23,7 @@ of it first, unless one of them was delayed: then the run that was due first is 
 """
 
 from collections import Counter, deque
+from collections.abc import Sequence
 from math import ceil, inf
 from typing import Any, Final
 
@@ -32,8 +34,8 @@ from flowactor.identity import QUEUE_TYPE, RunId, StepKey, describe_key
 from flowactor.levels import CHILDREN_IN_TURN
 from flowactor.limits import NANOSECONDS, QUEUE_PRIORITY_MAX
 from flowactor.machine import Machine
-from flowactor.machine.commands import Send
-from flowactor.machine.events import SignalReceived, UpdateReceived
+from flowactor.machine.commands import Command, Send
+from flowactor.machine.events import RunEvent, SignalReceived, UpdateReceived
 from flowactor.machine.messages.kinds import Admit, StartChild
 from flowactor.machine.notices import Advanced, MessageSent
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
@@ -157,7 +159,7 @@ class AdmissionsChecker:
         """A run has had an activation. ``actor`` is its record after that, if it is an actor."""
         self._began((fact.run_id, 0))
         if actor is not None and actor.info.workflow_type == QUEUE_TYPE:
-            self._decided(self._shards.setdefault(fact.run_id, _Shard(actor)), fact)
+            self.decided(actor, fact.advance.now_ns, fact.events, fact.advance.commands)
 
     def attempt_began(self, run_id: RunId, step: StepKey, attempt: int) -> None:
         """The body of a queued step begins."""
@@ -174,16 +176,19 @@ class AdmissionsChecker:
                 _check_rate(shard, None, shard.queue.rate, shard.queue.shards)
                 _check_rate(shard, key, shard.limit(key, "rate_per_key"), shards=1)
 
-    def _decided(self, shard: _Shard, fact: Advanced) -> None:
-        """Process one activation of a queue's actor: read its events, then check its
-        admissions.
+    def decided(
+        self, actor: ActorBook, now_ns: int, events: Sequence[RunEvent], commands: Sequence[Command]
+    ) -> None:
+        """Process one activation of a queue's actor, or a decision that the machine has made in its
+        place: read its events, then check its admissions.
 
         Rate windows start afresh if the settings have changed or the actor's clock went back.
         """
+        shard = self._shards.setdefault(actor.info.run_id, _Shard(actor))
         has_new_settings = False
-        for event in fact.events:
+        for event in events:
             if isinstance(event, SignalReceived) and event.name == "hear":
-                self._hear(shard, event, fact.advance.now_ns)
+                self._hear(shard, event, now_ns)
             elif isinstance(event, SignalReceived) and event.name == "restore_order":
                 _allow_overtaking(shard, payload_to_json(event.arguments)[0])
             elif isinstance(event, SignalReceived | UpdateReceived):
@@ -202,7 +207,7 @@ class AdmissionsChecker:
         # ``state.tokens`` counts the admissions that still use up the rate of a key.
         if shard.own_limits or shard.suspensions or state.tokens or has_new_key_limit:
             shard.is_reviewed = True
-        for send in fact.advance.commands:
+        for send in commands:
             if isinstance(send, Send) and isinstance(send.message, Admit):
                 # ``step`` is empty if a whole run is admitted.
                 step = send.message.step
@@ -211,11 +216,11 @@ class AdmissionsChecker:
                 shard.starting[ticket if step else (send.run_id, 0)] = key
                 self._attempts.add(ticket)
                 if not has_new_settings:
-                    _check_key(shard, key, fact.advance.now_ns)
-        if (old_queue and has_new_settings) or fact.advance.now_ns < shard.now_ns:
+                    _check_key(shard, key, now_ns)
+        if (old_queue and has_new_settings) or now_ns < shard.now_ns:
             shard.starting.clear()
             shard.begun_ns.clear()
-        shard.now_ns = fact.advance.now_ns
+        shard.now_ns = now_ns
         if not shard.actor.current:
             # No handler is in progress, so the actor has read everything that it was sent.
             shard.known = shard.heard

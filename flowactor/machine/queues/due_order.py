@@ -23,30 +23,17 @@ from itertools import islice
 
 from attrs import frozen
 
-from flowactor.workflow import Map
-
-News = tuple[str, str, str, int, str, int]
-"""``(event, workflow id, run id, ticket, key, priority)``. The last three describe a run that has
-joined. For ``"waits"``, the child's run id is in place of the key. For ``"throttled"``, the delay
-is in place of the ticket, and for ``"expected"``, the due time. For ``"missing"``, it is the number
-of the expectation.
-"""
-Expected = tuple[str, int, int, News]
-"""``(key, due time, number, latest event)``. The number orders runs with the same due time. The
-event is ``"expected"``, or a deferred ``"joined"``.
-"""
-Position = tuple[str, int, int]
-"""``(scope, due time, number)``."""
+from flowactor.machine.queues.state import Expected, News, Position, SortedMap
 
 
 @frozen
 class DueOrder:
-    """A view of two maps of a queue's actor. A run with a key has a position in both of its scopes,
+    """A view of two maps of a queue's state. A run with a key has a position in both of its scopes,
     because the queue's concurrency can change at any time.
     """
 
-    runs: Map[str, Expected]
-    positions: Map[Position, str]
+    runs: SortedMap[str, Expected]
+    positions: SortedMap[Position, str]
 
     def add(self, run_id: str, expected: Expected) -> None:
         """Add a run, or replace its entry."""

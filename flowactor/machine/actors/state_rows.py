@@ -7,6 +7,8 @@ The workflow thread receives the first 64 rows with the request, and waits for t
 any other page (``UserCode.in_engine``). Restarting the handler instead would take quadratic time.
 If another owner has changed the rows in the meantime, the handler's changes are refused, because
 they no longer follow the last entry of the actor's history.
+
+The state machine uses the same cache for the maps of queues (``machine.queues.stored_state``).
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -90,8 +92,13 @@ class StateRows:
             for key in [key for key in self._keys if key.startswith(prefix)]:
                 self._put(key, b"")
         for key, value in end.writes:
+            self.write(key, value)
+
+    def write(self, key: bytes, value: bytes) -> None:
+        """Change a row, or delete it with an empty value."""
+        if key not in self._values:
             self._known_from(key)  # or a later page would bring the old value back
-            self._put(key, value)
+        self._put(key, value)
 
     def _put(self, key: bytes, value: bytes) -> None:
         self.decoded.pop(key, None)
