@@ -238,13 +238,13 @@ def test_an_inspection_that_is_cut_off_leaves_no_copy(names, tmp_path, monkeypat
 
 
 STOPPED_WHILE_COPYING = """
-import signal, sys
+import os, signal
 from flowactor.cli.main import main
 from flowactor.storage import DirectoryDisk
 
 def open_and_stop(disk, name, *, open=DirectoryDisk.open):
     open(disk, name)
-    print("stopped", flush=True)
+    os.write(1, b"stopped\\n")  # a node writes its output in a thread, which the signal may outrun
     signal.raise_signal(signal.SIGTERM)
 
 DirectoryDisk.open = open_and_stop
@@ -265,5 +265,5 @@ def test_a_signal_during_the_copy_deletes_it(names, tmp_path, words):
         text=True,
         check=False,
     )
-    assert ended.stdout == "stopped\n", ended.stderr
+    assert ended.stdout == "stopped\n", (ended.returncode, ended.stderr)
     assert not list(tmp_path.glob("flowactor-*"))

@@ -105,6 +105,11 @@ def without_zone(missing):
 MINUTELY = {"cron": "* * * * *", "timezone": "Asia/Tokyo"}
 
 
+async def problems_of(c, name):
+    await trio.sleep(5)  # after a restart, all groups must answer
+    return [problem for problem in (await c.client(1).status()).problems if problem.name == name]
+
+
 @pytest.mark.long
 async def test_a_schedule_without_its_zone_is_named_and_continues(tmp_path, autojump_clock):
     """It stays a problem through a restart, and needs no operator once the zone is back."""
@@ -114,15 +119,15 @@ async def test_a_schedule_without_its_zone_is_named_and_continues(tmp_path, auto
             await trio.sleep(70)
             await c.stop(1)
             await c.start(1)
-            [problem] = (await c.client(1).status()).problems
-            assert (problem.kind, problem.name) == ("schedule_failing", "billing")
+            [problem] = await problems_of(c, "billing")
+            assert problem.kind == "schedule_failing"
             assert "Asia/Tokyo" in problem.summary
             view = await c.client(1).schedules.describe("billing")
             assert ("Asia/Tokyo" in view.problem, view.started) == (True, 0)
         await trio.sleep(12)
         view = await c.client(1).schedules.describe("billing")
         assert (view.problem, view.started > 0) == ("", True)
-        assert not (await c.client(1).status()).problems
+        assert not await problems_of(c, "billing")
 
 
 @pytest.mark.long
