@@ -3,8 +3,8 @@
 A server does not notice that a client's machine has frozen or lost power. It keeps the session, and
 the locks of its transaction, for hours. There are two remedies:
 
-- flowactor's own transactions are short, so ``limit_transaction`` lets the server end them once
-  they are idle.
+- flowactor's own transactions are short, so ``begin_own_transaction`` lets the server end them
+  once they are idle.
 - The transaction of ``once`` contains the application's code, which may be idle for any time. It
   takes a *session mark*, an advisory lock by which other processes can find its session.
   ``lost_attempts`` decides when to end that session.
@@ -16,7 +16,7 @@ from typing import Final, Literal
 
 from attrs import frozen
 
-from flowactor.ext.databases import Query, Server
+from flowactor.ext.databases import COMMIT_DURABLY, Query, Server
 
 IDLE_SECONDS: Final = 15
 """For how long one of flowactor's own transactions may wait for its client."""
@@ -25,6 +25,8 @@ LOCK_WAIT_SECONDS: Final = 5
 
 _OWN_TRANSACTION: Final = "666c6f776163746"
 """The mark that all of flowactor's own transactions share on PostgreSQL."""
+_PLANNER_SETTINGS: Final = ("enable_seqscan", "enable_bitmapscan", "jit")
+"""A scan that cannot be avoided then gets a huge estimate, which would turn on the compiler."""
 _MYSQL_TIMEOUTS: Final = ("wait_timeout", "net_read_timeout", "net_write_timeout")
 """How long MySQL waits for a client between requests, within a request, and within an answer."""
 _MYSQL_SETTINGS: Final = (*_MYSQL_TIMEOUTS, "innodb_lock_wait_timeout")
@@ -53,14 +55,19 @@ class Sessions:
 
     # -- flowactor's own transactions -------------------------------------------------------------
 
-    def limit_transaction(self) -> None:
+    def begin_own_transaction(self) -> None:
         """Let the server end this transaction if its client goes silent, and limit its waits for
         locks. Call ``remove_limits`` once it has ended.
+
+        On PostgreSQL, the same statement makes the commit durable, and keeps the planner from
+        trusting outdated statistics (see ``outbox.searches``).
         """
         if self._is_postgres:
             columns = [
                 f"set_config('idle_in_transaction_session_timeout', '{IDLE_SECONDS}s', true)",
                 f"set_config('lock_timeout', '{LOCK_WAIT_SECONDS}s', true)",
+                *(f"set_config('{name}', 'off', true)" for name in _PLANNER_SETTINGS),
+                f"({COMMIT_DURABLY})",
             ]
             if self.server.has_marks:
                 columns.append(f"pg_try_advisory_xact_lock_shared({_number(_OWN_TRANSACTION)})")
@@ -72,7 +79,7 @@ class Sessions:
             self.query(f"SET {', '.join(saved + limits)}")
 
     def remove_limits(self) -> None:
-        """Undo ``limit_transaction`` on MySQL, which has no settings for a single transaction."""
+        """Undo ``begin_own_transaction`` on MySQL, which has no settings for one transaction."""
         if self.server.kind == "mysql":
             restored = [f"SESSION {name} = @flowactor_{name}" for name in _MYSQL_SETTINGS]
             self.query(f"SET {', '.join(restored)}")

@@ -1,13 +1,14 @@
 """The part of a transactional outbox that does not depend on the database library.
 
 The application inserts a row in its own transaction (``rows``). The relay, a scheduled step
-(``relay``), works if it holds the database's lease (``lease``). It reads a batch (``reading``),
-arranges it (``ordering``), and delivers it to the cluster (``delivery``). It moves the rows to a
-journal, from which a restored cluster delivers them again (``journal``), and it deletes old rows
-(``pruning``). It reports sessions that block work (``blocking``). With keys, it encrypts the rows
-that stay (``encryption``), and tracks which keys they need (``needed_keys``). Writers can tell
-whether their cluster reads an outbox (``readers``), and a new cluster does not take one over
-unasked (``succession``). An integration provides only ``Tables``.
+(``relay``), works if it holds the database's lease (``lease``). It chooses a batch
+(``candidates``), reads it (``reading``, ``searches``), arranges it (``ordering``), and delivers it
+to the cluster (``delivery``). It moves the rows to a journal, from which a restored cluster
+delivers them again (``journal``), and it deletes old rows (``pruning``). It reports sessions that
+block work (``blocking``). With keys, it encrypts the rows that stay (``encryption``), and tracks
+which keys they need (``needed_keys``). Writers can tell whether their cluster reads an outbox
+(``readers``), and a new cluster does not take one over unasked (``succession``). An integration
+provides only ``Tables``.
 
 The cluster stores a *counter* that rises with each batch. A start's *policies* are its options
 ``if_running`` and ``if_closed``. Two columns have the state of a row's delivery:

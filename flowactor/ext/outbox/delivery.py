@@ -43,9 +43,9 @@ from flowactor.ext import system
 from flowactor.ext.outbox import ordering
 from flowactor.ext.outbox.encryption import Encryption
 from flowactor.ext.outbox.ordering import Chain, DeliveryBatch, RowTurn
-from flowactor.ext.outbox.reading import Pending, by_id
 from flowactor.ext.outbox.rows import CONFLICT, CleanupError, Message, Row, Start
-from flowactor.ext.outbox.tables import IS_WAITING, NEVER, Condition, Table, Tables
+from flowactor.ext.outbox.searches import Pending, by_id
+from flowactor.ext.outbox.tables import NEVER, STILL_WAITS, UNINDEXED, Condition, Table, Tables
 from flowactor.extending import (
     RunView,
     SlotFrozenError,
@@ -152,6 +152,13 @@ async def arrange(client: fa.Client, rows: Sequence[Pending], unordered: set[str
     return ordering.plan(rows, holders, unordered)
 
 
+def arrange_alone(rows: Sequence[Pending], unordered: set[str]) -> DeliveryBatch | None:
+    """Like ``arrange``, but return None if the order depends on anything in the cluster."""
+    if ordering.ids_to_look_up(rows) or ordering.queues_to_look_up(rows):
+        return None
+    return ordering.plan(rows, {}, unordered)
+
+
 def is_repeatable_for(batch: DeliveryBatch, seconds: float) -> bool:
     """True if the cluster can tell for this long whether each row has arrived. That holds for a
     start without policies whose run is retained for long enough, such as a Django task.
@@ -170,14 +177,16 @@ def mark_attempted(tables: Tables, batch: DeliveryBatch, now: float) -> bool:
     """Note that the delivery of these rows begins. A negative ``due`` names the latest relay that
     has begun it, since two relays of one cluster may overlap.
 
+    The commit of this transaction is durable, and with it the commits that have written the rows.
+    Otherwise a run could start although a crash of the database undoes its row.
+
     Returns False if the batch is outdated, because a row has been deleted or given up since.
     """
-    tables.commit_durably()  # or a crash of the database could undo the transaction of a row
     rows = batch.rows
     is_current = True
     for table in sorted({row.table for row in rows}):
         keys = [row.key for row in rows if row.table == table]
-        where: list[Condition] = [("key", "in", keys), IS_WAITING]
+        where: list[Condition] = [("key", "in", keys), STILL_WAITS]
         is_new: Condition = ("attempted", "exact", 0)
         if tables.update(table, *where, is_new, attempted=now, due=-now) < len(keys):
             # Some rows were attempted before and keep that time, or they are no longer waiting.
@@ -407,7 +416,10 @@ def _update_remaining(
     # These rows certainly did not arrive. Clear their mark, unless another batch has also attempted
     # them.
     if certain := [key for key, x in left.items() if not (x.error and x.error.outcome_unknown)]:
-        is_only_attempt: list[Condition] = [("attempted", "exact", began), ("due", "exact", -began)]
+        is_only_attempt: list[Condition] = [
+            ("attempted", "exact", began),
+            (f"{UNINDEXED}due", "exact", -began),
+        ]
         tables.update(table, ("key", "in", certain), *is_only_attempt, attempted=0)
     # ``PATIENCE_SECONDS`` counts from a message's first refusal.
     if table == "messages" and (refused := [key for key, x in left.items() if x.is_refused]):
@@ -416,11 +428,11 @@ def _update_remaining(
     for key, each in left.items():
         if each.error:
             error = _text_of(each.error)
-            tables.update(table, ("key", "exact", key), IS_WAITING, error=error, due=each.due)
+            tables.update(table, ("key", "exact", key), STILL_WAITS, error=error, due=each.due)
         elif each.due:
             postponed[each.due].append(key)
     for due, keys in postponed.items():
-        tables.update(table, ("key", "in", keys), IS_WAITING, due=due)
+        tables.update(table, ("key", "in", keys), STILL_WAITS, due=due)
 
 
 def _is_recent(tables: Tables, start: Start, now: float) -> bool:
@@ -438,11 +450,11 @@ def _give_up(tables: Tables, refused: TurnOutcome) -> None:
     assert row is not None
     assert error is not None
     text = f"Given up for a later start of this id, so you can delete this row. {_text_of(error)}"
-    if not tables.update(row.table, ("key", "exact", row.key), IS_WAITING, error=text, due=NEVER):
+    if not tables.update(row.table, ("key", "exact", row.key), STILL_WAITS, error=text, due=NEVER):
         return  # another relay has dealt with it
     if isinstance(row, Message) or not tables.has("messages"):
         return
-    later: list[Condition] = [("id", "exact", row.id), ("created", "gt", row.created), IS_WAITING]
+    later: list[Condition] = [("id", "exact", row.id), ("created", "gt", row.created), STILL_WAITS]
     text = "Given up together with the start of its run, so you can delete this row"
     # The messages up to the next start of this id were meant for the run that will never exist.
     for (until,) in tables.select("starts", ["created"], *later, order=["created"], limit=1):

@@ -55,6 +55,7 @@ from flowactor.ext.outbox.rows import Message, Row, Start
 from flowactor.ext.outbox.tables import (
     BATCH_BYTES,
     NEVER,
+    PAYLOADS,
     SIZE,
     Condition,
     Subquery,
@@ -120,11 +121,12 @@ class BatchSpan:
 
 
 def record(
-    tables: Tables, rows: Sequence[Row], span: BatchSpan, seal: Callable[[bytes], bytes]
+    tables: Tables, rows: Sequence[Row], span: BatchSpan, seal: Callable[[bytes], bytes] | None
 ) -> None:
     """Add delivered rows to the journal, before they are deleted from the outbox. A row that is
     already in the journal keeps its ``first``, because another backup may have that delivery.
-    ``seal`` returns the stored form of a payload.
+    ``seal`` returns the stored form of a payload. Without it, the payloads need not leave the
+    database.
     """
     is_listed: Condition = ("key", "in", [row.key for row in rows])
     if not span.last:
@@ -133,22 +135,44 @@ def record(
         # A number is not used again, because a slow relay may still be about to confirm it.
         number = max(newest(tables, origin) + 1, int(span.ended * 1e6))
         span = evolve(span, origin=origin, last=number)
+    present = tables.update("journal", is_listed, origin=span.origin, last=span.last, at=span.ended)
+    if not (present or seal):
+        present = _copy_first_deliveries(tables, rows, span, is_listed)
+        if present == len(rows):
+            return
     journaled_keys: set[str] = set()
-    if tables.update("journal", is_listed, origin=span.origin, last=span.last, at=span.ended):
+    if present:
         journaled_keys = {key for (key,) in tables.select("journal", ["key"], is_listed)}
     attempts: dict[str, float] = {}  # an overlapping relay may have marked a row, or removed it
     for table in sorted({row.table for row in rows}):
         for key, attempted in tables.select(table, ["key", "attempted"], is_listed):
             attempts[key] = attempted  # noqa: PERF403  # the rows are not typed as pairs
     new = [row for row in rows if row.key in attempts and row.key not in journaled_keys]
-    insert_all(
-        tables,
-        "journal",
-        [
-            asdict(_entry(row, seal(row.payload), attempts[row.key], span), recurse=False)
-            for row in new
-        ],
-    )
+    entries = [_entry(row, (seal or bytes)(row.payload), attempts[row.key], span) for row in new]
+    insert_all(tables, "journal", [asdict(entry, recurse=False) for entry in entries])
+
+
+def _copy_first_deliveries(
+    tables: Tables, rows: Sequence[Row], span: BatchSpan, is_listed: Condition
+) -> int:
+    """Copy the rows that no earlier batch has attempted, and return their number."""
+    count = 0
+    for table in sorted({row.table for row in rows}):
+        own, absent = ("not_before", "number") if table == "starts" else ("number", "not_before")
+        columns = {name: name for name in ("key", "id", "created", "attempted", own)}
+        count += tables.copy(
+            table,
+            "journal",
+            columns | {"data": PAYLOADS[table]},
+            is_listed,
+            ("attempted", "exact", span.began),
+            origin=span.origin,
+            first=span.first,
+            last=span.last,
+            at=span.ended,
+            **{absent: 0},
+        )
+    return count
 
 
 def _entry(row: Row, data: bytes, attempted: float, span: BatchSpan) -> JournalEntry:

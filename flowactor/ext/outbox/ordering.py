@@ -30,8 +30,9 @@ from attrs import frozen
 
 import flowactor as fa
 from flowactor.errors import MalformedDataError
-from flowactor.ext.outbox.reading import Busy, Pending, by_id
+from flowactor.ext.outbox.candidates import Busy
 from flowactor.ext.outbox.rows import Message, Row, Start
+from flowactor.ext.outbox.searches import Pending, by_id
 from flowactor.extending import RunView
 
 Holder = RunView | fa.FlowactorError | None

@@ -14,6 +14,7 @@ writes them during an upgrade, so their columns must not change.
 After a refusal, the starts that wait for the refused row get the same ``due`` as that row.
 """
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import accumulate
 from typing import Any, Final, Literal, NamedTuple, Protocol, TypeVar
@@ -36,6 +37,13 @@ _STATEMENT_BYTES: Final = 1024 * 1024
 """The payloads in one INSERT. Escaping may double them, and MariaDB's default limit is 16 MiB."""
 SIZE: Final = "size"
 """``select`` takes this as a column: the length of the row's payload."""
+SMALL_PAYLOAD: Final = "small payload"
+"""``select`` takes this as a column: the row's payload, or None if it is above ``SMALL_BYTES``."""
+SMALL_BYTES: Final = 8 * 1024
+UNINDEXED: Final = "+"
+"""Before a column's name in a condition or an order: the database must not use an index on it."""
+TEXT_COLUMNS: Final = ("key", "id")
+"""The indexed columns that are not numbers."""
 LINE: Final = "line"
 """A condition on starts takes this as a column: the prefix of the key that names a line."""
 # The name of the payload column in each table that has one.
@@ -48,6 +56,8 @@ Condition = tuple[str, Literal["exact", "gt", "lt", "lte", "like", "in", "not in
 NEVER: Final = 1e18
 """The ``due`` of a row that the relay has given up. It no longer holds up later rows."""
 IS_WAITING: Final[Condition] = ("due", "lt", NEVER)
+STILL_WAITS: Final[Condition] = (f"{UNINDEXED}due", "lt", NEVER)
+"""``IS_WAITING``, for a statement that finds its rows through another index."""
 
 
 @attrs.frozen
@@ -77,6 +87,15 @@ class Tables(Protocol):
     def sessions(self) -> Sessions:
         """The sessions of the server, as seen from this transaction."""
 
+    @property
+    def can_write_after_reading(self) -> bool:
+        """False for SQLite, where such a transaction may fail at once if another one writes."""
+
+    def begin_searching(self) -> None:
+        """Call this before searching a table that may be large. On PostgreSQL, it begins the
+        transaction, whose settings make the planner use the indexes.
+        """
+
     def has(self, table: Table) -> bool:
         """True if the table exists."""
 
@@ -96,23 +115,38 @@ class Tables(Protocol):
     def insert(self, table: Table, rows: Sequence[Mapping[str, Any]]) -> None:
         """Insert one or more rows."""
 
+    def copy(
+        self,
+        source: Table,
+        target: Table,
+        columns: Mapping[str, str],
+        *where: Condition,
+        **values: Any,
+    ) -> int:
+        """Insert rows of one table into another inside the database, and return their number.
+        ``columns`` has the source of each copied column, and ``values`` has the other columns.
+        """
+
     def update(self, table: Table, *where: Condition, **values: Any) -> int:
         """Set columns, and return the number of rows."""
 
     def delete(self, table: Table, keys: Sequence[str], *where: Condition) -> None:
         """Delete the rows with these keys."""
 
-    def commit_durably(self) -> None:
-        """Make the commit wait for the disk, and with it all commits that it has seen."""
-
 
 class UseTables(Protocol):
     """Calls a function with the ``Tables`` of a new transaction, in a place where it may block,
-    such as a thread. The transaction has the limits of ``Sessions.limit_transaction``, and its
-    statements have the limits of ``time_limits.limited_statements``.
+    such as a thread. The transaction has the settings of ``Sessions.begin_own_transaction``, and
+    its statements have the limits of ``time_limits.limited_statements``.
     """
 
     async def __call__(self, function: Callable[[Tables], T], /) -> T: ...
+
+
+def unindexed(condition: Condition) -> Condition:
+    """Return the same condition in a form for which the database cannot use an index."""
+    name, how, value = condition
+    return condition if name == LINE or how == "not in" else (UNINDEXED + name, how, value)
 
 
 def retrying(use_tables: UseTables) -> UseTables:
@@ -156,7 +190,8 @@ def load(
 
 def fitting(sizes: Iterable[int], limit: int) -> int:
     """How many of the first rows fit into ``limit`` bytes. The first one always does."""
-    return sum(total <= limit or not at for at, total in enumerate(accumulate(sizes)))
+    totals = list(accumulate(sizes))
+    return max(bisect_right(totals, limit), 1) if totals else 0
 
 
 def insert_all(tables: Tables, table: Table, rows: Sequence[Mapping[str, Any]]) -> None:

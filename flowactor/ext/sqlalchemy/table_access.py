@@ -84,7 +84,7 @@ class TableAccess:
             sql.event.listen(connection, "before_cursor_execute", lambda *_: restart_limit())
             try:
                 sessions = connection_guard.begin()
-                sessions.limit_transaction()
+                sessions.begin_own_transaction()
                 connection_guard.before_return(sessions.remove_limits)
                 if connection.dialect.name in databases.MYSQL:
                     connection.exec_driver_sql(databases.READ_COMMITTED)

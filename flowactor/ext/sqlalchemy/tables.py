@@ -11,7 +11,7 @@ from sqlalchemy.dialects import mysql
 import flowactor as fa
 from flowactor.ext import databases, outbox
 from flowactor.ext.outbox.keys import LINE_LENGTH
-from flowactor.ext.outbox.tables import LINE
+from flowactor.ext.outbox.tables import LINE, SMALL_BYTES, SMALL_PAYLOAD, TEXT_COLUMNS, UNINDEXED
 from flowactor.ext.server_sessions import NO_SESSIONS, Sessions
 
 _PAYLOAD: Final = sql.LargeBinary(2**24)
@@ -34,6 +34,14 @@ class Tables:
     _connection: sql.Connection
     _tables: Mapping[outbox.Table, sql.Table]
     sessions: Sessions = NO_SESSIONS
+
+    @property
+    def can_write_after_reading(self) -> bool:
+        """See ``outbox.Tables``."""
+        return self._connection.dialect.name != "sqlite"
+
+    def begin_searching(self) -> None:
+        """The transaction has begun already."""
 
     def has(self, table: outbox.Table) -> bool:
         """True if the table exists.
@@ -62,16 +70,11 @@ class Tables:
         limit: int | None = None,
     ) -> Sequence[Sequence[Any]]:
         """Return these columns of the matching rows. A leading "-" in ``order`` descends."""
-        by_name = self._tables[table].c
         sort_keys = [
-            by_name[name[1:]].desc() if name.startswith("-") else by_name[name] for name in order
+            self._column(table, name[1:]).desc() if name[0] == "-" else self._column(table, name)
+            for name in order
         ]
-        chosen = (
-            sql.func.length(by_name[outbox.PAYLOADS[table]])
-            if name == outbox.SIZE
-            else by_name[name]
-            for name in columns
-        )
+        chosen = (self._column(table, name) for name in columns)
         query = sql.select(*chosen).where(*self._where(table, where))
         return self._connection.execute(query.order_by(*sort_keys).limit(limit)).all()
 
@@ -83,6 +86,24 @@ class Tables:
     def insert(self, table: outbox.Table, rows: Sequence[Mapping[str, Any]]) -> None:
         """Insert one or more rows."""
         self._connection.execute(self._tables[table].insert(), rows)
+
+    def copy(
+        self,
+        source: outbox.Table,
+        target: outbox.Table,
+        columns: Mapping[str, str],
+        *where: outbox.Condition,
+        **values: Any,
+    ) -> int:
+        """Insert the matching rows of ``source`` into ``target``, and return their number."""
+        definition = self._tables[target]
+        copied = [self._column(source, name) for name in columns.values()]
+        given = [sql.literal(value, definition.c[name].type) for name, value in values.items()]
+        query = sql.select(*copied, *given).where(*self._where(source, where))
+        statement = definition.insert().from_select([*columns, *values], query)
+        # By default, SQLAlchemy keeps the number of rows only for UPDATE and DELETE.
+        counted = statement.execution_options(preserve_rowcount=True)
+        return self._connection.execute(counted).rowcount
 
     def update(self, table: outbox.Table, *where: outbox.Condition, **values: Any) -> int:
         """Set columns, and return the number of matching rows."""
@@ -103,16 +124,26 @@ class Tables:
             one = statement.where(definition.c.key == sql.bindparam("one"))
             self._connection.execute(one, [{"one": key} for key in keys])
 
-    def commit_durably(self) -> None:
-        """On PostgreSQL, make this transaction's commit wait for the disk."""
-        if self._connection.dialect.name == "postgresql":
-            self._connection.exec_driver_sql(databases.COMMIT_DURABLY)
+    def _column(self, table: outbox.Table, name: str) -> Any:
+        """The expression for a column, which may be a computed one."""
+        by_name = self._tables[table].c
+        if name == LINE:
+            return sql.func.substr(by_name.key, 1, LINE_LENGTH, type_=sql.String)
+        if name in (outbox.SIZE, SMALL_PAYLOAD):
+            payload = by_name[outbox.PAYLOADS[table]]
+            size = sql.func.length(payload)
+            return size if name == outbox.SIZE else sql.case((size <= SMALL_BYTES, payload))
+        if (plain := name.removeprefix(UNINDEXED)) == name:
+            return by_name[name]
+        if plain in TEXT_COLUMNS:
+            return sql.func.substr(by_name[plain], 1, type_=sql.String)
+        return by_name[plain] + 0
 
     def _where(self, table: outbox.Table, where: Sequence[outbox.Condition]) -> list[Any]:
         # MySQL's collations can equate different ids, so ids are compared as bytes. That bypasses
         # their index, so the plain comparison is added where it is safe.
         indexed = [
-            _COMPARISONS[how](self._tables[table].c[name], value)
+            _COMPARISONS[how](self._column(table, name), value)
             for name, how, value in where
             if self._is_binary(name) and databases.can_use_id_index(how, value)
         ]
@@ -123,13 +154,12 @@ class Tables:
 
     def _is_binary(self, name: str) -> bool:
         """True if this column must be compared as bytes."""
-        return name in ("id", "workflow_id") and self._connection.dialect.name in databases.MYSQL
+        is_id = name.removeprefix(UNINDEXED) in ("id", "workflow_id")
+        return is_id and self._connection.dialect.name in databases.MYSQL
 
     def _compared(self, table: outbox.Table, name: str) -> Any:
         """The left side of a condition on the column ``name``."""
-        if name == LINE:
-            return sql.func.substr(self._tables[table].c.key, 1, LINE_LENGTH, type_=sql.String)
-        column = self._tables[table].c[name]
+        column = self._column(table, name)
         if not self._is_binary(name):
             return column
         return sql.cast(sql.cast(column, mysql.CHAR(charset="utf8mb4")), sql.LargeBinary)

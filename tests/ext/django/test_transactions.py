@@ -10,7 +10,7 @@ from django.db import transaction
 import flowactor as fa
 from flowactor.ext import outbox
 from flowactor.ext.django import astart, conf, models, once, start
-from flowactor.ext.outbox import delivery, ordering, reading
+from flowactor.ext.outbox import delivery, ordering, searches
 from tests.ext.django.conftest import exists, result_of, until
 from tests.ext.django.shop.models import Entry
 from tests.ext.django.shop.workflows import BOOK, GIVE_UP, Receipt, echo
@@ -164,7 +164,9 @@ def test_a_database_without_the_tables_has_an_empty_outbox(client):
 def test_a_row_does_not_get_the_context_of_the_relay(client):
     """Someone may start the relay on behalf of a tenant, or a hook may give it a context."""
     row = outbox.Start.of(fa.call(echo.run, "no tenant"), "no-tenant")
-    pending = reading.Pending("starts", row.key, row.id, (0, 0, ""), 0, "", "", row, unread=set())
+    pending = searches.Pending(
+        "starts", row.key, row.id, (0, 0, ""), 0, 0, "", "", row, unread=set()
+    )
     batch = ordering.plan([pending], {}, ())
 
     async def relay():

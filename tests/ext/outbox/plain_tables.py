@@ -1,7 +1,7 @@
 """``outbox.Tables`` on ``sqlite3``. SQLAlchemy would take most of the model's time."""
 
 from flowactor.ext.outbox.keys import LINE_LENGTH
-from flowactor.ext.outbox.tables import LINE, PAYLOADS, SIZE, Subquery
+from flowactor.ext.outbox.tables import LINE, PAYLOADS, SIZE, SMALL_BYTES, SMALL_PAYLOAD, Subquery
 from flowactor.ext.server_sessions import NO_SESSIONS
 
 SIGNS = {"exact": "=", "gt": ">", "lt": "<", "lte": "<=", "like": "LIKE"}
@@ -25,15 +25,22 @@ def clause(where, values):
 
 class PlainTables:
     sessions = NO_SESSIONS
+    can_write_after_reading = True
 
     def __init__(self, connection):
         self.execute = connection.execute
+
+    def begin_searching(self):
+        pass
 
     def has(self, table):
         return True
 
     def select(self, table, columns, *where, order=(), limit=None):
-        chosen = ",".join(f"length({PAYLOADS[table]})" if x == SIZE else x for x in columns)
+        payload = PAYLOADS.get(table)
+        size = f"length({payload})"
+        computed = {SIZE: size, SMALL_PAYLOAD: f"iif({size} <= {SMALL_BYTES}, {payload}, NULL)"}
+        chosen = ",".join(computed.get(x, x) for x in columns)
         keys, values = ",".join(f"{x[1:]} DESC" if x[0] == "-" else x for x in order), []
         end = f"{clause(where, values)} {keys and f'ORDER BY {keys}'} LIMIT {limit or -1}"
         return self.execute(f"SELECT {chosen} FROM flowactor_{table} {end}", values).fetchall()
@@ -48,6 +55,12 @@ class PlainTables:
                 f"INSERT INTO flowactor_{table} ({names}) VALUES ({marks})", [*row.values()]
             )
 
+    def copy(self, source, target, columns, *where, **given):
+        names, values = ",".join([*columns, *given]), [*given.values()]
+        chosen = ",".join([*columns.values(), *"?" * len(given)])
+        query = f"SELECT {chosen} FROM flowactor_{source} {clause(where, values)}"
+        return self.execute(f"INSERT INTO flowactor_{target} ({names}) {query}", values).rowcount
+
     def update(self, table, *where, **new):
         changes, values = ",".join(f"{name} = ?" for name in new), [*new.values()]
         statement = f"UPDATE flowactor_{table} SET {changes} {clause(where, values)}"
@@ -57,6 +70,3 @@ class PlainTables:
         values = []
         condition = clause([("key", "in", keys), *where], values)
         self.execute(f"DELETE FROM flowactor_{table} {condition}", values)
-
-    def commit_durably(self):
-        pass

@@ -5,7 +5,7 @@ import trio
 
 import flowactor as fa
 from flowactor.ext import outbox
-from flowactor.ext.outbox import delivery, ordering, reading
+from flowactor.ext.outbox import delivery, ordering, searches
 from flowactor.extending import without_waiting
 from flowactor.identity import slot_of
 from flowactor.placement.operations import MoveSlots
@@ -23,7 +23,9 @@ async def test_a_frozen_run_holds_up_only_its_line(tmp_path, autojump_clock, cap
     """The batch ends at once. The frozen row is retried soon, without an error or a warning."""
     rows = [outbox.Start.of(fa.call(finished), name) for name in ("frozen", "behind", "other")]
     pending = [
-        reading.Pending("starts", row.key, row.id, (0, number, ""), 0, "", "", row, unread=set())
+        searches.Pending(
+            "starts", row.key, row.id, (0, number, ""), 0, 0, "", "", row, unread=set()
+        )
         for number, row in enumerate(rows)
     ]
     line = [("line", "serial")] if is_serial else []

@@ -36,7 +36,7 @@ def test_a_backup_from_the_middle_of_a_recovery_can_be_restored():
 def test_the_model_notices_needless_doubt():
     """If a batch with a signal reused the counter, a restore could not tell that it is missing."""
     with pytest.raises(AssertionError, match="needless doubt"):
-        play(408, (delivery, "is_repeatable_for", lambda *_: True))
+        play(400, (delivery, "is_repeatable_for", lambda *_: True))
 
 
 async def start_all_and_hope(cluster, calls):

@@ -10,9 +10,10 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 import flowactor as fa
 from flowactor.ext import databases
-from flowactor.ext.outbox import delivery, journal, reading
+from flowactor.ext.outbox import journal, reading
 from flowactor.ext.outbox.tables import BATCH_BYTES
 from flowactor.ext.sqlalchemy import Database
+from flowactor.ext.sqlalchemy.table_access import TableAccess
 from flowactor.ext.sqlalchemy.tables import Tables
 from tests.ext.conftest import create_mysql_database
 from tests.ext.sqlalchemy import setups
@@ -162,11 +163,8 @@ def test_a_row_is_durable_before_it_is_delivered(make_project):
     """Otherwise a run could start although a crash undoes its transaction."""
     project = make_project(setups.Project, "postgres")
     engine = project.create_engine(connect_args={"options": "-c synchronous_commit=off"})
-    with engine.begin() as connection:
-        delivery.mark_attempted(
-            Tables(connection, project.db._tables), delivery.DeliveryBatch([]), 0
-        )
-        assert connection.exec_driver_sql("SHOW synchronous_commit").scalar() == "on"
+    access = TableAccess(engine, project.db._tables)
+    assert access.call(lambda tables: tables.sessions.query("SHOW synchronous_commit")) == [("on",)]
 
 
 def test_once_syncs_sqlite(make_project):
