@@ -389,6 +389,25 @@ async def test_proposals_to_unload_do_not_pile_up(tmp_path, autojump_clock, monk
         await until_dormant(c)
 
 
+@fa.workflow
+async def queued() -> None:
+    await fa.sleep(DAY)
+
+
+async def test_the_front_of_a_backlog_stays_in_memory(tmp_path, autojump_clock, monkeypatch):
+    """The rest of the backlog becomes dormant, and so does a run that waits for a delay."""
+    monkeypatch.setattr(UnloadPolicy, "of_node", lambda *_: UnloadPolicy(0, 0, in_line_max=3))
+    async with cluster(tmp_path, fa.App([queued], queues=[SERIAL]), size=1) as c:
+        client = c.client(1)
+        await client.start(fa.call(queued, queue=SERIAL), id="delayed", delay=DAY)
+        names = ["admitted", *"abcde"]
+        for name in names:
+            await client.start(fa.call(queued, queue=SERIAL), id=name)
+        await trio.sleep(30)
+        loaded = {run.workflow_id for run in c.node(1).group.machine.runs.values()}
+        assert loaded & {"delayed", *names} == {"a", "b", "c"}
+
+
 def test_only_a_higher_limit_for_idle_runs_changes_the_allowance():
     """A low ``--idle-runs`` has always kept the owners of runs."""
     limits = (0, IDLE_RUNS_MAX, 50_000)
