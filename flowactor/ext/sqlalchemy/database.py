@@ -14,8 +14,8 @@ from flowactor.ext import outbox
 from flowactor.ext.sqlalchemy import after_commit, fallback, sessions, tables, waking
 from flowactor.ext.sqlalchemy.engine_source import EngineSource, check_engine
 from flowactor.ext.sqlalchemy.flask_site import FlaskSite, calling_module, is_flask_sqlalchemy
+from flowactor.ext.sqlalchemy.loop_pools import own_pools
 from flowactor.ext.sqlalchemy.once import Transactions
-from flowactor.ext.sqlalchemy.table_access import own_pools
 from flowactor.extending import set_database
 
 if TYPE_CHECKING:  # importing these needs greenlet

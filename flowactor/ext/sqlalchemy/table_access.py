@@ -1,8 +1,8 @@
 """Runs flowactor's own transactions on the application's engine, within ``ext.time_limits``."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -15,14 +15,13 @@ from flowactor._support.silent_sockets import DriverSocket
 from flowactor.ext import databases, outbox, time_limits
 from flowactor.ext.sqlalchemy import engines, tables
 from flowactor.ext.sqlalchemy.connection_guard import ConnectionGuard
+from flowactor.ext.sqlalchemy.loop_pools import LoopPools, needs_own_pool
 from flowactor.ext.sqlalchemy.session_errors import renew_after_errors
 
 R = TypeVar("R")
 
 _SET_UP: Final = ContextVar[ExitStack | None]("flowactor_set_up", default=None)
 """Inside ``connecting_in_time``: the time limit for the statements that set up a new connection."""
-_OWN_POOLS: Final = ContextVar["dict[TableAccess, sql.Pool] | None"]("own_pools", default=None)
-"""Inside ``own_pools``: the pools that it has needed so far."""
 
 
 class TableAccess:
@@ -32,6 +31,7 @@ class TableAccess:
         self.engine: Final = engine
         self._sync_engine: Final[sql.Engine] = getattr(engine, "sync_engine", engine)
         self._definitions: Final = definitions
+        self._own_pools: Final = LoopPools(self._sync_engine)
         _prepare_time_limits(self._sync_engine.dialect)
         renew_after_errors(self._sync_engine)
 
@@ -40,11 +40,9 @@ class TableAccess:
         connection nor for a thread that users' work has taken.
         """
         is_async = self.engine is not self._sync_engine
-        pools = _OWN_POOLS.get()
-        if is_async and pools is not None and not engines.is_private(self._sync_engine):
-            if self not in pools:
-                pools[self] = self._sync_engine.pool.recreate()
-            return await sql.util.greenlet_spawn(self._call_with_pool, pools[self], function)
+        if is_async and needs_own_pool() and not engines.is_private(self._sync_engine):
+            pool = self._own_pools.of_this_loop()
+            return await sql.util.greenlet_spawn(self._call_with_pool, pool, function)
         if _is_better_bypassed(self._sync_engine):
             return await in_own_thread(self.call_on_new_connection, function)
         if not is_async:
@@ -100,23 +98,6 @@ class TableAccess:
             finally:
                 connection_guard.end()
                 connection.close()  # the pool sends a rollback, which needs the time limit too
-
-
-@asynccontextmanager
-async def own_pools() -> AsyncIterator[None]:
-    """Keep this block away from the pools of async engines, whose connections only work in the
-    event loop that has opened them.
-    """
-    pools: dict[TableAccess, sql.Pool] = {}
-    token = _OWN_POOLS.set(pools)
-    try:
-        yield
-    finally:
-        _OWN_POOLS.reset(token)
-        for pool in pools.values():
-            # asyncpg waits for the server's answer, and closes the socket if that is cancelled.
-            with anyio.move_on_after(time_limits.ANSWER_SECONDS, shield=True):
-                await sql.util.greenlet_spawn(pool.dispose)
 
 
 def _is_better_bypassed(engine: Any) -> bool:

@@ -22,7 +22,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 import flowactor as fa
 from flowactor.ext import databases, lost_attempts, server_sessions, time_limits
 from flowactor.ext.outbox import blocking, questions
-from flowactor.ext.sqlalchemy import Database, waking
+from flowactor.ext.sqlalchemy import Database, loop_pools, waking
 from tests.ext import freezing, lost_machines
 from tests.ext.lost_machines import STRIDES, book, until
 from tests.ext.sqlalchemy.attempts import attempt
@@ -93,7 +93,7 @@ class Site:
 
     def relay(self, port, run):
         async def step():
-            async with waking.listen(engine) as wait:
+            async with loop_pools.own_pools(), waking.listen(engine) as wait:
                 return await run(db._use_tables, wait)
 
         engine = self.engine(port)
@@ -199,6 +199,46 @@ def test_a_relay_is_frozen_in_the_middle_of_a_statement(site, tmp_path):
             assert child
             lost_machines.in_child(partial(run, site.port))
             assert site.waiting() == 0
+
+
+@pytest.mark.parametrize(
+    "site", ["postgres-asyncpg", "postgres-psycopg", "mysql-asyncmy"], indirect=True
+)
+def test_the_relay_of_an_async_engine_keeps_its_connection(site, monkeypatch):
+    """It replaces one that has gone silent or was cut, and closes one that it no longer uses."""
+    monkeypatch.setattr(time_limits, "ANSWER_SECONDS", 2)
+    session_id = "SELECT CONNECTION_ID()" if site.is_mysql else "SELECT pg_backend_pid()"
+
+    async def session():
+        async with loop_pools.own_pools():
+            return await db._use_tables(lambda tables: tables.sessions.query(session_id)[0][0])
+
+    async def session_after(fault):
+        fault()
+        with pytest.raises((ConnectionError, sql.exc.DBAPIError)):
+            await session()
+        return await session()
+
+    async def rounds():
+        sessions = [await session(), await session()]
+        sessions.append(await session_after(partial(proxy.silence, ends_sessions=False)))
+        sessions.append(await session_after(proxy.disconnect))
+        assert sessions[0] == sessions[1]
+        assert len(set(sessions)) == 3
+        proxy.silence(ends_sessions=False)  # closing must not wait for the server
+
+    async def unused():
+        monkeypatch.setattr(loop_pools, "_IDLE_SECONDS", 0.01)
+        first = await session()
+        await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()}, timeout=30)
+        assert await session() != first
+
+    with freezing.Proxy(site.port) as proxy:
+        engine = create_async_engine(site.url.set(port=proxy.port))
+        db = Database(engine, Base.metadata)
+        asyncio.run(rounds())
+        asyncio.run(unused())
+    assert engine.pool.checkedin() == 0
 
 
 # -- an outage ------------------------------------------------------------------------------------
