@@ -15,6 +15,7 @@ import logging
 import os
 import sys
 import threading
+from collections.abc import Iterator
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, TypeGuard
@@ -35,6 +36,10 @@ _CONTEXT: Final = ("workflow_id", "run_id", "step", "attempt")
 """Attributes that records of users' code have."""
 _ANY_RECORD: Final = logging.makeLogRecord({})
 _ENGINE: Final = "flowactor"
+_TASK_LOGGERS: Final = ("django.tasks", "django_tasks")
+"""The loggers of Django's tasks framework, and of its backport."""
+_ABOVE_INFO: Final = logging.INFO + 1
+"""No project uses this level, so a logger that has it got it from ``_hide_task_lines``."""
 _SETTINGS: Final = "FLOWACTOR_WORKER_LOGGING"
 """The environment variable that passes the log level and ``as_json`` to worker processes."""
 
@@ -172,6 +177,7 @@ def keep_logging(handler: logging.Handler, level: int) -> None:
             if not isinstance(each.formatter, NodeFormatter):
                 project = each.formatter or logging.Formatter()
                 each.setFormatter(_ProjectJsonFormatter(project, own.core))
+    _hide_task_lines(handler, level)
     # By default, ``logging.config`` disables the loggers that already exist.
     engine.disabled = fa_logger.logger.disabled = False
     has_console = any(_is_console(each) and not _is_switched_off(each) for each in others)
@@ -184,6 +190,40 @@ def keep_logging(handler: logging.Handler, level: int) -> None:
     engine.addHandler(handler)
     engine.setLevel(level)
     engine.propagate = False
+
+
+def _hide_task_lines(own: logging.Handler, level: int) -> None:
+    """Turn off Django's two lines for each task, unless the project or ``--log-level debug`` asks
+    for them. They cost a fifth of an empty task's attempt, and the run's history says the same.
+    """
+    # Before that, the project's configuration could disable the loggers that this creates.
+    if not getattr(getattr(sys.modules.get("django.apps"), "apps", None), "ready", False):
+        return
+    configured = (sys.modules["django.conf"].settings.LOGGING or {}).get("loggers", {})
+    for logger in map(logging.getLogger, _TASK_LOGGERS):
+        if logger.level == _ABOVE_INFO:
+            logger.setLevel(logging.NOTSET)  # the project may have configured its logging since
+        is_configured = logger.level or logger.name.partition(".")[0] in configured
+        is_wanted = is_configured or level < logging.INFO or _has_info_handler(logger, own)
+        if not is_wanted and logger.isEnabledFor(logging.INFO):
+            logger.setLevel(_ABOVE_INFO)
+
+
+def _has_info_handler(logger: logging.Logger, own: logging.Handler) -> bool:
+    """True if the project has set up a handler for this logger's records of the level INFO."""
+    return any(
+        handler is not own and handler.level <= logging.INFO and not _is_switched_off(handler)
+        for each in _receivers(logger)
+        if each.level <= logging.INFO
+        for handler in each.handlers
+    )
+
+
+def _receivers(logger: logging.Logger | None) -> Iterator[logging.Logger]:
+    """A logger, and the loggers to whose handlers its records propagate."""
+    while logger is not None:
+        yield logger
+        logger = logger.parent if logger.propagate else None
 
 
 def _all_consoles() -> "list[logging.StreamHandler[Any]]":
@@ -199,12 +239,10 @@ def _is_console(handler: logging.Handler) -> "TypeGuard[logging.StreamHandler[An
 
 def _has_no_other_console(own: logging.Handler, record: logging.LogRecord) -> bool:
     """A filter: drops the records that a console of the project has printed or has rejected."""
-    logger: logging.Logger | None = logging.getLogger(record.name)
-    while logger is not None:
+    for logger in _receivers(logging.getLogger(record.name)):
         for each in logger.handlers:
             if each is not own and _is_console(each) and not _is_switched_off(each):
                 return False
-        logger = logger.parent if logger.propagate else None
     return True
 
 

@@ -101,6 +101,7 @@ def test_the_log_stays_json_with_the_projects_console(make_site, process):
         "ERROR catalog.stock out of stock",
     ]
     assert all(line["workflow_id"] for line in logged)
+    assert "state=" not in site.read("console")  # its logging does not ask for each task's lines
     assert "NodeStopped" in {line["event"] for line in lines}
 
 
