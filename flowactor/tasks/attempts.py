@@ -38,7 +38,7 @@ def run_attempt(source: TaskSource, job: Job) -> object:
     """Call the task. It is retried if it asks for that, or if its options say so."""
     info = step_info()
     checks_arguments = fitted_at_enqueue(job.task)
-    bound = _bind(source, job, checks_arguments=checks_arguments)
+    bound = _bind(source, job, info.workflow_id, checks_arguments=checks_arguments)
     has_returned = False
     try:
         _check_expiry(bound)
@@ -66,8 +66,8 @@ def run_attempt(source: TaskSource, job: Job) -> object:
     return value
 
 
-def _bind(source: TaskSource, job: Job, *, checks_arguments: bool) -> BoundJob:
-    workflow_id, context = step_info().workflow_id, current_context()
+def _bind(source: TaskSource, job: Job, workflow_id: str, *, checks_arguments: bool) -> BoundJob:
+    context = current_context()
     if context.get(OUTDATED_KEY) == workflow_id:
         logger.warning(
             "the stored call of %s no longer fits, so it is taken from its schedule's declaration",

@@ -13,7 +13,8 @@ bytes.
 
 import math
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Final, get_args
 
 import trio
@@ -103,10 +104,7 @@ class Admission:
         """Call ``ask`` when it is the request's turn, or refuse the request."""
         size = size_of(request.body)
         is_large = size >= LARGE_BYTES_MIN
-        window = self._windows.get((group, is_large))
-        if window is None:
-            window = Window(LARGE_IN_FLIGHT_BYTES_MAX if is_large else CHANGES_ACTIVE_MAX)
-            self._windows[group, is_large] = window
+        window = self._window(group, is_large=is_large)
         # This identifies the change in its window. Leaving is harmless if it is not inside.
         key = object()
         weight = size if is_large else 1
@@ -128,6 +126,24 @@ class Admission:
         finally:
             window.leave(key)
             ADMITTED.reset(token)
+
+    @contextmanager
+    def room_for(self, count: int, group: GroupId) -> Iterator[bool]:
+        """Admit this many small changes for the block if all of them fit now. Yields True if so."""
+        window, key = self._window(group, is_large=False), object()
+        token = ADMITTED.set((window, key))
+        try:
+            yield count <= CHANGES_ACTIVE_MAX and window.try_enter(key, count)
+        finally:
+            window.leave(key)
+            ADMITTED.reset(token)
+
+    def _window(self, group: GroupId, *, is_large: bool) -> Window:
+        window = self._windows.get((group, is_large))
+        if window is None:
+            window = Window(LARGE_IN_FLIGHT_BYTES_MAX if is_large else CHANGES_ACTIVE_MAX)
+            self._windows[group, is_large] = window
+        return window
 
     def _waiting_bytes(self) -> int:
         return sum(each.waiting_size for (_, is_large), each in self._windows.items() if is_large)

@@ -15,6 +15,7 @@ overtake. The queue recognizes it by its time, so this is only as exact as the c
 """
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from attrs import Factory, define
@@ -49,21 +50,33 @@ class QueuedBursts:
 
     async def follow(self, queue: str, run_id: str, start: Awaitable[Answer]) -> Answer:
         """Wait for the answer to a start, which comes once the queue has heard of the run."""
+        end = self.begin(queue, run_id)
+        answer = None
+        try:
+            answer = await start
+            return answer
+        finally:
+            end(answer)
+
+    def begin(self, queue: str, run_id: str) -> Callable[[Answer | None], None]:
+        """Note that a start is in progress. Call the result with its answer, or with None."""
         burst = self._latest.get(queue)
         if burst is None or len(burst.run_ids) == BURST_STARTS_MAX:
             burst = self._latest[queue] = _Burst(self._now_ns())
         burst.run_ids.append(run_id)
         burst.in_progress += 1
         burst.most_in_progress = max(burst.most_in_progress, burst.in_progress)
-        try:
-            answer = await start
-            # A run that existed before has an old position, which the others must not overtake.
-            if isinstance(answer, Rejected) or (isinstance(answer, Started) and not answer.created):
-                burst.run_ids.remove(run_id)
-        finally:
-            burst.in_progress -= 1
-            if not burst.in_progress and self._latest.get(queue) is burst:
-                del self._latest[queue]
-        if not burst.in_progress and burst.most_in_progress >= BURST_STARTS_MIN and burst.run_ids:
+        return partial(self._end, queue, burst, run_id)
+
+    def _end(self, queue: str, burst: _Burst, run_id: str, answer: Answer | None) -> None:
+        # A run that existed before has an old position, which the others must not overtake.
+        is_old = isinstance(answer, Started) and not answer.created
+        if answer is None or is_old or isinstance(answer, Rejected):
+            burst.run_ids.remove(run_id)
+        burst.in_progress -= 1
+        if burst.in_progress:
+            return
+        if self._latest.get(queue) is burst:
+            del self._latest[queue]
+        if burst.most_in_progress >= BURST_STARTS_MIN and burst.run_ids:
             self._report(queue, burst.run_ids, burst.began_ns)
-        return answer

@@ -19,6 +19,7 @@ from typing import Final
 
 from flowactor.orms.django.budget import close_spare_connections, connection_waits
 from flowactor.orms.django.cleanup import (
+    has_own_django_connections,
     invoke_like_a_request,
     leave_django_connections,
     with_own_connections,
@@ -26,7 +27,12 @@ from flowactor.orms.django.cleanup import (
 from flowactor.orms.django.surroundings import django_surroundings
 from flowactor.orms.interface import Orm
 
-__all__ = ["DJANGO", "django_surroundings", "leave_django_connections"]
+__all__ = [
+    "DJANGO",
+    "django_surroundings",
+    "has_own_django_connections",
+    "leave_django_connections",
+]
 
 DJANGO: Final = Orm(
     "django",

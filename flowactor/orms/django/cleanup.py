@@ -21,6 +21,7 @@ from flowactor.orms.connection_users import is_in_asyncio
 from flowactor.orms.django.budget import limit_connections, pass_on
 from flowactor.orms.django.helper_threads import (
     AttemptConnections,
+    current_attempt,
     separate_connections,
 )
 from flowactor.orms.django.session_errors import note_error
@@ -51,6 +52,13 @@ def invoke_like_a_request(invoke: Callable[[], bytes]) -> bytes:
     finally:
         leave_django_connections(foreign)
         attempt.end()
+
+
+def has_own_django_connections() -> bool:
+    """True in the thread of a plain step that ``invoke_like_a_request`` has prepared."""
+    if (attempt := current_attempt()) is None:
+        return False
+    return attempt.own_thread is threading.current_thread() and attempt.info is current_step()
 
 
 def with_own_connections(call: StepCall) -> StepCall:
