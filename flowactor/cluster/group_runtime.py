@@ -23,6 +23,7 @@ from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_scheduler import RunScheduler
 from flowactor.cluster.runs.run_spans import RunSpans
+from flowactor.cluster.runs.task_shortcuts import TaskShortcuts
 from flowactor.cluster.runs.unloading import Unloader
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.service.context import RequestContext
@@ -270,6 +271,8 @@ def _actor_factory(
     code: UserCode,
     receivers: Receivers,
 ) -> Callable[[RunId], RunActor]:
+    shortcuts = TaskShortcuts(group, node, incarnation)
+
     def make(run_id: RunId) -> RunActor:
         """Create the actor of an open run, with the definition that the run was started with."""
         run = group.machine.runs[run_id]
@@ -280,6 +283,7 @@ def _actor_factory(
             group=group,
             definition=app.find(run.workflow_type, run.version),
             steps=steps,
+            shortcuts=shortcuts,
             clock=clock,
             observer=observer,
             side=code,

@@ -25,9 +25,10 @@ from flowactor.levels import (
     SIGNALS_BEFORE_THE_END,
     SOLE_SUSPECTS,
     SUSPECTS,
+    TASK_PATTERNS,
 )
 from flowactor.machine.attempts.reasons import Reason
-from flowactor.machine.commands import Command
+from flowactor.machine.commands import Command, MarkReading, ScheduleStep
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.failures import Failure
 from flowactor.security import Role
@@ -83,6 +84,30 @@ class Advance:
     python: int = since(RECORDED_READINGS, default=0)
 
 
+@record(3141)
+@frozen
+class TaskPattern:
+    """The commands of a task's first activation at a level. ``step`` has no arguments."""
+
+    level: int
+    marks: tuple[MarkReading, ...]
+    step: ScheduleStep
+
+
+@record(3142)
+@frozen
+class DeclarePattern:
+    """A process reports how its interpreter begins the tasks of a kind. For ``python`` see
+    ``Advance``. Since level 13.
+    """
+
+    node: NodeId
+    incarnation: str
+    kind: str
+    pattern: TaskPattern
+    python: int
+
+
 @record(734)
 @frozen
 class KeepResult:
@@ -132,13 +157,16 @@ class ParkRun:
     """The owner cannot continue this run.
 
     ``is_mismatch`` says that the owner's code does not match the run's history or state, so a node
-    with different code may recover the run. Otherwise an operator must resume it.
+    with different code may recover the run. Otherwise an operator must resume it. With
+    ``has_not_begun``, the owner has not called the task that a pattern has given an attempt, so the
+    next owner executes the same attempt.
     """
 
     run_id: RunId
     epoch: int
     reason: str
     is_mismatch: bool = since(PARKED_RUNS_RECOVER, default=False)
+    has_not_begun: bool = since(TASK_PATTERNS, default=False)
 
 
 @record(1000)

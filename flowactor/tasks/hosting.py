@@ -1,6 +1,7 @@
 """Joins the tasks of ``@app.task`` and the tasks of a framework in the one workflow of an app."""
 
 import functools
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Protocol
 
@@ -60,6 +61,12 @@ class AppTasks:
     def may_use_processes(self) -> bool:
         """See ``TaskHost``."""
         return self._framework is None or self._framework.may_use_processes()
+
+    def loaded(self, job: Job) -> object:
+        """See ``TaskHost``."""
+        module, _, name = job.task.rpartition(".")
+        variables: Mapping[str, object] = getattr(sys.modules.get(module), "__dict__", {})
+        return self._tasks.get(job.task) or variables.get(name)
 
     def has_queue(self, name: str) -> bool:
         """See ``TaskHost``."""

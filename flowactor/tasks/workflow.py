@@ -10,6 +10,9 @@ it. This uses neither a queue slot nor an attempt.
 A scheduled run may be *outdated*: a deploy has removed its task, or changed the task's parameters.
 Such a run makes the call that its schedule has now (``current_job``).
 
+Most runs never execute this code, because their first activation follows a pattern
+(``machine.execution.task_patterns``). Whatever it reads from a job must be part of the job's kind.
+
 **Why not a workflow type for each task.** Nodes announce their types at startup, whereas a task can
 live in any module. A type would also say nothing about a new parameter.
 """
@@ -17,7 +20,7 @@ live in any module. A type would also say nothing about a new parameter.
 import dataclasses
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Annotated, Any, Protocol
+from typing import Annotated, Any, Final, Protocol
 
 import attrs
 
@@ -52,6 +55,7 @@ from flowactor.workflow import (
     workflow,
     workflow_info,
 )
+from flowactor.workflow.definition import with_kinds
 from flowactor.workflow.starting.scheduled_time import scheduled_time
 
 JobStep = Step[[Job], Any]
@@ -69,6 +73,9 @@ class TaskHost(TaskSource, Protocol):
     def may_use_processes(self) -> bool:
         """False while the option ``process`` must be ignored."""
 
+    def loaded(self, job: Job) -> object:
+        """The object that the job's path names at present, or None. It imports nothing."""
+
     def has_queue(self, name: str) -> bool:
         """True if the app declares this queue."""
 
@@ -76,12 +83,14 @@ class TaskHost(TaskSource, Protocol):
 def task_workflow(host: TaskHost) -> object:
     """Return the workflow that an app with tasks registers."""
     steps: dict[tuple[str, str, bool], tuple[object, JobStep]] = {}
+    kinds = _Kinds(host)
 
     def step_for(bound: BoundJob) -> JobStep:
         may_use_process = host.may_use_processes()
         key = (bound.job.task, bound.job.queue, may_use_process)
         # A task has another function once its module has been reloaded.
         if key not in steps or steps[key][0] is not bound.function:
+            kinds.count_reloads(bound.job)  # a pattern may be learned from this definition
             options = bound.options
             if options.retry is not None and is_transactional(bound.function):
                 policy = attrs.evolve(options.retry, repeats_interrupted=True)
@@ -122,7 +131,34 @@ def task_workflow(host: TaskHost) -> object:
             return await run_task(job)
 
     unknown_task = placed_step(host, None, process=False).options(retry=FAIL_ON_ERROR)
-    return as_job(django_task, is_task=True)
+    return with_kinds(as_job(django_task, is_task=True), kinds.of)
+
+
+class _Kinds:
+    """Names what ``django_task`` looks at when it chooses the step of a job."""
+
+    def __init__(self, host: TaskHost) -> None:
+        self._host: Final = host
+        # For each task: its latest definition, and how often it has been replaced, as by a reload.
+        self._definitions: Final[dict[str, tuple[object, int]]] = {}
+
+    def of(self, job: Job) -> str:
+        """The job's kind. Empty if the workflow has more to do than to pass the job on."""
+        if job.enqueued_at == NOT_ENQUEUED or LATE_QUEUE_KEY in job.kwargs:
+            return ""
+        may_use_process = self._host.may_use_processes()
+        return repr((job.task, job.queue, job.backend, may_use_process, self.count_reloads(job)))
+
+    def count_reloads(self, job: Job) -> int:
+        """Note the task's present definition, and return how many have come before it."""
+        present = self._host.loaded(job)
+        if present is None:
+            return 0
+        known, reloads = self._definitions.setdefault(job.task, (present, 0))
+        if known is not present:
+            reloads += 1
+            self._definitions[job.task] = (present, reloads)
+        return reloads
 
 
 def _in_late_queue(host: TaskHost, run_task: JobStep, job: Job) -> JobStep:

@@ -97,6 +97,7 @@ class WorkflowDefinition:
         is_job: it only calls one step, and gives its queue slot back while it is parked.
         is_task: it is a job that also gives its slot back during a backoff.
         steps: the variants of a job's step that workers must offer.
+        kind_of: see ``with_kinds``.
     """
 
     name: str
@@ -112,6 +113,7 @@ class WorkflowDefinition:
     is_job: bool = field(repr=False, default=False, init=False)
     is_task: bool = field(repr=False, default=False, init=False)
     steps: tuple[Any, ...] = field(repr=False, default=(), init=False)
+    kind_of: Callable[..., str] | None = field(repr=False, default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
         identity = (self.version, self.cls.__module__, self.cls.__qualname__)
@@ -349,6 +351,17 @@ def as_job(reference: R, *, is_task: bool = False, steps: Iterable[object] = ())
     object.__setattr__(definition_of(reference), "is_job", True)
     object.__setattr__(definition_of(reference), "is_task", is_task)
     object.__setattr__(definition_of(reference), "steps", tuple(steps))
+    return reference
+
+
+def with_kinds(reference: R, kind_of: Callable[..., str]) -> R:
+    """Let the runs of a task's workflow begin and end without its code, and return the workflow.
+
+    ``kind_of`` takes the workflow's arguments. It returns a name that they share with all inputs
+    that the code passes on to the same step with the same options, in order to return its result.
+    For any other input, it returns an empty string. See ``machine.execution.task_patterns``.
+    """
+    object.__setattr__(definition_of(reference), "kind_of", kind_of)
     return reference
 
 

@@ -20,6 +20,7 @@ from typing import Final, Protocol, assert_never
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.cluster.runs.replay_history import HistoryPages
+from flowactor.cluster.runs.task_shortcuts import Shortcut, final_result
 from flowactor.cluster.user_code import (
     Activate,
     Activated,
@@ -106,6 +107,7 @@ class CodeSession:
         continues: the last activation was cut short and needs no event to continue.
         calls: how to execute steps that have not begun yet.
         activating: the activation in progress.
+        shortcut: what stands in for the interpreter of a task, if anything.
         activations_max: an upper estimate of the activations in the history, not a limit. A replay
             sets it to its number of rows. The longer the history, the later an idle run is evicted.
 
@@ -122,6 +124,7 @@ class CodeSession:
         self.activations_max = 0
         self.calls: dict[StepKey, StepCall] = {}
         self.activating: Activate | None = None
+        self.shortcut: Shortcut | None = None
         self._run_id: Final = run_id
         self._source: Final = source
         self._side: Final = side
@@ -165,11 +168,32 @@ class CodeSession:
         self._has_followed = False
         self._code = self._side.open(self._source, self._on_answer)
 
+    def take_shortcut(self, shortcut: Shortcut) -> None:
+        """Open the session without an interpreter, after the first activation of a task."""
+        self._generation += 1
+        self._has_followed = False
+        self.shortcut = self._code = shortcut.open(self._on_answer)
+        self.calls.update(shortcut.calls)
+
+    def leave_shortcut(self, steps: Sequence[StepKey] = ()) -> None:
+        """Replace the shortcut with an interpreter, and ``find_steps``. Unlike a replay, this reads
+        no rows.
+        """
+        assert self.shortcut is not None, "the session has taken it"
+        first = self.shortcut.first
+        self.discard()
+        self.open()
+        self.follow(first)
+        if self.is_open:
+            self.find_steps(steps)
+        else:
+            self._client.wake()  # it has diverged at once, and the next turn parks the run
+
     def discard(self) -> None:
         """Discard the interpreter. Queries that it has received are still answered."""
         if self._code is not None:
             self._code.close()
-        self._code = self.activating = self._awaited = None
+        self._code = self.activating = self._awaited = self.shortcut = None
         self._is_paused = False
         self.calls.clear()
 
@@ -197,6 +221,9 @@ class CodeSession:
 
     def find_steps(self, steps: Sequence[StepKey] = ()) -> None:
         """Add the calls of ``steps`` to ``calls``. Until then the session is not ready."""
+        if self.shortcut:
+            self.leave_shortcut(steps)
+            return
         self._awaited = StepsFound
         self._has_followed = False
         self._submit(FindSteps(tuple(steps)))
@@ -211,7 +238,13 @@ class CodeSession:
             self.find_steps()
 
     def activate(self, run: RunState, request: Activate) -> None:
-        """Run the code with new events."""
+        """Run the code with new events. If a task has to get its interpreter first, the session may
+        instead not be ready, and the client must ask again once it is.
+        """
+        if self.shortcut and final_result(request) is None:
+            self.leave_shortcut()
+            if not self.is_ready:
+                return
         self.activating = request
         self.activations_max += 1
         self._submit(request, run)

@@ -52,6 +52,7 @@ class FlaskSite:
     """
 
     __flowactor_declares__: Final = True  # a factory often imports the modules of the tasks
+    __flowactor_steps_only__: Final = True
 
     def __init__(self, name: str, orm: Any, flask_app: object, module: str) -> None:
         if not hasattr(orm, "_app_engines"):

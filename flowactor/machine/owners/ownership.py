@@ -178,10 +178,13 @@ class Ownership:
             busy = (busy * ORIGIN_LOAD_PERCENT + 99) // 100
         return self._less_busy(workflow_type, version, owner, busy) or owner
 
-    def balance(self) -> None:
-        """End a log entry: count the busy runs, and find capacity for those that have woken up."""
+    def balance(self) -> list[RunState]:
+        """End a log entry: count the busy runs, and find capacity for those that have woken up.
+        Return the latter.
+        """
         load = self._live.load
-        for run in load.take_woken():
+        woken = load.take_woken()
+        for run in woken:
             busy = self._busy(run.owner)
             if run.position:
                 # Its code has already run, so a move may cost a replay and must gain more.
@@ -192,6 +195,7 @@ class Ownership:
             load.add(run)
         # The assignments above have marked their runs as changed again, but they are counted.
         load.changed.clear()
+        return woken
 
     def _busy(self, owner: NodeId) -> int:
         """Return the number of busy runs with which a new run would compete on this node.
@@ -364,6 +368,8 @@ class Ownership:
             reason = f"not running at epoch {operation.epoch}"
             self._live.refuse(operation.run_id, "ParkRun", reason)
             return
+        if operation.has_not_begun:
+            self._live.steps.release(run)
         parking = Parking.MISMATCH if operation.is_mismatch else Parking.BY_OWNER
         self._park(run, parking, operation.reason)
         self._resume_at_its_level(run)

@@ -38,6 +38,7 @@ from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
 from flowactor.cluster.runs.run_actor import Recheck, RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_scheduler import OnEnd
+from flowactor.cluster.runs.task_shortcuts import TaskShortcuts
 from flowactor.cluster.runs.unloading import Unloader
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.user_code import InlineCode, UserCode
@@ -176,6 +177,7 @@ class NodeProcess:
         self.liveness: Final = self._owner_leases()
         self.step_tasks: Final = ProcessStepTasks(self, context.bodies)
         self.steps: Final = self._step_runner()
+        self._shortcuts: Final = TaskShortcuts(self.group, self.node, self._incarnation)
         self.variables: Final = VariableActors(self.step_tasks, self.group)
         self.instances: Final = self._run_actors()
         # Delivers the messages that runs send to each other.
@@ -507,6 +509,7 @@ class NodeProcess:
             group=self.group,
             definition=self._context.app.find(run.workflow_type, run.version),
             steps=self.steps,
+            shortcuts=self._shortcuts,
             clock=self._clock,
             observer=self._observe,
             side=self.code,

@@ -60,6 +60,11 @@ def checked_hooks(given: object) -> tuple[Hook, ...]:
     return hooks
 
 
+def surrounds_runs(hooks: Iterable[Hook]) -> bool:
+    """False if all hooks are those of integrations that do nothing around workflow code."""
+    return not all(getattr(hook, "__flowactor_steps_only__", False) for hook in hooks)
+
+
 def _problem_of(hook: Any) -> str:
     """Say why an object cannot be a hook. Returns an empty string if it can."""
     if not callable(hook) or (not isinstance(hook, type) and hasattr(hook, "__enter__")):

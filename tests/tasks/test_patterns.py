@@ -1,0 +1,273 @@
+"""Tasks that begin by a pattern and end without an interpreter behave like all others."""
+
+import decimal
+import enum
+import random
+from contextlib import nullcontext
+from dataclasses import dataclass, replace
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from typing import Any
+
+import pytest
+import trio
+from attrs import evolve
+
+import flowactor as fa
+from flowactor.cluster.runs.replay_history import HistoryPages
+from flowactor.cluster.runs.task_shortcuts import final_result
+from flowactor.cluster.user_code import Activate, InlineCode
+from flowactor.cluster.user_code.hosted_run import HostedRun, opened_rows
+from flowactor.codec.payloads.api import decode_payload, encode_payload
+from flowactor.limits import LEVEL
+from flowactor.machine.events import StepCompleted
+from flowactor.machine.execution.call_identities import key_of_step, key_prefix
+from flowactor.machine.operations import Advance
+from flowactor.tasks.jobs import Job, ReturnValue
+from flowactor.tasks.registry import job_call
+from flowactor.workflow.starting.first_calls import first_call_of
+from tests.cluster.harness import cluster
+from tests.features.sealing.vaults import K1, SECRET, files_with_secret
+from tests.tasks.test_deploys import declare, deploy
+
+NOW = datetime(2030, 1, 1, tzinfo=UTC)
+CALLS = []
+
+
+@dataclass
+class Receipt:
+    number: int
+
+
+class Color(enum.StrEnum):
+    RED = "red"
+
+
+def _echo(value: Any) -> Any:
+    info = fa.step_info()
+    CALLS.append((value, info.attempt, dict(fa.current_context()), info.idempotency_key))
+    if value == "fail" and info.attempt == 1:
+        raise ValueError("no")
+    return Receipt(1) if value == "receipt" else value
+
+
+def _newer_echo(value: Any, language: str = "en") -> Any:
+    return _echo(value)
+
+
+def _copy(function):
+    copy = type(function)(function.__code__, globals(), None, function.__defaults__)
+    copy.__annotations__ = function.__annotations__
+    return copy
+
+
+def app_with(function=_echo, around=(), **options):
+    app = fa.App(around=around)
+    return app, declare(app, _copy(function), **options)
+
+
+def enqueued(task, *args, **kwargs):
+    """The start that ``enqueue`` makes."""
+    return task._call(task.arguments.encode(args, kwargs), NOW, None)
+
+
+async def finished(c, call, node=1):
+    handle = await c.client(node).start(call)
+    await handle.result()
+    return handle
+
+
+def activations(c, handle):
+    """A run's activations, without what must differ between two runs."""
+    group = c.node(1).group
+    rows = opened_rows(HistoryPages(group, handle.run_id, InlineCode()), group.sealer)
+    return [evolve(row, run_id="", now_ns=0) for row in rows if isinstance(row, Advance)]
+
+
+@pytest.fixture
+def interpreted(monkeypatch):
+    """The ids of the runs for which an interpreter has handled a request."""
+    seen, handle = set(), HostedRun.handle
+
+    def noting(hosted, ticket, request):
+        seen.add(ticket.run_id)
+        return handle(hosted, ticket, request)
+
+    monkeypatch.setattr(HostedRun, "handle", noting)
+    CALLS.clear()
+    return seen
+
+
+@pytest.mark.parametrize("is_special", [False, True])
+async def test_a_pattern_writes_the_history_of_the_interpreter(
+    tmp_path, autojump_clock, interpreted, is_special
+):
+    """That also holds with encryption, a context, a timeout and a decimal context."""
+    app, echo = app_with(**{"start_to_close": 30} if is_special else {})
+    context = {"tenant": SECRET} if is_special else {}
+    value = {"z": SECRET, "a": [1.5, None]}
+    with decimal.localcontext(prec=9) if is_special else nullcontext():
+        async with cluster(tmp_path, app, 1, ring=K1 if is_special else None) as c:
+            with fa.context(**context):
+                first, second = [await finished(c, enqueued(echo, value)) for _ in range(2)]
+            assert first.run_id in interpreted
+            assert second.run_id not in interpreted
+            assert await second.result() == value
+            recorded = activations(c, second)
+            assert repr(recorded) == repr(activations(c, first))
+            kinds = [[event.kind for event in await each.history()] for each in (first, second)]
+            assert kinds[0] == kinds[1]
+            with pytest.raises(fa.NotFound):
+                await second.query("nothing")
+    step = recorded[0].commands[-1]
+    prefixes = [key_prefix(each.run_id, step.step, b"", step.arguments) for each in (first, second)]
+    assert CALLS == [(value, 1, context, key_of_step("", step.step, each)) for each in prefixes]
+    assert len(recorded[0].commands) == 1 + is_special
+    assert not (is_special and files_with_secret(tmp_path))
+
+
+async def test_failures_and_objects_go_through_the_interpreter(
+    tmp_path, autojump_clock, interpreted
+):
+    """A task is retried or fails as usual, and a result keeps its class."""
+    app, echo = app_with(retry=fa.RetryPolicy(maximum_attempts=2))
+    once = declare(app, _copy(_echo), "once")
+    async with cluster(tmp_path, app, 1) as c:
+        for task in (echo, once):
+            await finished(c, enqueued(task, "first"))
+        assert await c.client(1).execute(enqueued(echo, "fail")) == "fail"
+        receipt = await finished(c, enqueued(echo, "receipt"))
+        assert receipt.run_id in interpreted
+        assert await receipt.result() == Receipt(1)
+        with pytest.raises(fa.WorkflowFailed, match="no"):
+            await c.client(1).execute(enqueued(once, "fail"))
+    assert [call[:2] for call in CALLS[2:]] == [
+        ("fail", 1),
+        ("fail", 2),
+        ("receipt", 1),
+        ("fail", 1),
+    ]
+
+
+async def test_other_arguments_park_a_task_without_using_an_attempt(
+    tmp_path, autojump_clock, interpreted
+):
+    """It frees its slot, and its first attempt follows the deploy."""
+    options = {"queue": fa.Queue("one", concurrency=1), "retry": fa.FAIL_ON_ERROR}
+    (old, echo), (new, newer) = app_with(**options), app_with(_newer_echo, **options)
+    async with cluster(tmp_path, old, 1, seconds=2000) as c:
+        await finished(c, enqueued(echo, "first"))
+        waiting = await c.client(1).start(enqueued(newer, "new", language="de"))
+        await finished(c, enqueued(echo, "behind"))
+        view = await waiting.describe()
+        assert view.status is fa.RunStatus.PARKED
+        assert "this code cannot call the task" in view.reason
+        assert len(activations(c, waiting)) == 1, "the pattern has scheduled its step"
+        await deploy(c, new)
+        assert await c.client(1).get_handle(waiting.id).result() == "new"
+    assert [call[:2] for call in CALLS] == [("first", 1), ("behind", 1), ("new", 1)]
+
+
+def _hook(call):
+    return nullcontext()
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"at_most_once": True},
+        {"retry": fa.RetryPolicy(maximum_attempts=1)},
+        {"around": [_hook]},
+        {"queue": fa.Queue("limited", rate=fa.Rate(5, per=1))},
+    ],
+    ids=lambda options: next(iter(options)),
+)
+async def test_some_tasks_always_have_an_interpreter(
+    tmp_path, autojump_clock, interpreted, options
+):
+    """They must not run twice, have hooks around their runs, or count against a rate."""
+    app, echo = app_with(**options)
+    async with cluster(tmp_path, app, 1) as c:
+        runs = [await finished(c, enqueued(echo, number)) for number in range(2)]
+    assert {each.run_id for each in runs} <= interpreted
+
+
+async def test_new_options_apply_after_a_deploy_or_a_reload(tmp_path, autojump_clock, interpreted):
+    """A pattern does not outlive the definition from which it was learned."""
+    (old, echo), (new, _) = app_with(start_to_close=1), app_with(start_to_close=2)
+    async with cluster(tmp_path, old, 1, seconds=2000) as c:
+        runs = [await finished(c, enqueued(echo, "old"))]
+        runs.append(await c.client(1).start(enqueued(echo, "deployed"), delay=100))
+        await deploy(c, new)
+        await c.client(1).get_handle(runs[-1].id).result()
+        declare(new, _copy(_echo), start_to_close=3)
+        runs += [await finished(c, enqueued(echo, "reloaded")) for _ in range(2)]
+        limits = [activations(c, each)[0].commands[-1].start_to_close_ns // 10**9 for each in runs]
+    assert limits == [1, 2, 3, 3]
+    assert runs[-1].run_id not in interpreted
+
+
+async def test_a_task_can_be_paused_asked_and_cancelled_in_its_step(
+    tmp_path, autojump_clock, interpreted
+):
+    """A result that arrives during a pause is kept, and a cancellation ends the run."""
+    app, echo = app_with()
+    async with cluster(tmp_path, app, 1) as c:
+        await finished(c, enqueued(echo, "first"))
+        slots = c.node(1).steps.slots
+        taken = slots.take(c.members[1].slots)
+        runs = [await c.client(1).start(enqueued(echo, name)) for name in "abc"]
+        await trio.sleep(0.1)
+        assert interpreted.isdisjoint(each.run_id for each in runs)
+        await runs[0].pause()
+        await runs[1].cancel()
+        with pytest.raises(fa.NotFound):
+            await runs[2].query("nothing")
+        taken.release()
+        assert await runs[2].result() == "c"
+        await runs[0].resume()
+        assert await runs[0].result() == "a"
+        assert (await runs[1].describe()).status is fa.RunStatus.CANCELLED
+    assert [call[:2] for call in CALLS[1:]] == [("c", 1), ("a", 1)]
+
+
+def _value(rng, depth=0):
+    flat = [None, True, 0, -(2**70), 1.5, 0.1, -0.0, float("inf"), "", "é", b"\x00", Color.RED]
+    flat += [Decimal("1.10"), date(2030, 1, 1), NOW, Receipt(2), {1, 2}]
+    kind = rng.choice([None, list, tuple, dict]) if depth < 3 else None
+    if kind is None:
+        return rng.choice(flat)
+    items = [_value(rng, depth + 1) for _ in range(rng.randrange(4))]
+    return dict(zip(rng.sample("abcd", 4), items, strict=False)) if kind is dict else kind(items)
+
+
+def test_values_have_the_bytes_that_the_interpreter_would_write():
+    """This holds for every input with a first call, and every result that ends a run directly."""
+    rng = random.Random(1)
+    definition = app_with()[0].get("django_task", 1)
+    inputs = results = 0
+    for _ in range(300):
+        job = Job(
+            "shop.send", [_value(rng)], {"z": 1, "a": _value(rng)}, "default", "q", 0, None, NOW
+        )
+        data = job_call(job, "q", None).arguments
+        if first := first_call_of(definition, data, LEVEL):
+            inputs += 1
+            read = definition.run.decode(data)
+            assert first.arguments == definition.run.encode(*read, compact=True)
+        events = (StepCompleted(((), "", 0), 1, encode_payload(_value(rng), ReturnValue, "it")),)
+        if (result := final_result(Activate(0, events, events))) is not None:
+            results += 1
+            value = decode_payload(result, ReturnValue, "it", keeps_type=True)
+            assert encode_payload(value, ReturnValue, "it") == result
+    assert min(inputs, results) > 100
+
+
+def test_an_input_with_an_unknown_class_has_no_first_call():
+    """The step would otherwise get a plain value in place of the member of an enum."""
+    definition = app_with()[0].get("django_task", 1)
+    job = Job("shop.send", [], {}, "default", "q", 0, None, NOW)
+    data = job_call(replace(job, args=[Color.RED]), "q", None).arguments
+    assert first_call_of(definition, data, LEVEL)
+    assert first_call_of(definition, data.replace(b"Color", b"Other"), LEVEL) is None
+    assert first_call_of(definition, data, LEVEL - 1) is None
