@@ -90,6 +90,7 @@ RESHAPING: Final = {
 
 SCENARIOS_ONLY: Final = {
     "run became dormant": "a waiting run left the memory of all nodes",
+    "task began by a pattern": "the entry that admitted a task also scheduled its step",
     "run stepped aside": "a parked run gave its slot back to its queue",
     "old copy refused": "a node that started from an old copy of its directory was refused",
     "backup made under faults": "a backup was completed during the fault phase",

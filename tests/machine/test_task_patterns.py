@@ -1,4 +1,4 @@
-"""The entry that lets a task begin also records its first activation, if its owner has a pattern."""
+"""The entry that lets a task begin records its first activation, if its owner has a pattern."""
 
 import pytest
 from attrs import evolve

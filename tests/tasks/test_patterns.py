@@ -121,7 +121,7 @@ async def test_a_pattern_writes_the_history_of_the_interpreter(
                 await second.query("nothing")
     step = recorded[0].commands[-1]
     prefixes = [key_prefix(each.run_id, step.step, b"", step.arguments) for each in (first, second)]
-    assert CALLS == [(value, 1, context, key_of_step("", step.step, each)) for each in prefixes]
+    assert [(value, 1, context, key_of_step("", step.step, each)) for each in prefixes] == CALLS
     assert len(recorded[0].commands) == 1 + is_special
     assert not (is_special and files_with_secret(tmp_path))
 

@@ -74,6 +74,10 @@ from flowactor.simulation.checks.features.messages import MessagesChecker
 from flowactor.simulation.checks.features.queues import check_idle_slots
 from flowactor.simulation.checks.features.repairs import RepairsChecker, check_succession, fires_all
 from flowactor.simulation.checks.features.schedules import SchedulesChecker
+from flowactor.simulation.checks.features.task_patterns import (
+    check_task_history,
+    count_begun_by_pattern,
+)
 from flowactor.simulation.checks.steps import UNKNOWN, StepsChecker
 from flowactor.simulation.coverage import OUTCOME_UNKNOWN, Coverage
 from flowactor.simulation.failure import CheckFailed
@@ -282,6 +286,7 @@ class RunsChecker:
             self._check_voters(entry, machine)
         self._check_owners(outcome, machine)
         check_balance(entry, outcome, machine)
+        self._coverage["task began by a pattern"] += count_begun_by_pattern(outcome)
         if any(isinstance(notice, _OF_DORMANCY) for notice in outcome.notices):
             self._check_dormant(machine)
         touched = {getattr(notice, "run_id", RunId("")) for notice in outcome.notices}
@@ -717,6 +722,7 @@ class RunsChecker:
             replay(definition, book.info, book.past, strict=True).close()
         except DeterminismViolation as violation:
             raise CheckFailed("I24", str(violation)) from violation
+        check_task_history(definition, book.info, book.past)
         book.past.clear()
 
     def check_awaited(self, run: RunState) -> None:
