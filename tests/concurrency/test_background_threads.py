@@ -50,8 +50,8 @@ from flowactor.stores.memory import MemoryStore
 from flowactor.stores.objects import ObjectStore
 from flowactor.testing.crashes.trial import Trial
 from flowactor.testing.crashes.watchdog import Watchdog as CrashWatchdog
-from tests.concurrency.gil.paced import until
 from tests.simulation.real_steps.scenarios import scenario_of
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 

@@ -19,6 +19,7 @@ import trustme
 from flowactor.security import Account, Role
 from flowactor.security.authority import Authority
 from tests.processes.addresses import free_addresses
+from tests.waiting import until
 
 ROOT = Path(__file__).parents[2]
 PATIENCE_SECONDS = 60
@@ -94,10 +95,7 @@ class Hosts:
         self.until(lambda: all(self.passes(host, path) for host in self.processes))
 
     def until(self, condition) -> None:
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while not condition():
-            assert time.monotonic() < deadline, self.logs()
-            time.sleep(0.1)
+        until(condition, self.logs, seconds=PATIENCE_SECONDS, interval=0.1)
 
     def logs(self) -> str:
         logs = sorted(self.folder.glob("*.log"))

@@ -12,8 +12,7 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -24,6 +23,7 @@ import flowactor as fa
 from tests.docs.blocks import DOCS
 from tests.processes.addresses import free_addresses
 from tests.processes.nodes import Process, Start, Starter
+from tests.waiting import until
 
 PATIENCE_SECONDS = 60
 DEFAULT_ADDRESS = "127.0.0.1:7400"
@@ -124,13 +124,6 @@ class Running:
 
     def said(self) -> str:
         return f"$ {self.command}\n{self.stdout.read_text()}{self.stderr.read_text()[-2000:]}"
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, "the condition never became true"
-        time.sleep(0.2)
 
 
 class Operator:

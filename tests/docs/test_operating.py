@@ -12,7 +12,8 @@ import pytest
 
 import flowactor as fa
 from tests.docs.blocks import DOCS, ROOT, save_files
-from tests.docs.procedures import PATIENCE_SECONDS, Operator, parse, procedures, until
+from tests.docs.procedures import PATIENCE_SECONDS, Operator, parse, procedures
+from tests.waiting import until
 
 FOLLOWED: set[str] = set()
 ELSEWHERE = {

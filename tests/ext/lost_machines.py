@@ -184,12 +184,3 @@ def check_once(site, name, fault, stride, *, wakes=False):
         if not child:
             break
     assert number > 6
-
-
-def until(condition):
-    """Return the first true value of ``condition``."""
-    deadline = time.monotonic() + 60
-    while not (value := condition()):
-        assert time.monotonic() < deadline, "the condition never became true"
-        time.sleep(0.02)
-    return value

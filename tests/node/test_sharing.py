@@ -19,6 +19,7 @@ from flowactor.security.authority import Authority
 from flowactor.security.tokens import Tokens
 from flowactor.storage.file_locks import FileLock
 from tests.processes.addresses import free_addresses
+from tests.waiting import until
 
 BODIES = []
 HAS_STARTED = Event()
@@ -44,13 +45,6 @@ APP = fa.App([Job])
 def settings(data, **changes):
     usual = {"listen": "127.0.0.1:0", "bootstrap": True, "shared": True}
     return fa.NodeConfig(data=data, **usual | changes)
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 @pytest.fixture
@@ -108,7 +102,7 @@ def test_a_holder_whose_node_fails_becomes_a_client(tmp_path, worker, caplog):
         first._node._assembly.failure.fail(error)
 
     first._call(fail, fa.StorageError("the disk hiccuped"))
-    wait_until(lambda: "continues as a client: the disk hiccuped" in caplog.text)
+    until(lambda: "continues as a client: the disk hiccuped" in caplog.text)
     assert run.result() == "before"
     second.stop()
     assert first.client.execute(Job.run, "after") == "after"

@@ -1,5 +1,6 @@
 """Three nodes as processes on loopback, and what a test asks of them."""
 
+import math
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
@@ -13,7 +14,8 @@ from flowactor.protocol.run_views import RunView
 from flowactor.protocol.views import ClusterView
 from tests.processes.addresses import free_addresses
 from tests.processes.nodes import NodeProcess, Starter
-from tests.processes.outside import FOLDER, Outside, moment
+from tests.processes.outside import FILE_SECONDS, FOLDER, Outside, moment
+from tests.waiting import until_async
 
 PATIENCE_SECONDS = 20.0
 ASK_SECONDS = 0.02
@@ -137,8 +139,7 @@ class Cluster:
     async def until(self, what: str, condition: Callable[[], object]) -> None:
         """Look again and again until it is so."""
         with self.awaiting(what):
-            while not condition():
-                await moment()
+            await until_async(condition, interval=FILE_SECONDS, seconds=math.inf)
 
     async def executed(self, workflow_id: str, step: str, times: int = 1) -> None:
         """Wait until a step's body has begun this often."""
@@ -156,9 +157,9 @@ class Cluster:
     ) -> RunView:
         """Wait until a run is seen like that; returns how it is seen."""
         with self.awaiting(f"{run.id}: {what}", seconds):
-            while not condition(view := await run.describe()):
-                await moment(ASK_SECONDS)
-        return view
+            return await until_async(
+                run.describe, accepts=condition, interval=ASK_SECONDS, seconds=math.inf
+            )
 
     async def moved(self, run: fa.WorkflowHandle[Any], owner: int) -> int:
         """Wait until a run has moved from this owner to another; returns to which."""

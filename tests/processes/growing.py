@@ -1,5 +1,6 @@
 """A cluster whose nodes come and go, and orders that keep it busy meanwhile."""
 
+import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from itertools import count
@@ -12,7 +13,7 @@ import flowactor as fa
 from flowactor.protocol.views import ClusterView
 from tests.processes.cluster import ASK_SECONDS, Cluster, assert_recorded_once
 from tests.processes.flows import STEPS, Journey, expected_total
-from tests.processes.outside import moment
+from tests.waiting import until_async
 
 CHANGE_SECONDS = 60.0
 """For a change of the cluster to be done, with processes that are killed meanwhile."""
@@ -50,9 +51,9 @@ class GrowingCluster(Cluster):
     ) -> ClusterView:
         """Wait until the cluster is like that; returns how."""
         with self.awaiting(what, CHANGE_SECONDS):
-            while not condition(view := await client.status()):
-                await moment(ASK_SECONDS)
-        return view
+            return await until_async(
+                client.status, accepts=condition, interval=ASK_SECONDS, seconds=math.inf
+            )
 
     async def until_size(self, client: fa.Client, size: int) -> ClusterView:
         """Wait until there are so many nodes, and their groups have the voters to show for it."""

@@ -9,6 +9,7 @@ import sys
 import time
 from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -18,6 +19,7 @@ from flowactor.transport.addresses import parse_address
 from tests.processes.addresses import free_addresses
 from tests.processes.nodes import ROOT, NodeProcess
 from tests.processes.outside import FOLDER, Outside
+from tests.waiting import until_async
 
 PORTS = 4
 """Of each machine."""
@@ -141,10 +143,7 @@ def has_ended(pid):
     return True
 
 
-async def until(condition):
-    with trio.fail_after(PATIENCE_SECONDS):
-        while not condition():  # noqa: ASYNC110
-            await trio.sleep(0.1)
+until = partial(until_async, seconds=PATIENCE_SECONDS, interval=0.1)
 
 
 async def settled(client, processes, groups, voters):

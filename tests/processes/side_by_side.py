@@ -1,11 +1,13 @@
 """Many cases in one cluster of processes, which go through the same kills."""
 
+import math
 import signal
 
 import trio
 
 import flowactor as fa
 from tests.processes.cluster import ASK_SECONDS, Cluster, leader_of_runs, moment
+from tests.waiting import until_async
 
 KILLS = 3
 OUTAGE_SECONDS = 3
@@ -85,9 +87,7 @@ async def side_by_side(cluster: Cluster, app: str, *cases) -> None:
 
 async def until(ask, condition):
     """The first answer of ``ask()`` that meets the condition. The caller's deadline bounds this."""
-    while not condition(answer := await ask()):
-        await moment(0.1)
-    return answer
+    return await until_async(ask, accepts=condition, seconds=math.inf, interval=0.1)
 
 
 async def is_queued(run: fa.WorkflowHandle) -> bool:

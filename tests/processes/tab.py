@@ -1,10 +1,10 @@
 """A real browser that is used as people use it: with mouse and keys."""
 
 import json
-import time
 
 from tests.simulation.timeline import browser
 from tests.simulation.timeline.browser import Browser, find_browser
+from tests.waiting import until
 
 PATIENCE_SECONDS = 30
 
@@ -19,15 +19,13 @@ class Tab(Browser):
 
     def until(self, expression):
         """Wait until a JavaScript expression is true in a loaded page, and return it."""
-        deadline, error = time.monotonic() + PATIENCE_SECONDS, None
-        while time.monotonic() < deadline:
-            try:
-                if value := self.evaluate(f"document.readyState == 'complete' && ({expression})"):
-                    return value
-            except AssertionError as between_pages:
-                error = between_pages
-            time.sleep(0.05)
-        raise AssertionError(f"never true: {expression} ({error})\n{self.text()}")
+        return until(
+            lambda: self.evaluate(f"document.readyState == 'complete' && ({expression})"),
+            lambda: f"{expression}\n{self.text()}",
+            seconds=PATIENCE_SECONDS,
+            interval=0.05,
+            tolerated=(AssertionError,),  # between two pages
+        )
 
     def text(self, selector="body"):
         return self.evaluate(f"{_element(selector)}.innerText")

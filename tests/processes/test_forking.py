@@ -6,8 +6,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -18,6 +16,7 @@ import flowactor as fa
 from flowactor._support.fork_safety import FORKS
 from flowactor.transport.system import TcpNetwork
 from tests.examples.programs import without_load_warnings
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 
@@ -25,13 +24,6 @@ ROOT = Path(__file__).parents[2]
 PYTHON = [sys.executable, "-Wignore:This process:DeprecationWarning"]
 """Python 3.12 warns of any fork with threads."""
 ANY_PORT = "127.0.0.1:0"
-
-
-def eventually(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def is_running(pid: int) -> bool:
@@ -85,7 +77,7 @@ def test_a_killed_node_leaves_no_port_connection_or_worker(node, tmp_path):
     with ExitStack() as closing:
         client = closing.enter_context(fa.sync.connect(ready["address"]))
         client.start("runs_a_program", str(path))
-        eventually(lambda: path.exists() and path.read_text())
+        until(lambda: path.exists() and path.read_text())
         lines = [closing.enter_context(socket.create_connection(each, 3)) for each in addresses]
         child = client.execute("leaves_a_child")
         process.kill()
@@ -94,7 +86,7 @@ def test_a_killed_node_leaves_no_port_connection_or_worker(node, tmp_path):
             with suppress(ConnectionResetError):
                 assert line.recv(1) == b""
             socket.create_server(address).close()
-        eventually(lambda: not any(is_running(int(pid)) for pid in path.read_text().split()))
+        until(lambda: not any(is_running(int(pid)) for pid in path.read_text().split()))
         assert is_running(child)
 
 

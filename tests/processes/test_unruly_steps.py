@@ -19,6 +19,7 @@ from tests.processes.unruly import (
     RefusesToEnd,
     Sleeps,
 )
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.processes
 
@@ -35,13 +36,6 @@ def alone(tmp_path, starter):
     cluster = Cluster(tmp_path, starter, 1)
     yield cluster
     cluster.close()
-
-
-async def until(condition) -> None:
-    """Look again and again, for ten seconds at most."""
-    with trio.fail_after(10):
-        while not condition():  # noqa: ASYNC110  # files wake nobody
-            await trio.sleep(0.01)
 
 
 @pytest.mark.long
@@ -79,7 +73,7 @@ async def test_a_node_stops_whatever_its_steps_do(alone, workflow, arguments):
     alone.start(app=UNRULY)
     async with alone.client() as client:
         await client.start(workflow.run, *arguments, id="unruly")
-        await until(lambda: alone.outside.executions("unruly"))
+        await until_async(lambda: alone.outside.executions("unruly"))
     node = alone.nodes[1]
     node.send(15)
     assert node.wait_end(DRAIN_SECONDS + SLACK_SECONDS) == Exit.OK
@@ -94,7 +88,7 @@ async def test_a_blocked_node_ends_by_force(alone):
     async with alone.client() as client:
         with trio.move_on_after(1):
             await client.start(BlocksTheEngine.run)
-        await until((alone.outside.folder / "gate blocked").exists)
+        await until_async((alone.outside.folder / "gate blocked").exists)
         node = alone.nodes[1]
         node.send(15)
         with trio.CancelScope(shield=True):
@@ -112,7 +106,7 @@ async def test_a_drained_node_lets_its_steps_finish(alone):
     alone.start(app=UNRULY)
     async with alone.client() as client:
         await client.start(Sleeps.run, 2.0, id="drained")
-        await until(lambda: alone.outside.executions("drained"))
+        await until_async(lambda: alone.outside.executions("drained"))
     node.send(signal.SIGINT)
     await trio.sleep(0.2)
     node.send(signal.SIGINT)

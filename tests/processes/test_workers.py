@@ -25,6 +25,7 @@ from tests.features.tracing.recorded_spans import provider, spans
 from tests.processes import on_workers
 from tests.processes.addresses import free_addresses
 from tests.processes.on_workers import app
+from tests.waiting import until
 
 __all__ = ["provider", "spans"]
 
@@ -42,13 +43,6 @@ TOKENS = {name: new_token(secrets.token_hex(TOKEN_BYTES)) for name in ACCOUNTS}
 def write_tokens(path: Path, without: str = "") -> None:
     lines = [Tokens.line_of(TOKENS[name], ACCOUNTS[name]) for name in ACCOUNTS if name != without]
     path.write_text("".join(lines))
-
-
-def until(condition) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline, "it never happened"
-        time.sleep(0.02)
 
 
 @pytest.fixture

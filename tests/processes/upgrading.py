@@ -1,5 +1,6 @@
 """A cluster under load whose nodes change their version, and what is compared of them."""
 
+import math
 import signal
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
@@ -16,6 +17,7 @@ from tests.processes.errands import COUNTER
 from tests.processes.nodes import NodeProcess, Starter
 from tests.processes.outside import FOLDER, moment
 from tests.processes.versions import Version
+from tests.waiting import until_async
 
 PATIENCE_SECONDS = 60.0
 """For a node that shares two cores with many others."""
@@ -193,8 +195,7 @@ class Upgrade:
 
     async def until(self, what: str, condition: Callable[[], bool]) -> None:
         with self.cluster.awaiting(what, PATIENCE_SECONDS):
-            while not condition():
-                await moment(ASK_SECONDS)
+            await until_async(condition, interval=ASK_SECONDS, seconds=math.inf)
 
 
 @contextmanager

@@ -8,6 +8,7 @@ import lzma
 import tarfile
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from flowactor.limits import LEVEL
 from flowactor.protocol.views import ClusterView
 from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 from tests.cluster.harness import InlineDisk, SeededEntropy, TrioClock
+from tests.waiting import until_async
 
 DATA = Path(__file__).parent / "data"
 KEYS = "keys.json"
@@ -152,10 +154,4 @@ def node_at(
     return fa.Node(app, fa.NodeConfig(data=directory, listen=address, keys=keys, zone=zone), world)
 
 
-async def until(condition: Any, what: str) -> None:
-    """Return once ``condition()`` is true."""
-    with trio.move_on_after(PATIENCE_SECONDS):
-        while not condition():  # noqa: ASYNC110  # virtual time costs nothing
-            await trio.sleep(0.05)
-        return
-    raise AssertionError(f"never happened: {what}")
+until = partial(until_async, seconds=PATIENCE_SECONDS, interval=0.05)

@@ -14,6 +14,7 @@ from flowactor.steps.processes import pool as process_pool
 from flowactor.workflow import StepInfo
 from flowactor.workflow.steps.definition import call_of
 from tests.steps.scripted import act
+from tests.waiting import until_async
 
 
 class Pool:
@@ -45,12 +46,12 @@ class Pool:
         self.outcomes[name] = decode_payload(outcome, None, "test") if is_result else outcome
 
     async def results(self, *names):
-        await eventually(lambda: set(names) <= set(self.outcomes))
+        await until_async(lambda: set(names) <= set(self.outcomes))
         return [self.outcomes[name] for name in names]
 
     async def occupy(self, name, **options):
         await self.start(name, **options)
-        await eventually(lambda: name in self.log())
+        await until_async(lambda: name in self.log())
 
     def release(self, name):
         (self.folder / name).touch()
@@ -58,12 +59,6 @@ class Pool:
     def log(self):
         lines = (self.folder / "log").read_text().split()
         return [line for line in lines if not line.startswith("warm")]
-
-
-async def eventually(condition):
-    with trio.fail_after(60):
-        while not condition():  # noqa: ASYNC110
-            await trio.sleep(0.005)
 
 
 @asynccontextmanager
@@ -77,7 +72,7 @@ async def entered_pool(folder, monkeypatch, size, *, short_seconds=60, recycling
             names = [f"warm-{number}" for number in range(size or 1)]
             await pool.start(*names)
             await pool.results(*names)
-            await eventually(lambda: all(link.is_idle for link in steps._processes._links))
+            await until_async(lambda: all(link.is_idle for link in steps._processes._links))
             yield pool
             tasks.cancel_scope.cancel()
     assert pool.ended == Counter(list(pool.scopes)), "each attempt returns its slots once"

@@ -11,6 +11,7 @@ import flowactor as fa
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.observability.events import ActorFailed, StepAbandoned, StepFinished
 from flowactor.steps.threads import WorkerThreads
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.processes
 
@@ -66,12 +67,6 @@ def _without_tasks(monkeypatch):
     MAY_END.set()
 
 
-async def until(condition) -> None:
-    with trio.fail_after(10):
-        while not condition():  # noqa: ASYNC110  # other threads make it true
-            await trio.sleep(0.01)
-
-
 def outcomes(events) -> list[str]:
     return [event.outcome for event in events if isinstance(event, StepFinished)]
 
@@ -81,9 +76,9 @@ async def test_the_end_of_a_run_cancels_its_body(node_of, events, embedded):
     """The body cleans up, and returns its slot."""
     async with node_of(APP, embedded=embedded) as node:
         run = await node.client.start(Calls.run, "waits")
-        await until(lambda: SEEN)
+        await until_async(lambda: SEEN)
         await run.terminate()
-        await until(lambda: outcomes(events) and not node.steps.slots.taken)
+        await until_async(lambda: outcomes(events) and not node.steps.slots.taken)
         assert SEEN == ["begun", "cleaned up"]
     assert outcomes(events) == ["cancelled"]
 
@@ -93,8 +88,8 @@ async def test_the_end_of_a_node_cancels_its_bodies(node_of, events, embedded):
     """Also in the event loop of the program, which goes on."""
     async with node_of(APP, embedded=embedded) as node:
         await node.client.start(Calls.run, "waits")
-        await until(lambda: SEEN)
-    await until(lambda: "cleaned up" in SEEN and outcomes(events) == ["cancelled"])
+        await until_async(lambda: SEEN)
+    await until_async(lambda: "cleaned up" in SEEN and outcomes(events) == ["cancelled"])
 
 
 @pytest.mark.long
@@ -102,12 +97,12 @@ async def test_a_late_outcome_does_not_count(node_of, events):
     """An abandoned body keeps its slot until it ends."""
     async with node_of(APP, embedded=True) as node:
         run = await node.client.start(Calls.run, "holds_on")
-        await until(lambda: SEEN)
+        await until_async(lambda: SEEN)
         await run.cancel()
-        await until(lambda: StepAbandoned in map(type, events))
+        await until_async(lambda: StepAbandoned in map(type, events))
         assert node.steps.slots.taken == 1
         MAY_END.set()
-        await until(lambda: not node.steps.slots.taken)
+        await until_async(lambda: not node.steps.slots.taken)
     assert outcomes(events) == ["cancelled"]
 
 
@@ -168,6 +163,6 @@ async def test_an_ended_run_needs_no_garbage_collector(node_of, monkeypatch):
         try:
             for _ in range(3):
                 await node.client.execute(Calls.run, "returns")
-            await until(lambda: actors[0]() is None)
+            await until_async(lambda: actors[0]() is None)
         finally:
             gc.enable()

@@ -12,6 +12,7 @@ import pytest
 import flowactor as fa
 from tests.steps import on_executors as steps
 from tests.steps.on_executors import Point
+from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.processes]
 
@@ -70,15 +71,6 @@ def error_of(client, step):
     return caught.value.__cause__
 
 
-def wait_for(condition):
-    pause = threading.Event()
-    for _ in range(100 * steps.PATIENCE_SECONDS):
-        if condition():
-            return
-        pause.wait(0.01)
-    pytest.fail("the condition never became true")
-
-
 # -- every engine ---------------------------------------------------------------------------------
 
 
@@ -119,7 +111,7 @@ def test_a_body_that_takes_too_long_is_abandoned(client, tmp_path):
     client.execute(steps.mirror.run, Point(0, 0))  # the executor is up
     busy = tmp_path / "busy"
     assert client.execute(steps.impatient, str(busy)) == "start_to_close"
-    wait_for(busy.exists)
+    until(busy.exists)
     busy.unlink()
 
 
@@ -127,7 +119,7 @@ def test_a_cancelled_run_ends_without_its_body(client, tmp_path):
     """The executor takes further steps afterwards."""
     busy = tmp_path / "busy"
     run = client.start(steps.waits.run, str(busy))
-    wait_for(busy.exists)
+    until(busy.exists)
     run.cancel()
     with pytest.raises(fa.WorkflowCancelled):
         run.result()
@@ -174,11 +166,11 @@ def test_a_queued_body_is_cancelled(tmp_path):
     with ExitStack() as closing:
         client = start_node(closing, tmp_path / "data", lambda: pool)
         first = client.start(steps.waits.run, str(busy))
-        wait_for(busy.exists)
+        until(busy.exists)
         second = client.start(steps.waits.run, str(queued))
-        wait_for(lambda: len(pool.futures) == 2)
+        until(lambda: len(pool.futures) == 2)
         second.cancel()
-        wait_for(pool.futures[1].cancelled)
+        until(pool.futures[1].cancelled)
         busy.unlink()
         first.result()
     assert pool.was_shut_down.wait(steps.PATIENCE_SECONDS)
@@ -191,9 +183,9 @@ def test_an_executor_that_cancels_a_body_fails_the_attempt(tmp_path):
     with ExitStack() as closing:
         client = start_node(closing, tmp_path / "data", lambda: pool)
         client.start(steps.waits.run, str(busy))
-        wait_for(busy.exists)
+        until(busy.exists)
         second = client.start(steps.sold_out.run)
-        wait_for(lambda: len(pool.futures) == 2)
+        until(lambda: len(pool.futures) == 2)
         pool.futures[1].cancel()
         with pytest.raises(fa.WorkflowFailed, match=r"WorkerLost.*cancelled step sold_out"):
             second.result()

@@ -17,9 +17,8 @@ from flowactor.steps.processes import pool as process_pool
 from flowactor.steps.processes.order import ProcessOrder
 from flowactor.steps.reports import AttemptReports
 from flowactor.storage.log_store import LogStore
-from tests.concurrency.gil.paced import until
-from tests.steps.pools import eventually
 from tests.steps.scripted import act, act_briskly, act_once, act_twice
+from tests.waiting import until, until_async
 
 pytestmark = pytest.mark.processes
 
@@ -129,7 +128,7 @@ async def test_a_slow_log_handler_changes_no_outcome(pool_of, handler):
         assert await pool.results("wait-forever") == [None]
         assert await pool.results("wait-shout", "wait-then-shout") == [pool.outcomes["warm-0"]] * 2
         handler.works.set()
-        await eventually(lambda: handler.messages == ["wait-shout", "wait-then-shout"])
+        await until_async(lambda: handler.messages == ["wait-shout", "wait-then-shout"])
 
 
 @pytest.mark.long
@@ -141,7 +140,7 @@ async def test_a_slow_log_handler_causes_no_heartbeat_timeout(
     folder = str(tmp_path_factory.mktemp("steps"))
     async with node_of(fa.App([act_briskly]), embedded=True, processes=1) as node:
         handle = await node.client.start(act_briskly.run, folder, "shout", heartbeats)
-        await eventually(lambda: handler.messages)
+        await until_async(lambda: handler.messages)
         await trio.sleep(2.5)
         handler.works.set()
         assert isinstance(await handle.result(), int)
@@ -268,7 +267,7 @@ async def test_a_node_passes_queues_and_priorities_to_its_pool(node_of, tmp_path
         ]:
             options = {"queue": queue, "priority": priority}
             handles.append(await node.client.start(act.run, folder, name, **options))
-            await eventually(lambda: node.steps.slots.taken == len(handles))
+            await until_async(lambda: node.steps.slots.taken == len(handles))
         await trio.Path(folder, "wait").touch()
         for handle in handles:
             await handle.result()
@@ -292,10 +291,10 @@ async def test_a_body_begins_only_after_its_commit(node_of, tmp_path_factory, mo
     disk_works.set()
     async with node_of(fa.App([act_twice, act]), embedded=True, processes=1) as node:
         handle = await node.client.start(act_twice.run, str(folder), "wait", "next")
-        await eventually((folder / "log").exists)
+        await until_async((folder / "log").exists)
         disk_works.clear()
         (folder / "wait").touch()
-        await eventually(lambda: is_write_waiting.is_set() and not node.steps.slots.taken)
+        await until_async(lambda: is_write_waiting.is_set() and not node.steps.slots.taken)
         await trio.sleep(0.3)
         before_commit = (folder / "log").read_text().split()
         disk_works.set()
@@ -314,11 +313,11 @@ async def test_a_node_sends_no_at_most_once_step_ahead(node_of, tmp_path_factory
         pool = node.steps._inner._processes
         [link] = pool._links
         await node.client.start(act.run, str(folder), "wait")
-        await eventually(lambda: len(link.entries) == 1)
+        await until_async(lambda: len(link.entries) == 1)
         await node.client.start(act.run, str(folder), "ahead")
-        await eventually(lambda: len(link.entries) == 2)
+        await until_async(lambda: len(link.entries) == 2)
         handle = await node.client.start(act_once.run, str(folder), "once")
-        await eventually(pool._order.waiting)
+        await until_async(pool._order.waiting)
         await trio.sleep(0.1)
         assert len(link.entries) == 2
         (folder / "wait").touch()
@@ -332,9 +331,9 @@ async def test_a_start_is_recorded_only_when_a_process_is_free(node_of, tmp_path
     folder = tmp_path_factory.mktemp("steps")
     async with node_of(fa.App([act_once]), embedded=True, processes=1) as node:
         first = await node.client.start(act_once.run, str(folder), "wait")
-        await eventually((folder / "log").exists)
+        await until_async((folder / "log").exists)
         second = await node.client.start(act_once.run, str(folder), "next")
-        await eventually(node.steps._inner._processes._order.waiting)
+        await until_async(node.steps._inner._processes._order.waiting)
         machine = node.group.machine
         assert [
             machine.progress.has_started(run.run_id, step)

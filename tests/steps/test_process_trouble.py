@@ -10,8 +10,8 @@ import flowactor as fa
 from flowactor.steps.processes import pool as process_pool
 from flowactor.steps.processes import setups
 from flowactor.steps.processes.setups import Code, FailedSetups
-from tests.steps.pools import eventually
 from tests.steps.troubled import act_far, act_later, act_soon
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.processes
 
@@ -45,7 +45,7 @@ async def test_attempts_outlast_a_failing_setup(pool_of, trouble, caplog, kind, 
     trouble.write_text(kind)
     async with pool_of(1) as pool:
         await pool.start("a", "b", step=act_later, seconds=30)
-        await eventually(lambda: len(importers(trouble)) >= 2)
+        await until_async(lambda: len(importers(trouble)) >= 2)
         await pool.start("other")
         await pool.results("other")
         assert pool.steps.slots.process_waits() == [(2, error)]
@@ -65,7 +65,7 @@ async def test_an_old_process_keeps_working_while_new_ones_fail(pool_of, trouble
         await pool.occupy("wait", step=act_later)
         trouble.write_text("raises")
         await pool.start("a", "b", step=act_later)
-        await eventually(pool.steps.slots.process_waits)
+        await until_async(pool.steps.slots.process_waits)
         pool.release("wait")
         assert await pool.results("wait", "a", "b") == [pool.outcomes["warm-0"]] * 3
 
@@ -80,7 +80,7 @@ async def test_an_attempt_leaves_a_process_that_hangs_in_an_import(
     monkeypatch.setattr(process_pool, "usable_cpus", lambda: 2)
     async with pool_of(None) as pool:
         await pool.start("a", step=act_later, once=True)
-        await eventually(lambda: importers(trouble))
+        await until_async(lambda: importers(trouble))
         await trio.sleep(0.1)
         trouble.write_text("")
         [first] = importers(trouble)
@@ -92,7 +92,7 @@ async def test_an_attempt_leaves_a_process_that_hangs_in_an_import(
             assert error == "loading tests.steps.troubled has taken over 30 seconds"
             pool.steps._processes.wake()
         assert await pool.results("a") == importers(trouble)[1:]
-        await eventually(lambda: not os.path.exists(f"/proc/{first}"))  # noqa: PTH110
+        await until_async(lambda: not os.path.exists(f"/proc/{first}"))  # noqa: PTH110
 
 
 @pytest.mark.long
@@ -135,7 +135,7 @@ async def test_a_chosen_size_is_a_hard_limit(pool_of, monkeypatch):
         await pool.occupy("wait", queue="reports")
         await pool.start("report", queue="reports")
         await pool.start("mail", queue="mails")
-        await eventually(pool.steps.slots.process_waits)
+        await until_async(pool.steps.slots.process_waits)
         await trio.sleep(0.1)
         assert pool.steps.slots.process_waits() == [(1, "")]
         assert len(pool.steps._processes._links) == 1

@@ -1,6 +1,5 @@
 """Runs the app of ``shop`` on a node in the test's process."""
 
-import time
 from contextlib import contextmanager
 
 import pytest
@@ -25,9 +24,3 @@ def node(tmp_path):
     with running(shop.app, tmp_path) as node:
         yield node
         shop.GATE.set()
-
-
-def until(condition):
-    """Poll until the condition holds. The test's time limit ends the wait."""
-    while not condition():
-        time.sleep(0.01)

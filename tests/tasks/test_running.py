@@ -10,8 +10,9 @@ import pytest
 import flowactor as fa
 from flowactor.client.views.json_shapes import payload
 from tests.tasks import shop
-from tests.tasks.conftest import running, until
+from tests.tasks.conftest import running
 from tests.tasks.shop import EVENTS, Line
+from tests.waiting import until
 
 TEA = Line("tea", Decimal("1.10"))
 DAY = date(2030, 1, 2)

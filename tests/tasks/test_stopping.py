@@ -10,7 +10,7 @@ import pytest
 import flowactor as fa
 from flowactor.limits import DRAIN_SECONDS
 from tests.processes.addresses import free_addresses
-from tests.tasks.conftest import until
+from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.processes]
 

@@ -7,13 +7,6 @@ from functools import partial
 from flowactor.concurrency.gil import PACER, SWITCH_INTERVAL, Enrolled, PacedBody
 
 
-def until(condition, seconds=60):
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, "the condition was not met in time"
-        time.sleep(0.005)
-
-
 def compute(seconds):
     end = time.thread_time() + seconds
     while time.thread_time() < end:

@@ -11,7 +11,8 @@ import pytest
 
 from flowactor.concurrency.gil import PACER, PacedBody
 from flowactor.concurrency.gil.switch_interval import PYTHON_SWITCH_SECONDS, SWITCH_SECONDS_MAX
-from tests.concurrency.gil.paced import Bodies, compute, until
+from tests.concurrency.gil.paced import Bodies, compute
+from tests.waiting import until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 

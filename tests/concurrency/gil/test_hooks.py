@@ -6,7 +6,8 @@ import threading
 import pytest
 
 from flowactor.concurrency.gil import PACER, Enrolled, system
-from tests.concurrency.gil.paced import Bodies, until
+from tests.concurrency.gil.paced import Bodies
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 

@@ -19,7 +19,8 @@ import pytest
 from flowactor._support.stack_frames import current_frames
 from flowactor.concurrency.gil import PACER, PacedBody, pauses
 from flowactor.concurrency.gil.stacks import is_idle
-from tests.concurrency.gil.paced import Bodies, compute, until
+from tests.concurrency.gil.paced import Bodies, compute
+from tests.waiting import until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
@@ -164,7 +165,7 @@ def test_a_holder_continues_although_only_another_body_waits_for_it(monkeypatch)
             bodies.start(crowd, 50)
             until(lambda: len(bodies.threads) == 52)
             go.set()
-            until(lambda: is_served, 30)
+            until(lambda: is_served, seconds=30)
         finally:
             is_served.append(True)
 

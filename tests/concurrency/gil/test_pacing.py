@@ -14,7 +14,8 @@ import trio
 from flowactor.concurrency.gil import PACER, EngineLoop, pauses
 from flowactor.concurrency.gil.stacks import gate_frames, may_pause
 from flowactor.limits import PERMITS_MAX
-from tests.concurrency.gil.paced import Bodies, compute, until
+from tests.concurrency.gil.paced import Bodies, compute
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 

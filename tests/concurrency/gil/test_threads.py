@@ -9,7 +9,8 @@ import pytest
 
 from flowactor.concurrency.gil import GIL_WATCH, PACER, Enrolled, pacing, watch
 from flowactor.concurrency.gil.on_demand import OnDemandThread
-from tests.concurrency.gil.paced import Bodies, compute, until
+from tests.concurrency.gil.paced import Bodies, compute
+from tests.waiting import until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 

@@ -21,7 +21,7 @@ import threading
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -34,6 +34,7 @@ from django.db import connection
 
 import flowactor as fa
 from flowactor.limits import LEVEL
+from tests import waiting
 from tests.ext.attempts import ledger
 from tests.ext.conftest import HOST, USER, postgres_server
 from tests.processes.addresses import free_addresses
@@ -114,14 +115,7 @@ class SharedStarter:
             return WarmProcess(self._starter(start).pid, self)
 
 
-def until(condition, what):
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while time.monotonic() < deadline:
-        with suppress(*BUSY):
-            if value := condition():
-                return value
-        time.sleep(0.2)
-    raise TimeoutError(f"waited in vain until {what}")
+until = partial(waiting.until, seconds=PATIENCE_SECONDS, interval=0.2, tolerated=BUSY)
 
 
 def sql(port, database, statement):

@@ -5,7 +5,6 @@
 """
 
 import socket
-import time
 from importlib.util import find_spec
 
 import django
@@ -19,6 +18,7 @@ import flowactor as fa
 from flowactor.ext.django import conf, get_client
 from tests.ext.conftest import HOST, USER, create_mysql_database, run_postgres_program
 from tests.ext.django.setups import SETUPS, disconnect
+from tests.waiting import until
 
 if not find_spec("MySQLdb"):  # mysqlclient needs a compiler
     import pymysql
@@ -140,15 +140,6 @@ def no_cluster(client):
 def check_ids(**options):
     """What the system checks report. This project keeps SQLite's default mode on purpose."""
     return [each.id for each in checks.run_checks(**options) if each.id != "flowactor.W002"]
-
-
-def until(condition):
-    """Return the first true value of ``condition``."""
-    deadline = time.monotonic() + 60
-    while not (value := condition()):
-        assert time.monotonic() < deadline, "the condition never became true"
-        time.sleep(0.02)
-    return value
 
 
 def exists(client, workflow_id):

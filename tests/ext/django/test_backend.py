@@ -15,9 +15,9 @@ from flowactor.ext.django import Backend, make_app, start
 from flowactor.ext.django.framework import InvalidTask, TaskResultDoesNotExist, signals, task
 from flowactor.ext.django.framework import TaskResultStatus as Status
 from flowactor.ext.django.jobs import Job, run_task
-from tests.ext.django.conftest import until
 from tests.ext.django.shop import tasks
 from tests.ext.django.shop.models import Entry
+from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("relays")
 

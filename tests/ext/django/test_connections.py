@@ -4,8 +4,8 @@ import pytest
 from django.db import connections, transaction
 
 import flowactor as fa
-from tests.ext.django.conftest import until
 from tests.ext.django.shop.workflows import OPENED, app, query, query_async
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)

@@ -16,8 +16,9 @@ from flowactor.ext.django import clients, destination, make_app, models, once, s
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.outbox import direct_starts
 from tests.ext.conftest import HOST, create_mysql_database, free_port
-from tests.ext.django.conftest import exists, result_of, until
+from tests.ext.django.conftest import exists, result_of
 from tests.ext.django.shop import tasks
+from tests.waiting import until
 
 NUMBERS = itertools.count()
 

@@ -22,8 +22,9 @@ from flowactor.ext.django.tables import Tables
 from flowactor.ext.outbox import readers
 from flowactor.ext.outbox.lease import Lease
 from flowactor.ext.outbox.tables import load
-from tests.ext.django.conftest import HOST, exists, until
+from tests.ext.django.conftest import HOST, exists
 from tests.ext.django.shop import tasks
+from tests.waiting import until
 
 
 @pytest.fixture(scope="module")

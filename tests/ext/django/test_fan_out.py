@@ -11,8 +11,8 @@ import flowactor as fa
 from flowactor.ext.django.hook import OwnConnections
 from flowactor.orms.django import budget
 from flowactor.steps import backlog
-from tests.ext.django.conftest import until
 from tests.ext.django.setups import POOL
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 

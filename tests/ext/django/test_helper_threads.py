@@ -16,8 +16,8 @@ from django.db import connections, transaction
 import flowactor as fa
 from flowactor.ext.django.hook import OwnConnections
 from flowactor.orms.django import budget
-from tests.ext.django.conftest import until
 from tests.ext.django.setups import POOL
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 

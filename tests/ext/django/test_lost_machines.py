@@ -26,7 +26,8 @@ from tests.ext.django import setups
 from tests.ext.django.attempts import attempt
 from tests.ext.django.setups import forget_outboxes
 from tests.ext.django.shop.models import Entry
-from tests.ext.lost_machines import STRIDES, until
+from tests.ext.lost_machines import STRIDES
+from tests.waiting import until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
 

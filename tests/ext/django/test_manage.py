@@ -11,7 +11,8 @@ import pytest
 
 import flowactor as fa
 from tests.ext.conftest import HOST, free_port
-from tests.ext.django.conftest import result_of, until
+from tests.ext.django.conftest import result_of
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 

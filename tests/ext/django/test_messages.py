@@ -11,9 +11,10 @@ from django.test import TestCase, override_settings
 import flowactor as fa
 from flowactor.ext.django import asend, conf, get_client, make_app, models, send, start
 from flowactor.ext.django.testing import local_node
-from tests.ext.django.conftest import exists, until
+from tests.ext.django.conftest import exists
 from tests.ext.django.order_notes import Order, note
 from tests.ext.django.shop.workflows import echo
+from tests.waiting import until
 
 APP = make_app([Order])
 

@@ -17,8 +17,9 @@ from flowactor.ext.django import make_app, start
 from flowactor.orms import node_share
 from flowactor.orms.django import budget
 from tests.ext.conftest import run_postgres_program
-from tests.ext.django.conftest import result_of, until
+from tests.ext.django.conftest import result_of
 from tests.ext.django.setups import POOL, forget_outboxes
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 

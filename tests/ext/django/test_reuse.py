@@ -12,8 +12,8 @@ from django.db import connections, transaction
 
 import flowactor as fa
 from flowactor.orms.django import spares
-from tests.ext.django.conftest import until
 from tests.ext.django.setups import PGBOUNCER, POOL
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 

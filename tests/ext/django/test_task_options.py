@@ -22,8 +22,8 @@ from flowactor.observability.events import StepAbandoned
 from flowactor.workflow.at_most_once_work import AtMostOnceWork
 from flowactor.workflow.steps import definition
 from tests.ext.conftest import HOST
-from tests.ext.django.conftest import until
 from tests.ext.django.shop import tasks
+from tests.waiting import until
 
 FLAKY = tasks.flaky.module_path
 JITTERED = {"every": 600, "jitter": 60}

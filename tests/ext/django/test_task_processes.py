@@ -9,8 +9,8 @@ from contextlib import ExitStack
 import pytest
 
 from tests.ext.conftest import HOST, free_port
-from tests.ext.django.conftest import until
 from tests.processes.services import descendants, signal_each
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 

@@ -11,7 +11,7 @@ import pytest
 
 import flowactor as fa
 from tests.ext.conftest import HOST, free_port
-from tests.ext.django.conftest import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 

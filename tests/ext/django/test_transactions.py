@@ -11,9 +11,10 @@ import flowactor as fa
 from flowactor.ext import outbox
 from flowactor.ext.django import astart, conf, models, once, start
 from flowactor.ext.outbox import delivery, ordering, searches
-from tests.ext.django.conftest import exists, result_of, until
+from tests.ext.django.conftest import exists, result_of
 from tests.ext.django.shop.models import Entry
 from tests.ext.django.shop.workflows import BOOK, GIVE_UP, Receipt, echo
+from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("relays")
 

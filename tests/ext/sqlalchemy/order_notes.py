@@ -3,7 +3,7 @@
 from sqlalchemy.orm import Session
 
 import flowactor as fa
-from tests.ext.sqlalchemy.shop import wait_until
+from tests.waiting import until
 
 
 @fa.workflow
@@ -51,4 +51,4 @@ def relay(client, shop):
 
 def notes(client, workflow_id, count):
     run = client.get_handle(workflow_id)
-    return wait_until(lambda: len(found := run.query(Order.seen)) >= count and found)
+    return until(lambda: len(found := run.query(Order.seen)) >= count and found)

@@ -4,7 +4,6 @@ import functools
 import inspect
 import subprocess
 import sys
-import time
 from contextlib import ExitStack
 from dataclasses import dataclass
 
@@ -44,14 +43,6 @@ def write(session, text: str) -> Receipt:
 
 def async_url(url):
     return url.replace("sqlite:", "sqlite+aiosqlite:").replace("+pymysql", "+asyncmy")
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 60
-    while not (found := condition()):
-        assert time.monotonic() < deadline, "the condition has not become true"
-        time.sleep(0.02)
-    return found
 
 
 def restore(shop, name):

@@ -15,7 +15,8 @@ from flowactor.limits import LEVEL
 from flowactor.security.key_file import change_ring
 from flowactor.security.keys import KeyRing
 from tests.ext.planted_secret import SECRET, files_with_secret, tables_with_secret
-from tests.ext.sqlalchemy.shop import ONE_ATTEMPT, SOON, Base, Entry, restore, wait_until
+from tests.ext.sqlalchemy.shop import ONE_ATTEMPT, SOON, Base, Entry, restore
+from tests.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -124,7 +125,7 @@ def test_a_restored_cluster_delivers_encrypted_rows_once_it_has_their_key(small_
         old.client.execute(shop.db.relay.run)
         old.client.backup(str(shop.folder / "backups"))
         use_keys(shop, BOTH)
-        wait_until(lambda: old.client.execute(shop.db.relay.run) or "k2" in listed_keys(shop, old))
+        until(lambda: old.client.execute(shop.db.relay.run) or "k2" in listed_keys(shop, old))
         write_rows(shop, "inbox")
         old.client.execute(shop.db.relay.run)
     restore(shop, "new")
@@ -135,7 +136,7 @@ def test_a_restored_cluster_delivers_encrypted_rows_once_it_has_their_key(small_
         assert error.startswith("KeyMissing: a value is encrypted with the key k2")
         assert SECRET not in repr(shop.column(shop.db.starts.c.call))
         use_keys(shop, BOTH)
-        wait_until(lambda: new.client.execute(shop.db.relay.run) or is_delivered(shop))
+        until(lambda: new.client.execute(shop.db.relay.run) or is_delivered(shop))
         assert new.client.get_handle("inbox").result(60) == 2 * SECRET
 
 
@@ -205,7 +206,7 @@ def test_a_step_waits_for_the_key_of_its_row_and_does_not_run_again(small_shop, 
         run, stored = failed_after_commit(shop, node.client, step)
         replace_result(shop, stored.replace(b"k1", b"k9", 1))
         fork = run.fork()
-        wait_until(lambda: any(each.attempt > 2 for each in fork.describe().steps))
+        until(lambda: any(each.attempt > 2 for each in fork.describe().steps))
         assert "encrypted with the key k9" in repr(fork.describe().steps)
         replace_result(shop, stored)
         assert fork.result(60) == f"token for {SECRET}"
@@ -233,7 +234,7 @@ def test_a_refused_start_is_delivered_after_the_deploy(small_shop):
         node.client.execute(shop.db.relay.run)
     assert SECRET not in repr(shop.column(shop.db.starts.c.call))
     with node_of(shop, "node", Inbox, ring=BOTH) as node:
-        wait_until(lambda: node.client.execute(shop.db.relay.run) or is_delivered(shop))
+        until(lambda: node.client.execute(shop.db.relay.run) or is_delivered(shop))
         assert node.client.get_handle("inbox").result(60) == 2 * SECRET
 
 

@@ -17,7 +17,8 @@ from sqlalchemy.orm import Session, sessionmaker
 import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
 from flowactor.testing import step_attempt
-from tests.ext.sqlalchemy.shop import Base, Entry, async_url, wait_until, write
+from tests.ext.sqlalchemy.shop import Base, Entry, async_url, write
+from tests.waiting import until
 
 
 def node_of(app, folder):
@@ -38,7 +39,7 @@ def test_a_function_provides_the_engine(small_shop, is_async):
         shop.db.start(session, fa.call(book.run, "a"))
     with node_of(app, shop.folder) as node:
         node.client.schedules.trigger("outbox")
-        assert wait_until(shop.entries) == ["a"]
+        assert until(shop.entries) == ["a"]
 
 
 def test_an_unsuitable_function_is_refused(small_shop):
@@ -105,7 +106,7 @@ def test_a_node_calls_the_flask_factory_once(small_shop, site):
             db.start(orm.session, fa.call(book.run, "a"))
             orm.session.commit()
         node.client.execute("outbox")
-        assert wait_until(small_shop.entries) == ["a in site0"]
+        assert until(small_shop.entries) == ["a in site0"]
     assert len(made) == 1
 
 

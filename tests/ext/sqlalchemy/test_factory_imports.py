@@ -7,8 +7,8 @@ from contextlib import contextmanager
 import pytest
 
 import flowactor as fa
-from tests.ext.sqlalchemy.shop import wait_until
 from tests.processes.addresses import free_addresses, is_listening
+from tests.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -67,7 +67,7 @@ def running_site(folder):
     words = ["node", "--app", "jobs:app", "--bootstrap", "--data", "data", "--listen", address]
     with subprocess.Popen([*COMMAND, *words], cwd=folder) as node:
         try:
-            wait_until(lambda: is_listening(address))
+            until(lambda: is_listening(address))
             yield address
         finally:
             node.terminate()
@@ -75,7 +75,7 @@ def running_site(folder):
 
 def run_schedule(client, name):
     """Trigger a schedule once it has been declared, and return the handle of its run."""
-    wait_until(lambda: name in [each.name for each in client.schedules.list()])
+    until(lambda: name in [each.name for each in client.schedules.list()])
     return client.schedules.trigger(name)
 
 
@@ -83,7 +83,7 @@ def test_check_sees_the_schedules_that_the_factory_declares(small_shop):
     """It would otherwise report that the unchanged code removes them."""
     folder = small_shop.folder
     with running_site(folder) as address, fa.sync.connect(address) as client:
-        wait_until(lambda: "tasks.clean" in [each.name for each in client.schedules.list()])
+        until(lambda: "tasks.clean" in [each.name for each in client.schedules.list()])
         words = ["check", "jobs:app", "--connect", address]
         report = subprocess.check_output([*COMMAND, *words], cwd=folder, text=True)
     assert "would remove" not in report

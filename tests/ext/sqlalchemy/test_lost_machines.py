@@ -24,9 +24,10 @@ from flowactor.ext import databases, lost_attempts, server_sessions, time_limits
 from flowactor.ext.outbox import blocking, questions
 from flowactor.ext.sqlalchemy import Database, loop_pools, waking
 from tests.ext import freezing, lost_machines
-from tests.ext.lost_machines import STRIDES, book, until
+from tests.ext.lost_machines import STRIDES, book
 from tests.ext.sqlalchemy.attempts import attempt
 from tests.ext.sqlalchemy.shop import Base, Entry
+from tests.waiting import until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
 

@@ -20,7 +20,8 @@ from tests.codec.edited_classes import HEADER, deployed
 from tests.ext.killing import is_killed
 from tests.ext.sqlalchemy import setups
 from tests.ext.sqlalchemy.order_notes import Order, note, notes, relay, write
-from tests.ext.sqlalchemy.shop import Base, Shop, wait_until
+from tests.ext.sqlalchemy.shop import Base, Shop
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 
@@ -95,7 +96,7 @@ def test_a_refused_message_holds_up_only_its_run_and_is_visible(small_shop, monk
             asyncio.run(node._node.metrics.read())
         )
         monkeypatch.setattr(delivery, "PATIENCE_SECONDS", 0)
-        wait_until(lambda: relay(client, shop) == ["a"])
+        until(lambda: relay(client, shop) == ["a"])
         assert notes(client, "a", 3) == ["1", "2", "3"]
         with shop.engine.begin() as connection:
             connection.execute(messages.delete())

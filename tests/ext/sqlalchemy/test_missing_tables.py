@@ -7,7 +7,7 @@ import sqlalchemy as sql
 
 import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
-from tests.ext.lost_machines import until
+from tests.waiting import until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 

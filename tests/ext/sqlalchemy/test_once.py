@@ -19,7 +19,8 @@ from sqlalchemy.orm import Session, sessionmaker
 import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
 from flowactor.testing import step_attempt
-from tests.ext.sqlalchemy.shop import SOON, Base, Entry, Receipt, wait_until, write
+from tests.ext.sqlalchemy.shop import SOON, Base, Entry, Receipt, write
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 
@@ -103,7 +104,7 @@ def test_an_overlapping_attempt_waits_for_the_first(shop, first_commits):
     step = shop.once(slow)
     with ThreadPoolExecutor(1) as pool:
         pool.submit(attempt, 1, step, "a")
-        wait_until(writing.is_set)
+        until(writing.is_set)
         assert attempt(2, step, "a").attempt == (1 if first_commits else 2)
     assert shop.entries() == ["a"]
 

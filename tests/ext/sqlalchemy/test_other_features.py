@@ -6,7 +6,7 @@ from sqlalchemy.orm import Session
 import flowactor as fa
 from flowactor.security.key_file import change_ring
 from flowactor.security.keys import KeyRing
-from tests.ext.sqlalchemy.shop import wait_until
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 
@@ -72,7 +72,7 @@ def test_queues_children_forks_blobs_and_encryption(small_shop, tmp_path):
         db.start(session, call, id="parent")
     with fa.sync.Node(app, config) as node:
         send()
-        wait_until(lambda: list(node.client.select(type=Collector)))
+        until(lambda: list(node.client.select(type=Collector)))
         send(*(fa.Message.signal("child", Collector.add, word) for word in ("a", "b", SECRET)))
         assert node.client.get_handle("parent").wait().status is fa.RunStatus.FAILED
         fork = node.client.get_handle("parent").fork(keys="new")

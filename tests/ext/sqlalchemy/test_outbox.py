@@ -11,7 +11,8 @@ from sqlalchemy.orm import Session
 import flowactor as fa
 from flowactor.ext.outbox import delivery, pruning
 from flowactor.testing import check_every_crash, skipping_time
-from tests.ext.sqlalchemy.shop import ONE_ATTEMPT, Base, async_url, wait_until, write
+from tests.ext.sqlalchemy.shop import ONE_ATTEMPT, Base, async_url, write
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 
@@ -90,7 +91,7 @@ def test_refused_starts_stay_and_block_nothing(small_shop, monkeypatch):
     errors = [error.partition(":")[0] for error in shop.column(starts.c.error)]
     assert errors == ["AlreadyExists", "MalformedDataError", "UnknownWorkflowType"]
     client.get_handle("taken").delete()
-    wait_until(lambda: "taken" not in relay(client, shop))
+    until(lambda: "taken" not in relay(client, shop))
     assert client.get_handle("taken").result() == "2 for None"
 
 
@@ -175,7 +176,7 @@ def test_old_rows_are_pruned_unless_their_step_may_run_again(shop, monkeypatch):
     client.start(failed.run, "a", id="failed").wait()
     client.start(retried.run, "a", id="retried")
     client.start(still_open, id="open")
-    wait_until(lambda: sleeping.is_set() and len(shop.entries()) == 6)
+    until(lambda: sleeping.is_set() and len(shop.entries()) == 6)
     with shop.engine.begin() as connection:
         connection.execute(steps.update().where(steps.c.workflow_id != "young").values(at=0))
     while 0 in shop.column(steps.c.at):  # a busy machine needs more than one round
@@ -187,11 +188,11 @@ def test_the_scheduled_relay_keeps_polling(small_shop):
     """A round that has found the outbox empty still starts a row that is committed later."""
     shop = small_shop
     client = shop.client(ship, schedules=[shop.db.schedule])
-    wait_until(client.schedules.list)
+    until(client.schedules.list)
     client.schedules.trigger(shop.db.schedule)
     for order in range(3):
         start(shop, fa.call(ship, order), f"order-{order}")
-        wait_until(lambda: not shop.column(shop.db.starts.c.id))
+        until(lambda: not shop.column(shop.db.starts.c.id))
     assert client.select(type=ship).count() == 3
 
 

@@ -15,7 +15,8 @@ from sqlalchemy.orm import Session
 import flowactor as fa
 from flowactor.ext.outbox import lease
 from tests.ext.sqlalchemy.orders import node_of, relayed, ship
-from tests.ext.sqlalchemy.shop import Base, Entry, Shop, restore, wait_until, write
+from tests.ext.sqlalchemy.shop import Base, Entry, Shop, restore, write
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 
@@ -89,17 +90,17 @@ def test_a_restore_under_load_keeps_the_ledger(postgres, tmp_path):
             with node("old") as old:
                 old.client.start(shop.db.relay.run)
                 load = threads.submit(web)
-                wait_until(lambda: len(charges) > 10)
+                until(lambda: len(charges) > 10)
                 old.client.backup(str(tmp_path / "backups"))
                 backed_up = len(committed)
-                wait_until(lambda: len(charges) > backed_up + 10)
+                until(lambda: len(charges) > backed_up + 10)
             restore(shop, "new")
             with node("new") as new:
                 stop.set()
                 load.result()
                 done = new.client.select(type=Purchase, status=fa.RunStatus.COMPLETED)
-                wait_until(lambda: done.count() == len(committed))
-                wait_until(lambda: not shop.column(shop.db.messages.c.id))
+                until(lambda: done.count() == len(committed))
+                until(lambda: not shop.column(shop.db.messages.c.id))
                 assert new.client.get_actor(Tally, "all").update(Tally.listed) == committed
                 assert new.client.status().problems == ()
         finally:
@@ -247,7 +248,7 @@ def test_at_most_once_work_waits_for_a_decision_after_a_restore(small_shop):
             shop.db.send(connection, fa.Message.to_actor(Wallet, "cid", Wallet.withdraw))
             shop.db.start(connection, fa.call(payout, "dan"), id="dan", delay=3600)
         assert relayed(old, shop, "b") == "ab"
-        wait_until(lambda: len(paid) == 3)
+        until(lambda: len(paid) == 3)
     restore(shop, "new")
     starts = shop.db.starts
     with node_of(shop, "new", ship, pay, payout, Wallet) as new:

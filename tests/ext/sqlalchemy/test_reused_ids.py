@@ -7,7 +7,8 @@ import sqlalchemy as sql
 
 import flowactor as fa
 from flowactor.ext.outbox import delivery
-from tests.ext.sqlalchemy.shop import Shop, wait_until
+from tests.ext.sqlalchemy.shop import Shop
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 CANCEL = fa.Message.cancel("ann")
@@ -86,7 +87,7 @@ def test_a_start_after_a_cancellation_stays_visible(ann):
     assert "belongs to a run that was cancelled" in error
     assert 'if_closed="replace"' in error
     ann.run.delete()
-    wait_until(lambda: not ann.relay())
+    until(lambda: not ann.relay())
     assert ann.statuses() == ["running"]
 
 
@@ -97,7 +98,7 @@ def test_a_start_waits_for_the_end_of_a_cancellation(ann):
     ann.subscribe("pro", True, if_closed="replace")
     assert ann.relay() == ["AlreadyExists: the earlier run of 'ann' is still being cancelled"]
     ann.run.signal(Subscription.release)
-    wait_until(lambda: not ann.relay())
+    until(lambda: not ann.relay())
     assert ann.statuses() == ["running", "cancelled"]
 
 
@@ -151,7 +152,7 @@ def test_a_replacement_does_not_wait_for_an_endless_cleanup(ann, monkeypatch):
     monkeypatch.setattr(delivery, "CLEANUP_SECONDS", 600)
     assert len(ann.relay()) == 2
     monkeypatch.setattr(delivery, "CLEANUP_SECONDS", 0)
-    wait_until(lambda: len(ann.relay()) == 1)
+    until(lambda: len(ann.relay()) == 1)
     ann.run.terminate()
     assert ann.relay()[0].startswith("Given up for a later start")
     assert ann.statuses() == ["terminated", "terminated"]
@@ -163,7 +164,7 @@ def test_a_cancellation_frees_the_id_for_a_refused_start(ann):
     ann.subscribe("pro")
     ann.subscribe("basic", if_closed="replace")
     ann.cancel()
-    wait_until(lambda: not ann.relay())
+    until(lambda: not ann.relay())
     assert ann.statuses() == ["running", "cancelled"]
 
 

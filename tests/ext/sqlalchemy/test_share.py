@@ -15,7 +15,7 @@ from flowactor.ext.sqlalchemy import Database
 from flowactor.orms import sqlalchemy as engine_share
 from flowactor.orms.sqlalchemy import engine_waits
 from flowactor.steps import backlog
-from tests.ext.lost_machines import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 

@@ -7,7 +7,7 @@ from sqlalchemy.orm import Session
 import flowactor as fa
 from flowactor.ext.outbox.relay import relay_of
 from tests.cluster.harness import cluster
-from tests.ext.sqlalchemy.shop import wait_until
+from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.processes]
 
@@ -23,14 +23,14 @@ def test_a_paused_relay_is_reported_with_its_backlog(small_shop, monkeypatch):
     monkeypatch.setattr("flowactor.ext.outbox.counting._INTERVAL_SECONDS", 0.5)
     db = small_shop.db
     client = small_shop.client(ship, schedules=[db.schedule])
-    wait_until(client.schedules.list)
+    until(client.schedules.list)
     client.schedules.pause("outbox")
     client.schedules.trigger("outbox").result()  # like a round that the pause finds in progress
-    wait_until(lambda: not client.schedules.describe("outbox").running)
+    until(lambda: not client.schedules.describe("outbox").running)
     with Session(small_shop.engine) as session, session.begin():
         for number in range(3):
             db.start(session, fa.call(ship, number), id=f"order-{number}")
-    wait_until(lambda: [each.waiting for each in client.status().outboxes] == [3])
+    until(lambda: [each.waiting for each in client.status().outboxes] == [3])
     (problem,) = client.status().problems
     assert (problem.kind, problem.name) == ("outbox_stalled", "outbox")
     assert "flowactor schedules resume outbox" in problem.advice
@@ -38,8 +38,8 @@ def test_a_paused_relay_is_reported_with_its_backlog(small_shop, monkeypatch):
     client.schedules.resume("outbox")
     assert client.status().problems == ()
     client.schedules.trigger("outbox")
-    wait_until(lambda: client.select(type=ship).count() == 3)
-    wait_until(lambda: not client.select(id_prefix="outbox~", status="running").count())
+    until(lambda: client.select(type=ship).count() == 3)
+    until(lambda: not client.select(id_prefix="outbox~", status="running").count())
     client.schedules.delete("outbox")
     (problem,) = client.status().problems
     assert "its schedule was deleted" in problem.summary

@@ -19,7 +19,8 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
-from tests.ext.sqlalchemy.shop import Base, Entry, Shop, restore, wait_until, write
+from tests.ext.sqlalchemy.shop import Base, Entry, Shop, restore, write
+from tests.waiting import until
 
 pytestmark = pytest.mark.processes
 
@@ -124,11 +125,11 @@ def test_an_at_most_once_task_waits_for_a_decision_after_a_restore(small_shop):
             for task in (pay, mail, pay.using(delay=3600)):
                 task.using(session=session).enqueue()
         old.client.execute("outbox")
-        wait_until(lambda: len(done) == 2)
+        until(lambda: len(done) == 2)
     restore(shop, "new")
     with node_of(app, shop.folder / "new") as new:
         new.client.execute("outbox")
-        wait_until(lambda: len(done) == 3)
+        until(lambda: len(done) == 3)
         assert new.client.select(type="django_task").count() == 2
     (error,) = shop.column(shop.db.starts.c.error)
     assert "may have run already" in error
@@ -192,7 +193,7 @@ def test_a_flask_site_with_a_factory_needs_no_other_setup(small_shop):
     words = ["--app", "jobs:app", "--bootstrap", "--data", "data", "--listen", "127.0.0.1:0"]
     with subprocess.Popen([sys.executable, "-m", "flowactor", "node", *words], cwd=folder) as node:
         try:
-            wait_until(lambda: len(small_shop.entries()) == 3)
+            until(lambda: len(small_shop.entries()) == 3)
         finally:
             node.terminate()
     assert small_shop.entries() == ["loop in site", "process in site", "thread in site"]

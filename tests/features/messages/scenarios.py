@@ -1,6 +1,6 @@
 """What must hold for children and messages on any cluster. Each scenario needs only a client."""
 
-from contextlib import suppress
+from functools import partial
 
 import pytest
 import trio
@@ -9,16 +9,9 @@ import flowactor as fa
 from tests.features.messages import family
 from tests.features.messages.family import POLICIES, Listens
 from tests.features.messages.long_lived import Diary, Foreman, Shift
+from tests.waiting import until_async
 
-
-async def eventually(ask):
-    """Wait until ``await ask()`` finds something true."""
-    with trio.fail_after(60):
-        while True:
-            with suppress(fa.NotFound):
-                if await ask():
-                    return
-            await trio.sleep(0.05)
+eventually = partial(until_async, interval=0.05, tolerated=(fa.NotFound,))
 
 
 async def status_of(client, name):

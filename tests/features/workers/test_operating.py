@@ -1,7 +1,6 @@
 """Workers as operators see them: in the client, the command line, the dashboard and the metrics."""
 
 import threading
-import time
 
 import pytest
 import trio
@@ -13,6 +12,7 @@ from flowactor.protocol.problems import problems_of_workers
 from flowactor.protocol.worker_views import LabelView, WorkerView, joined, summed_up
 from tests.cli.conftest import Commands
 from tests.features.workers.remote import job
+from tests.waiting import until
 from tests.web.conftest import Visitor
 
 RELEASED = threading.Event()
@@ -25,13 +25,6 @@ def render() -> None:
 
 @fa.step(on="gpu")
 def upscale() -> None: ...
-
-
-def until(condition):
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def test_the_views_of_nodes_add_up():

@@ -6,7 +6,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -14,6 +13,7 @@ import pytest
 
 from tests.processes.addresses import free_addresses
 from tests.processes.services import descendants, signal_each
+from tests.waiting import until
 
 PATIENCE_SECONDS = 90
 PROJECT = Path(__file__).parent / "project"
@@ -82,10 +82,9 @@ class Site:
         return "".join(file.read_text() for file in sorted(self.folder.glob(pattern)))
 
     def until(self, condition):
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while not condition():
-            assert time.monotonic() < deadline, self.read("console")[-3000:]
-            time.sleep(0.05)
+        until(
+            condition, lambda: self.read("console")[-3000:], seconds=PATIENCE_SECONDS, interval=0.05
+        )
 
 
 @pytest.fixture(scope="session")

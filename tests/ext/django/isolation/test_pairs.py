@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.ext.django.conftest import until
 from tests.processes.addresses import free_addresses, is_listening
 from tests.processes.services import descendants, signal_each
+from tests.waiting import until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 
