@@ -72,7 +72,7 @@ RUNS: Final = (
         "flowactor_messages_total",
         "Messages between runs: `start`, `signal`, `update`, `cancel`, `terminate`, `wait` or"
         " `reply`, and `queue`, `admit` or `postpone` for queues. The outcome is `accepted` or an"
-        " error.",
+        " error. A queue needs few messages for the runs of its own group.",
         "kind",
         "outcome",
     ),

@@ -18,6 +18,7 @@ from flowactor.machine.actors.state_rows import StateRows
 from flowactor.machine.commands import CompleteRun
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.level import RaiseLevel
+from flowactor.machine.messages.relations import RELATIONS
 from flowactor.machine.operations import Advance, DrainNode, InboxRef
 from flowactor.machine.queues.declarations import Declare
 from flowactor.machine.queues.policy import AT_ONCE_MAX
@@ -88,7 +89,7 @@ def arguments(*values):
 
 
 def test_the_entry_that_brings_a_run_or_frees_a_slot_admits(empty_group):
-    """Priorities and the turns of keys apply, and the actor is never activated."""
+    """Priorities and the turns of keys apply. The actor sleeps, and no message is sent."""
     declare(group := empty_group, concurrency=1)
     start(group, "first")
     start(group, "a1", "a2", key="a")
@@ -98,6 +99,8 @@ def test_the_entry_that_brings_a_run_or_frees_a_slot_admits(empty_group):
         assert (admitted(group), actor_of(group)) == ([name], None)
         end(group, name)
     assert not admitted(group)
+    group.flush()
+    assert not group.rows.scan(RELATIONS.name)
 
 
 @pytest.mark.parametrize("limit", ["rate", "rate_per_key"])

@@ -15,7 +15,7 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.identity import RunId, slot_of
-from flowactor.levels import CHILDREN_IN_TURN
+from flowactor.levels import CHILDREN_IN_TURN, DIRECT_ADMISSIONS
 from flowactor.machine.commands import Send
 from flowactor.machine.events import MessageAnswered
 from flowactor.machine.messages.kinds import (
@@ -61,6 +61,7 @@ class MessageExchange:
         self._at_once: Final = at_once
         # How many more messages the current log entry may handle directly.
         self._left = 0
+        self._outbox.hand_over = self.hand_over
 
     def begin(self) -> None:
         """Start a log entry."""
@@ -91,6 +92,28 @@ class MessageExchange:
                 outbox.put(lane, number, send, self._live.clock_ns)
             else:
                 self._answer_sender(lane, send, answer)
+
+    def hand_over(self, lane: Lane, send: Send) -> bool:
+        """Apply an admission or an event for a queue without sending it, so that it needs no number
+        and no row. Returns False if it has to be sent, because its target is in another group or it
+        would overtake a message.
+        """
+        outbox = self._outbox
+        if self._live.level < DIRECT_ADMISSIONS or outbox.new or outbox.is_waiting(lane):
+            return False
+        if self._slots.elsewhere(lane.target) is not None:
+            return False
+        # An event is only buffered, so it does not count as one of the entry's messages. An event
+        # with a turn changes rows, which must not happen in the middle of its sender's rule.
+        if isinstance(send.message, TellQueue):
+            if send.message.turn:
+                return False
+        elif self._left:
+            self._left -= 1
+        else:
+            return False
+        sender = Address(lane.sender, lane.run_id, send.key)
+        return receive(self._state, sender, send, late=False) is not None
 
     def _receive(self, lane: Lane, posted: Posted) -> Done | Rejected | None:
         """Apply a message to its target. Return the answer, or None if the message must wait."""

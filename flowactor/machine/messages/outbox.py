@@ -9,7 +9,7 @@ This is unrelated to ``ext.outbox``, which is a table in an application's databa
 """
 
 from collections import deque
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from flowactor.codec import records
@@ -66,6 +66,7 @@ class GroupOutbox:
         lanes: the rows by the slot of their target, then by lane, then by rising number. Answered
             rows of a lane come first.
         unanswered: how many rows have no answer.
+        hand_over: ``MessageExchange.hand_over``.
     """
 
     def __init__(self, rows: ChainedRows, slots: SlotPlacements) -> None:
@@ -74,6 +75,7 @@ class GroupOutbox:
         self.new: Final[deque[tuple[Lane, int, Send]]] = deque()
         self.lanes: Final[dict[Slot, dict[Lane, dict[int, Waiting]]]] = {}
         self.unanswered = 0
+        self.hand_over: Callable[[Lane, Send], bool] = lambda _lane, _send: False
         for row in rows.scan(OUTBOX.name):
             # The first column is the sender's hash slot, whereas ``lanes`` uses the target's.
             if slots[row[0]].state is SlotState.SERVED:
@@ -89,6 +91,11 @@ class GroupOutbox:
             self.relations.add_child(key, RunId(send.run_id), send.target, policy)
         lane = Lane(run.workflow_id, run.run_id, send.target)
         self.new.append((lane, self.relations.next_number(key), send))
+
+    def send_about_queue(self, run: RunState | RunSummary, send: Send) -> None:
+        """Like ``send``, for an admission or an event for a queue. It may take effect at once."""
+        if not self.hand_over(Lane(run.workflow_id, run.run_id, send.target), send):
+            self.send(run, send)
 
     def reply(self, run: RunState | RunSummary, to: Address, outcome: Outcome) -> None:
         """Send the reply to a message that the run has received."""

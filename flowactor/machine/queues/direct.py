@@ -89,22 +89,23 @@ class DirectQueues:
         """Drop all cached state, because queues may have moved."""
         self._cached.clear()
 
-    def decide(self) -> bool:
-        """Handle the buffered events of all queues, or send them to the queues' actors. Returns
-        True if there are admissions for the caller to deliver.
+    def decide(self) -> None:
+        """Handle the buffered events of all queues, or send them to the queues' actors. The
+        admissions may leave new messages and new events for the caller.
         """
         events = self._declarations.events
         active = self._actors.active_queues
-        has_admitted = False
+        admissions: list[tuple[RunState | RunSummary, Send]] = []
         if (events or active) and self._may_decide():
             for actor in sorted(events.keys() | active):
                 run = self._live.find(actor, "")
                 if run and (decided := self._decide_for(run, events.get(actor, ()))):
-                    self._carry_out(run, decided)
                     events.pop(actor, None)
-                    has_admitted |= bool(decided.admissions)
+                    self._store(run, decided)
+                    admissions += [(run, send) for send in decided.admissions]
         self._declarations.flush()
-        return has_admitted
+        for run, send in admissions:
+            self._live.outbox.send_about_queue(run, send)
 
     def _may_decide(self) -> bool:
         """A queue stands still while no node takes runs, because its actor is parked. Otherwise
@@ -165,7 +166,7 @@ class DirectQueues:
         arguments = payloads.decode_payload(data, _ARGUMENTS[message.name], "a queue's message")
         getattr(policy, message.name)(*arguments)
 
-    def _carry_out(self, run: RunState | RunSummary, decided: QueueDecided) -> None:
+    def _store(self, run: RunState | RunSummary, decided: QueueDecided) -> None:
         live = self._live
         live.notices.append(decided)
         if isinstance(run, RunState):
@@ -173,8 +174,6 @@ class DirectQueues:
         self._actors.write_idle(run, decided.writes)
         if decided.admissions:
             self._actors.watch.admitted(run.run_id, live.clock_ns)
-        for send in decided.admissions:
-            live.outbox.send(run, send)
 
 
 def _is_for_the_policy(event: RunEvent) -> bool:

@@ -131,4 +131,5 @@ class QueuedSteps:
     def _tell(self, run: RunState, queued: QueuedStep, message: TellQueue) -> None:
         name = name_in_queue(queued.step)
         key = ((), f"queue {message.what} {name}", 0)
-        self._outbox.send(run, Send(key, queued.actor, "", evolve(message, step=name), Wanted.NONE))
+        send = Send(key, queued.actor, "", evolve(message, step=name), Wanted.NONE)
+        self._outbox.send_about_queue(run, send)
