@@ -6,6 +6,7 @@ from flowactor.levels import TASK_PATTERNS
 from flowactor.limits import PATTERN_VALUE_BYTES_MAX
 from flowactor.machine.execution.first_calls import FirstCall
 from flowactor.workflow.definition import WorkflowDefinition
+from flowactor.workflow.steps.hooks import surrounds_runs
 
 
 def first_call_of(definition: WorkflowDefinition, data: bytes, level: int) -> FirstCall | None:
@@ -16,6 +17,8 @@ def first_call_of(definition: WorkflowDefinition, data: bytes, level: int) -> Fi
     made from them, and a restored cluster may begin the same task in the other way.
     """
     if definition.kind_of is None or level < TASK_PATTERNS or len(data) > PATTERN_VALUE_BYTES_MAX:
+        return None
+    if surrounds_runs(definition.around):
         return None
     signature = definition.run
     with caller_role(is_operator=True):
