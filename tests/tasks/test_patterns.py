@@ -152,13 +152,16 @@ async def test_failures_and_objects_go_through_the_interpreter(
 async def test_other_arguments_park_a_task_without_using_an_attempt(
     tmp_path, autojump_clock, interpreted
 ):
-    """It frees its slot, and its first attempt follows the deploy."""
+    """It frees its slot, can be cancelled at once, and has its first attempt after the deploy."""
     options = {"queue": fa.Queue("one", concurrency=1), "retry": fa.FAIL_ON_ERROR}
     (old, echo), (new, newer) = app_with(**options), app_with(_newer_echo, **options)
     async with cluster(tmp_path, old, 1, seconds=2000) as c:
         await finished(c, enqueued(echo, "first"))
         waiting = await c.client(1).start(enqueued(newer, "new", language="de"))
+        unwanted = await c.client(1).start(enqueued(newer, "never", language="de"))
         await finished(c, enqueued(echo, "behind"))
+        await unwanted.cancel()
+        assert (await unwanted.describe()).status is fa.RunStatus.CANCELLED
         view = await waiting.describe()
         assert view.status is fa.RunStatus.PARKED
         assert "this code cannot call the task" in view.reason

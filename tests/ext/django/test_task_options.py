@@ -301,6 +301,25 @@ def test_a_wrong_call_fails_but_a_newer_call_waits(stack, monkeypatch):
     assert (outcome(right), outcome(retried)) == (["ACME", "ann"], ["", "Dr", "bob"])
 
 
+def test_a_task_that_is_parked_after_a_pattern_has_no_attempt(stack, monkeypatch):
+    """Its step was scheduled before the node could see that the arguments do not fit."""
+    node, write = node_with(stack, {}), tasks.write
+    with monkeypatch.context() as old_code:
+        old_code.setattr(tasks, "write", old_write)
+        write.enqueue("old")
+        node.run(5)
+        parked = write.enqueue("new", suffix="!")
+        node.run(5)
+    kinds = [event.kind for event in node.client.get_handle(parked.id).history()]
+    assert kinds[-2:] == ["step_scheduled", "parked"]
+    parked.refresh()
+    assert (parked.status, parked.attempts) == ("READY", 0)
+    node.client.get_handle(parked.id).resume()
+    node.run(60)
+    parked.refresh()
+    assert (parked.status, parked.attempts) == ("SUCCESSFUL", 1)
+
+
 @pytest.mark.parametrize("label", [None, "heavy"])
 @pytest.mark.parametrize(("patience", "seconds", "attempts"), [(60, 0.3, 2), (1, 60, 1)])
 def test_a_thread_is_not_retried_beside_itself(
