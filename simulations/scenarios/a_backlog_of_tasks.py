@@ -85,9 +85,10 @@ def _start(number: int) -> Start:
     return Start(3.0 + number / 20, TASK_TYPE, f"task-{number}", (job,), queue=QUEUE.name)
 
 
+WORKFLOW: Final[Any] = task_workflow(_Host())
 STORY = ScenarioTest(
     scenario=Scenario(
-        app=fa.App([task_workflow(_Host())], queues=[QUEUE]),
+        app=fa.App([WORKFLOW], queues=[QUEUE]),
         nodes=3,
         acts=(
             *map(_start, range(TASKS)),

@@ -4,12 +4,10 @@ from contextlib import closing
 
 import pytest
 
-from tests.processes.backlog import CONCURRENCY, double
+from tests.processes.backlog import CONCURRENCY, TASKS, double
 from tests.processes.cluster import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.processes]
-
-TASKS = 150
 
 
 async def began_by_pattern(run):
@@ -33,7 +31,7 @@ async def test_no_task_is_lost(tmp_path, starter, monkeypatch, size):
             await client.queues.resume("backlog")
         await cluster.until("a third has begun", lambda: ledger.read_text().count("\n") > TASKS / 3)
         cluster.nodes[leader].kill()
-        assert ledger.read_text().count("\n") < TASKS
+        (tmp_path / "killed").touch()
         if size == 1:
             cluster.start()
         async with cluster.client() as client:

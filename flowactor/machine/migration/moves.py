@@ -47,6 +47,7 @@ Some state belongs to a group rather than to a slot. A new group gets it in thes
   own members, which report them. The source sends no page before a member has reported its app.
 - ``meta`` and ``level`` have the group's clock and level. Its leader sets both, and pages wait for
   the level too.
+- ``task_patterns`` start empty. Its members declare them as they execute tasks.
 - ``voters``, ``slots`` and ``moves`` follow from the group's own log.
 - ``remains``, ``lane_sweep``, ``wake_pace``, ``wake_outages`` and ``check_progress`` track the
   group's background work, and start empty.
