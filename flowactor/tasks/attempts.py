@@ -7,7 +7,7 @@ without using up its attempts (``_wait_for_code``).
 
 import asyncio
 from dataclasses import replace
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 from flowactor._support.import_decimals import use_decimals_of
 from flowactor.client.connection.system import wall_time
@@ -15,7 +15,6 @@ from flowactor.errors import RetryAfter
 from flowactor.extending import (
     Reason,
     decide_retry,
-    encode_value,
     give_reason,
     is_cut_off,
     is_retryable,
@@ -46,8 +45,6 @@ def run_attempt(source: TaskSource, job: Job) -> object:
         returned = bound.call()
         has_returned = True
         value = bound.storable(returned)
-        # The framework must not report a value that the node then refuses.
-        encode_value(value, Any, f"result of task {bound.job.task}")
     except BaseException as error:
         if isinstance(error, asyncio.CancelledError) and info.tasks and info.tasks.is_stopped:
             raise  # the node has stopped the attempt, and decides what follows

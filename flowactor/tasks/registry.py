@@ -12,7 +12,7 @@ from flowactor.client.calls.typed import call
 from flowactor.codec.payloads.context_envelope import context_of, with_context, without_context
 from flowactor.codec.values import decode_value
 from flowactor.errors import ConfigurationError, InvalidInput
-from flowactor.extending import JSON_LIKE, as_async_body, encode_value, shared_asyncio_loop
+from flowactor.extending import JSON_LIKE, as_async_body, shared_asyncio_loop
 from flowactor.identity import TASK_TYPE
 from flowactor.steps.task_modules import import_module_of
 from flowactor.tasks.arguments import TaskArguments
@@ -128,13 +128,15 @@ class _BoundTask(BoundJob):
         return _in_shared_loop(returned) if inspect.iscoroutine(returned) else returned
 
     def storable(self, returned: object) -> object:
-        hint, where = self._task.arguments.returns, f"result of task {self.job.task}"
-        data = encode_value(returned, hint, where)
+        hint = self._task.arguments.returns
+        data = self._encoded(returned, hint)
         # The run stores its result without the hint, which a subclass of ``datetime`` needs.
-        try:
-            encode_value(returned, Any, where)
-        except InvalidInput:
-            return decode_value(data, hint)
+        if hint is not Any:
+            try:
+                self._encoded(returned)
+            except InvalidInput:
+                returned = decode_value(data, hint)
+                self._encoded(returned)
         return returned
 
 

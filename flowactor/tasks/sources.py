@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Any, ClassVar, Protocol
 
 from flowactor.errors import NonRetryableError
+from flowactor.extending import encode_value
 from flowactor.tasks.jobs import Job
 from flowactor.tasks.options import TaskOptions
 
@@ -30,7 +31,13 @@ class BoundJob(ABC):
 
     @abstractmethod
     def storable(self, returned: object) -> object:
-        """Validate what the task has returned, and convert it to the result of the run."""
+        """Validate what the task has returned, and convert it to the result of the run. The node
+        must be able to store that result, because ``finish`` reports it first.
+        """
+
+    def _encoded(self, value: object, hint: Any = Any) -> bytes:
+        """Encode a result. Raises ``InvalidInput`` if it cannot be stored with this hint."""
+        return encode_value(value, hint, f"result of task {self.job.task}")
 
     def may_misfit(self) -> bool:
         """True if only a call can show whether the arguments fit."""
