@@ -1,0 +1,1 @@
+"""The cases of ``bench_features.py``, and the node on which they run."""
