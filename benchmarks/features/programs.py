@@ -53,13 +53,13 @@ def one_call(bench: Bench, size: int) -> None:
     time_script(bench, script(bench, f"{SCRIPT}fa.run(weather.survey, {size})"))
 
 
-@case("fa.run", "a script with N calls", 10)
+@case("fa.run", "a script with N calls", 3)
 def many_calls(bench: Bench, size: int) -> None:
     text = f"{SCRIPT}for n in range({size}):\n    fa.run(weather.measure.run, n)\n"
     time_script(bench, script(bench, text))
 
 
-@case("fa.run", "a script that resumes after N calls", 10)
+@case("fa.run", "a script that resumes after N calls", 3)
 def resuming(bench: Bench, size: int) -> None:
     text = f"{SCRIPT}for n in range({size}):\n    fa.run(weather.measure.run, n)\n"
     folder = script(bench, f"{text}raise KeyError\n")

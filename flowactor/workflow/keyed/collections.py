@@ -40,6 +40,7 @@ from flowactor.machine.actors.state_rows import StateRows
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.keyed.key_types import KeyType, key_type_from, with_shapes_of
+from flowactor.workflow.keyed.sorted_keys import SortedKeys
 
 # ruff: noqa: SLF001  # CollectionRows stores the collections of this module
 
@@ -114,6 +115,11 @@ class Map(MutableMapping[K, V], Generic[K, V]):
         self._stored: CollectionRows | None = None
         # The entries that were read, set or deleted, by packed key. They override stored rows.
         self._used: dict[bytes, Any] = {}
+        # These two keep repeated iterations cheap. The first has every key that exists and was not
+        # merely loaded, and is built by the first iteration. The second says, for the key at which
+        # an iteration has begun, up to which key it has found all stored entries deleted.
+        self._in_order: SortedKeys | None = None
+        self._deleted_until: dict[bytes, bytes] = {}
         self._length = 0
         self._key_type: KeyType | None = None
         self._given: dict[bytes, K] = {}  # the keys as they were added, if no type is declared
@@ -149,6 +155,8 @@ class Map(MutableMapping[K, V], Generic[K, V]):
             self._length += 1
             if self._key_type is None:
                 self._given[packed] = key
+            if self._in_order is not None:
+                self._in_order.add(packed)
         self._used[packed] = value
 
     def __delitem__(self, key: K, /) -> None:
@@ -157,6 +165,8 @@ class Map(MutableMapping[K, V], Generic[K, V]):
             raise KeyError(key)
         self._length -= 1
         self._given.pop(packed, None)
+        if self._in_order is not None:
+            self._in_order.discard(packed)
         if self._stored is None:
             del self._used[packed]
         else:
@@ -172,13 +182,21 @@ class Map(MutableMapping[K, V], Generic[K, V]):
         return self._keys(pack_key(first))
 
     def _keys(self, first: bytes) -> Iterator[K]:
-        stored = () if self._stored is None else self._stored.keys(first)
-        used = [key for key, value in self._used.items() if key >= first and value is not _DELETED]
+        if self._in_order is None:
+            self._in_order = SortedKeys(filter(self._has, self._used))
+        start = self._deleted_until.get(first, first)
+        if (added := self._in_order.first_from(first)) is not None:
+            start = min(start, added)
+        stored = () if self._stored is None else self._stored.keys(start)
         key_of = self._typed_key if _keeps_key_types() else unpack_key
+        is_at_start = True
         # ``groupby`` drops the duplicate of a key that is both used and stored.
-        for packed, _ in groupby(merge(sorted(used), stored)):
+        for packed, _ in groupby(merge(self._in_order.all_from(first), stored)):
             if self._has(packed):
+                is_at_start = False
                 yield key_of(packed)
+            elif is_at_start:
+                self._deleted_until[first] = packed
 
     def _typed_key(self, packed: bytes) -> Any:
         if self._key_type is not None:
@@ -205,6 +223,8 @@ class Map(MutableMapping[K, V], Generic[K, V]):
         # The key type and the shapes stay, since they stand for the attribute's annotation.
         self._stored = None
         self._used = {}
+        self._in_order = None
+        self._deleted_until = {}
         self._given = {}
         self._length = 0
         self._classes = {}

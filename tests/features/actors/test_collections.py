@@ -1,6 +1,7 @@
 """``Map`` and ``Log`` act like a dict and a list, and touch only the rows that they need."""
 
 import copy
+import sys
 import threading
 from dataclasses import dataclass, field
 from random import Random
@@ -132,6 +133,69 @@ def test_only_used_entries_are_read_and_written():
     books = store.begin()
     books.left[300] += books.left[next(iter(books.left))]
     assert (len(store.end()), store.pages) == (1, 2)
+
+
+def calls_during(function):
+    """The number of calls of Python functions and of methods in C."""
+    events = []
+    sys.setprofile(lambda _frame, event, _argument: events.append(event))
+    try:
+        function()
+    finally:
+        sys.setprofile(None)
+    return events.count("call") + events.count("c_call")
+
+
+@pytest.mark.parametrize("first", [-1000, 0])
+def test_a_priority_queue_does_not_revisit_the_entries_that_it_has_taken(first):
+    """Taking an entry is as cheap after 400 others, also if urgent entries keep arriving."""
+    store = Store()
+    store.begin().fill()
+    store.end()
+    queue = store.begin().left
+
+    def take(count):
+        for _ in range(count):
+            queue[-1] = []
+            assert queue.popitem() == (-1, [])
+            del queue[next(queue.keys_from(first))]
+
+    take(2)
+    early = calls_during(lambda: take(5))
+    take(400)
+    assert calls_during(lambda: take(5)) == early
+    assert list(queue) == list(range(412, 500))
+
+
+@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("stored", [0, 12])
+def test_iterations_among_changes(seed, stored):
+    """An iteration yields the keys that were stored or present at its start, and still exist."""
+    rng, store = Random(seed), Store()
+    store.begin().left.update({key: [] for key in range(stored)})
+    store.end()
+    entries = store.begin().left if stored else fa.Map()
+    model, iterations = set(range(stored)), []
+    for _ in range(200):
+        key, action = rng.randrange(-3, 15), rng.randrange(6)
+        if action == 0:
+            entries[key] = []
+            model.add(key)
+        elif action == 1 and model:
+            assert entries.popitem()[0] == min(model)
+            model.remove(min(model))
+        elif action == 2:
+            entries.pop(key, None)
+            model.discard(key)
+        elif action == 3 or iterations:
+            if action == 3:
+                first = rng.choice((-3, 4))
+                candidates = sorted(x for x in {*model, *range(stored)} if x >= first)
+                iterations.append(
+                    (entries.keys_from(first), filter(model.__contains__, candidates))
+                )
+            actual, expected = iterations[-1] if action == 3 else rng.choice(iterations[-3:])
+            assert next(actual, None) == next(expected, None)
 
 
 def test_keys_have_the_declared_type():
