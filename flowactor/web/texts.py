@@ -13,6 +13,7 @@ from flowactor.client.views.runs import failed_count, sequel
 from flowactor.client.views.starting import activity
 from flowactor.client.views.values import size, without_declared_types, without_outer_type
 from flowactor.codec.escaping import escaped, escaped_block
+from flowactor.codec.json.excerpts import Excerpt
 from flowactor.identity import ACTOR_VERSION
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.actors.lifecycle import DELETED
@@ -28,6 +29,8 @@ _UNITS: Final = ((86_400, "d"), (3_600, "h"), (60, "min"))
 _SECOND: Final = float(NANOSECONDS)
 _TEXT_MAX: Final = 100_000
 """Characters of a value in a page."""
+_PREVIEW_MAX: Final = 90
+"""Characters of a value in a row of the history."""
 # A tag, or the opening tag of a textarea with its content. The group makes ``split`` keep them.
 _MARKUP: Final = re.compile(r"(<textarea[^>]*>[^<]*|<[^>]*>)")
 
@@ -101,22 +104,26 @@ class Shown(NamedTuple):
 
 
 def shown(data: bytes, hint: Any = None, is_call: bool = False) -> Shown:
-    """A payload for people, without the ``"$type"`` keys that repeat its type hint.
+    """A payload for people, without the ``"$type"`` keys that repeat its type hint. A long
+    one is cut off.
 
     Args:
         data: the payload.
         hint: its declared type, or None if that is unknown. For a call, a ``tuple[...]``.
         is_call: it holds arguments. A single one is shown without brackets, as commands take it.
     """
-    value, caption = _json(data, hint, is_call)
+    excerpt = Excerpt(_TEXT_MAX)
+    value, caption = _json(payload(data, excerpt), hint, is_call)
     if is_call and isinstance(value, list) and len(value) == 1 and not isinstance(value[0], list):
         value = value[0]
-    return Shown(json.dumps(value, ensure_ascii=False, indent=2), caption)
+    text = json.dumps(value, ensure_ascii=False, indent=2)
+    if not excerpt.is_whole:
+        return Shown(f"{text[:_TEXT_MAX]}\n… the rest is not shown", caption)
+    return Shown(cut(text), caption)
 
 
-def _json(data: bytes, hint: Any, is_call: bool) -> tuple[Any, str]:
-    """Return a payload as a JSON value, and the caption for ``Shown``."""
-    value = payload(data)
+def _json(value: Any, hint: Any, is_call: bool) -> tuple[Any, str]:
+    """Return the JSON of a payload without its declared types, and the caption for ``Shown``."""
     if hint is not None:
         return without_declared_types(value, hint), ""
     if not (is_call and isinstance(value, list)):
@@ -137,7 +144,14 @@ def arguments(data: bytes, hint: Any = None) -> str:
 
 def one_line(data: bytes, hint: Any = None) -> str:
     """A payload as JSON in one line."""
-    return json.dumps(_json(data, hint, is_call=True)[0], ensure_ascii=False)
+    return json.dumps(_json(payload(data), hint, is_call=True)[0], ensure_ascii=False)
+
+
+def preview(data: bytes, hint: Any = None) -> str:
+    """The beginning of ``one_line``."""
+    value, _ = _json(payload(data, Excerpt(_PREVIEW_MAX)), hint, is_call=True)
+    text = json.dumps(value, ensure_ascii=False)
+    return text if len(text) <= _PREVIEW_MAX else f"{text[: _PREVIEW_MAX - 1]}…"
 
 
 def words(name: str) -> str:
@@ -213,6 +227,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "node_state": node_state,
     "one_line": one_line,
     "pretty": pretty,
+    "preview": preview,
     "shown": shown,
     "size": size,
     "stopwatch": stopwatch,

@@ -12,9 +12,10 @@ import flowactor as fa
 from flowactor.cli.run_tables import shortened
 from flowactor.client.views.values import brief, without_declared_types
 from flowactor.codec.blob_ids import HIDDEN_KEY
+from flowactor.codec.json.excerpts import Excerpt
 from flowactor.codec.payloads.api import encode_payload, payload_to_json
 from flowactor.web.http_api.problems import readable_json
-from flowactor.web.texts import ago, duration, pretty, shown, with_visible_controls
+from flowactor.web.texts import ago, duration, pretty, preview, shown, with_visible_controls
 
 SECOND, HOUR, DAY = 1_000_000_000, 3600, 86_400
 
@@ -130,3 +131,36 @@ def test_a_value_that_cannot_be_read_is_replaced_by_the_reason():
     for data in (b"\xff", b'"text"', cbor2.dumps(10**5000)):
         assert "$error" in pretty(data)
         assert list(readable_json(data)) == ["$error"]
+
+
+@dataclass
+class Shipment:
+    parcels: list[Card]
+    carrier: str
+
+
+LARGE_VALUES = {
+    "models in an object": (Shipment([Card(last=n) for n in range(20_000)], "post"), Shipment),
+    "a dict with unsorted keys": ({f"key {n}": n for n in range(12_000, 0, -1)}, dict[str, int]),
+    "a short dict of long lists": ({"zebra": ["z" * 50] * 3000, "a": ["a" * 50] * 3000}, Any),
+}
+
+
+@pytest.mark.parametrize("name", LARGE_VALUES)
+def test_only_the_beginning_of_a_large_value_is_converted(name):
+    """A page shows the same text as if the whole value had been converted, with a note."""
+    value, hint = LARGE_VALUES[name]
+    data = encode_payload(value, hint, "value")
+    whole = without_declared_types(payload_to_json(data), hint)
+    text, _, note = pretty(data, hint).rpartition("\n")
+    assert text == json.dumps(whole, indent=2)[:100_000]
+    assert note == "… the rest is not shown"
+    assert preview(data, hint) == f"{json.dumps(whole)[:89]}…"
+    assert len(json.dumps(payload_to_json(data, Excerpt(90)))) < 5000
+
+
+def test_a_value_that_fits_is_shown_whole():
+    """Long lists are not shortened while there is room for them."""
+    data = encode_payload(numbers := list(range(5000)), list[int], "value")
+    assert json.loads(pretty(data, list[int])) == numbers
+    assert preview(encode_payload([1, 2], list[int], "value")) == "[1, 2]"

@@ -12,6 +12,7 @@ from typing import Any, Final
 import attrs
 
 from flowactor.codec.cbor import may_have_long_integer
+from flowactor.codec.json.excerpts import Excerpt
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.limits import NANOSECONDS
@@ -28,12 +29,12 @@ def time(stamp_ns: int) -> str | None:
     return datetime.fromtimestamp(stamp_ns / NANOSECONDS, UTC).isoformat(timespec="milliseconds")
 
 
-def payload(data: bytes) -> Any:
+def payload(data: bytes, excerpt: Excerpt | None = None) -> Any:
     """A payload as a JSON value; None if it is empty. A value that cannot be shown is replaced by
     the reason, because the rest of its page or document is still useful.
     """
     try:
-        value = payloads.payload_to_json(data) if data else None
+        value = payloads.payload_to_json(data, excerpt) if data else None
         _show_task_arguments(value)
         if may_have_long_integer(data):
             json.dumps(value)  # Python does not print thousands of digits
