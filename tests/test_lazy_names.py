@@ -131,6 +131,16 @@ def test_help_imports_no_command():
 
 
 @pytest.mark.long
+@pytest.mark.long
+@pytest.mark.parametrize("command", ["check", "node", "replay", "simulate"])
+def test_a_command_restarts_before_it_imports_the_engine(command, monkeypatch):
+    """The restart that fixes the hash seed repeats every import that came before it."""
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    restart = "import os\nos.execve = lambda *_: sys.modules.update(restarted=sys) or sys.exit()\n"
+    modules = modules_after(restart + COMMAND, command)
+    assert within(modules, "restarted", "trio", "attrs") == ["restarted"]
+
+
 def test_definitions_import_neither_the_engine_nor_the_client():
     """A module with workflows, steps, a queue, an app and a client does not even import Trio."""
     modules = modules_after(DEFINITIONS)

@@ -37,6 +37,15 @@ def check_python() -> None:
 def end_on_sigterm() -> None:
     """Make SIGTERM end this process, with the exit code that a shell reports for the signal."""
     signal.signal(signal.SIGTERM, _end)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+
+
+def hold_sigterm() -> None:
+    """Call this before the command line restarts itself. The first process of a container would
+    ignore SIGTERM until it has its handler again, so the signal stays pending until then.
+    """
+    if signal.getsignal(signal.SIGTERM) is _end:
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 
 
 def _end(number: int, _frame: FrameType | None) -> None:

@@ -96,6 +96,8 @@ SECTIONS: Final = {
 After adding a command, run ``python -m tests.cli.generate``.
 """
 COMMAND_PATHS: Final = {name: path for each in SECTIONS.values() for name, path in each.items()}
+_NEED_HASH_SEED: Final = frozenset({"check", "node", "replay", "simulate"})
+"""The commands that run workflow code in their own process."""
 
 EPILOG = """\b
 Exit codes:
@@ -180,6 +182,10 @@ class Commands(click.Group):
         occupy_standard_files()
         try:
             if args is None and given:  # only when the process runs its own command line
+                if given[0] in _NEED_HASH_SEED:
+                    from flowactor.cli.hash_seed import restart_early
+
+                    restart_early()
                 self._import_command(given[0])
             code: object = run(given, prog_name, complete_var)
         except click.ClickException as error:

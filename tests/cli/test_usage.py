@@ -12,8 +12,9 @@ import pytest
 
 from flowactor import errors
 from flowactor.cli import main
-from flowactor.cli.commands.node import fix_hash_seed, load_app
+from flowactor.cli.commands.node import load_app
 from flowactor.cli.exit_codes import Exit, exit_of
+from flowactor.cli.hash_seed import fix_hash_seed
 from flowactor.cli.options import only_error
 from flowactor.cli.output import Output
 from flowactor.cli.run_tables import clock, day_and_time

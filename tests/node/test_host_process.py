@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 import flowactor as fa
-from flowactor.cli.commands.node import fix_hash_seed
 from flowactor.cli.cores.process import supervise_if_needed
+from flowactor.cli.hash_seed import fix_hash_seed
 from flowactor.limits import LEVEL
 from flowactor.machine.events import RunStarted
 from flowactor.observability.event_log import EventLog

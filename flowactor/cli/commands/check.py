@@ -10,9 +10,10 @@ from typing import Any
 
 import click
 
-from flowactor.cli.commands.node import fix_hash_seed, load_app
+from flowactor.cli.commands.node import load_app
 from flowactor.cli.commands.replay import document
 from flowactor.cli.exit_codes import Exit
+from flowactor.cli.hash_seed import fix_hash_seed
 from flowactor.cli.options import client_command, keys_option
 from flowactor.cli.output import Output
 from flowactor.client import Client

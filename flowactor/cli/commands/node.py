@@ -20,7 +20,7 @@ import os
 import shlex
 import sys
 import traceback
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 from math import inf, isinf
@@ -43,6 +43,7 @@ from flowactor.cli.early_signals import (
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.forced_end import ForcedEnd
 from flowactor.cli.garbage import managed_garbage_collector
+from flowactor.cli.hash_seed import fix_hash_seed
 from flowactor.cli.init_process import fork_if_init
 from flowactor.cli.node_logging import keep_logging, start_logging
 from flowactor.cli.options import (
@@ -56,7 +57,6 @@ from flowactor.cli.options import (
 )
 from flowactor.cli.output import Output, to_json
 from flowactor.cli.stop_requests import StopRequests
-from flowactor.cli.wrapping_tools import wrapping_tool
 from flowactor.client.connection.options import parse_addresses
 from flowactor.codec.escaping import escaped
 from flowactor.concurrency.bridge import refuse_green_threads
@@ -81,10 +81,6 @@ from flowactor.steps.task_modules import load_project_in_own_process
 from flowactor.transport.contacts import DEFAULT_ADDRESS
 from flowactor.workflow import App
 
-HASH_SEED: Final = "0"
-"""All nodes use this hash seed. Standbys compare the commands that user code issues, so the
-iteration order of a set of strings must not differ between nodes.
-"""
 OTHER_SYSTEM: Final = (
     "flowactor is tested on Linux, and this is %s: use it for development, and do not open or copy"
     " the files of a running node"
@@ -567,25 +563,6 @@ def ready_lines(running: Node, pid: int, *, as_json: bool) -> list[str]:
     if metrics is not None:
         lines.append(f"metrics at http://{metrics}/metrics")
     return list(map(escaped, lines))
-
-
-def fix_hash_seed(
-    environment: Mapping[str, str],
-    replace_process: Callable[[str, list[str], dict[str, str]], object],
-) -> None:
-    """Restart this command line with a fixed hash seed, unless it has one."""
-    if environment.get("PYTHONHASHSEED", "random") != "random":
-        return
-    if tool := wrapping_tool():
-        logging.getLogger("flowactor").warning(
-            "under %s, flowactor cannot restart itself with a fixed hash seed: set"
-            " PYTHONHASHSEED=%s, so that sets have the same order in every process",
-            tool,
-            HASH_SEED,
-        )
-    else:
-        fixed = {**environment, "PYTHONHASHSEED": HASH_SEED}
-        replace_process(sys.executable, [sys.executable, *sys.orig_argv[1:]], fixed)
 
 
 def load_app(path: str, option: str = "--app") -> App:

@@ -6,8 +6,9 @@ from typing import Any
 
 import click
 
-from flowactor.cli.commands.node import fix_hash_seed, load_app
+from flowactor.cli.commands.node import load_app
 from flowactor.cli.exit_codes import Exit
+from flowactor.cli.hash_seed import fix_hash_seed
 from flowactor.cli.options import app_option, call_to_exit, json_option, keys_option
 from flowactor.cli.output import Output
 from flowactor.errors import ConfigurationError

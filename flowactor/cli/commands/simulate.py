@@ -33,9 +33,9 @@ from rich.progress import (
 )
 from rich.text import Text
 
-from flowactor.cli.commands.node import fix_hash_seed
 from flowactor.cli.commands.simulate_plan import SimulationPlan
 from flowactor.cli.exit_codes import Exit
+from flowactor.cli.hash_seed import fix_hash_seed
 from flowactor.cli.options import Seconds, call_to_exit, check_json, json_option
 from flowactor.cli.output import Output, is_terminal
 from flowactor.cluster.system_clock import SystemClock

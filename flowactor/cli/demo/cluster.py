@@ -13,8 +13,8 @@ from typing import Final
 import attrs
 import trio
 
-from flowactor.cli.commands.node import HASH_SEED
 from flowactor.cli.demo import app
+from flowactor.cli.hash_seed import HASH_SEED
 from flowactor.errors import Unavailable
 
 STOP_SECONDS_MAX: Final = 3.0

@@ -27,7 +27,6 @@ import trio
 from attrs import define, field
 
 from flowactor.cli.commands.node import (
-    HASH_SEED,
     compress_option,
     label_option,
     log_level_option,
@@ -38,6 +37,7 @@ from flowactor.cli.dev.loader import Target
 from flowactor.cli.dev.parked import ParkedRuns
 from flowactor.cli.dev.watcher import Watcher
 from flowactor.cli.exit_codes import Exit
+from flowactor.cli.hash_seed import HASH_SEED
 from flowactor.cli.options import run_to_exit
 from flowactor.cli.output import Output
 from flowactor.cli.stop_requests import StopRequests
