@@ -1,5 +1,7 @@
 """The cases that start a Python process: imports, scripts with ``fa.run``, and the commands."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 from features import data
@@ -70,6 +72,17 @@ def resuming(bench: Bench, size: int) -> None:
 def time_command(bench: Bench, *words: str) -> None:
     with bench.timed():
         bench.command(*words)
+
+
+@case("command", "`node` with N workflows starts and stops", 30)
+def starting(bench: Bench, size: int) -> None:
+    folder = script(bench, definitions(size))
+    command = [sys.executable, "-m", "flowactor", "node", "--app", "main:app", "--data", "data"]
+    command += ["--bootstrap", "--listen", "127.0.0.1:0", "--log-level", "error"]
+    with bench.timed(), subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE) as node:
+        assert node.stdout.readline()
+        node.terminate()
+        node.communicate()
 
 
 @case("command", "`list` of N runs", 100)

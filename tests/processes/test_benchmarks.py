@@ -137,6 +137,15 @@ def test_the_main_benchmark_prints_its_tables(tmp_path):
 
 
 @pytest.mark.long
+def test_the_benchmark_of_features_prints_its_table():
+    """It measures the selected cases on a real node, and prints a row for each."""
+    command = [sys.executable, ROOT / "benchmarks" / "bench_features.py", "an actor"]
+    printed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    for row in ("| sync client | an actor pops N", "| dashboard | an actor with N"):
+        assert row in printed
+
+
+@pytest.mark.long
 def test_the_benchmark_of_workers_prints_its_tables():
     """It measures a real node with real workers, and prints a row for each case."""
     command = [sys.executable, ROOT / "benchmarks" / "bench_workers.py", "--values", "integer"]
