@@ -11,6 +11,7 @@ from flowactor.tasks.registry import before_its_queue
 from flowactor.testing.deployment import check_deployment
 from tests.cluster.harness import cluster
 from tests.tasks.conftest import running
+from tests.tasks.versions import copy_of, declare, deploy
 
 DAY = 86_400
 CALLS = []
@@ -21,15 +22,9 @@ class Address:
     street: str
 
 
-def declare(app, function, name="send", **options):
-    """Declare another version of the task with this name."""
-    function.__qualname__ = name
-    return app.task(**options)(function)
-
-
 def old_app(**options):
     app = fa.App()
-    declare(app, _copy(_old_send), **options)
+    declare(app, copy_of(_old_send), **options)
     return app
 
 
@@ -43,19 +38,6 @@ def _new_send(to: str, language: str = "en", address: Address | None = None) -> 
     return to
 
 
-def _copy(function):
-    copy = type(function)(function.__code__, globals(), None, function.__defaults__)
-    copy.__annotations__ = function.__annotations__
-    return copy
-
-
-async def deploy(c, app):
-    await c.stop(1)
-    await c.start(1, app=app)
-    await c.settle()
-    await trio.sleep(2)
-
-
 @pytest.fixture(autouse=True)
 def _no_calls():
     CALLS.clear()
@@ -64,10 +46,10 @@ def _no_calls():
 async def test_new_tasks_parameters_and_queues_wait_for_their_code(tmp_path, autojump_clock):
     """They are parked, ``check`` knows which code can run them, and a queue keeps its limit."""
     new = fa.App()
-    send = declare(new, _copy(_new_send))
-    invoice = declare(new, _copy(_old_send), "invoice")
+    send = declare(new, copy_of(_new_send))
+    invoice = declare(new, copy_of(_old_send), "invoice")
     report = declare(
-        new, _copy(_old_send), "report", queue=fa.Queue("reports", rate=fa.Rate(1, per=50))
+        new, copy_of(_old_send), "report", queue=fa.Queue("reports", rate=fa.Rate(1, per=50))
     )
     async with cluster(tmp_path, old_app(), 1, seconds=2000) as c:
         assert await c.client(1).execute(fa.call(send, "unchanged")) == "unchanged"
@@ -109,7 +91,7 @@ def app_with_workflow(function, to, **options):
         await fa.sleep(DAY)
 
     app = fa.App([order])
-    send = declare(app, _copy(function), **options)
+    send = declare(app, copy_of(function), **options)
     return app
 
 
@@ -130,7 +112,7 @@ async def test_an_outdated_scheduled_call_is_taken_from_its_schedule(tmp_path, a
     old = old_app(schedule={"every": 10**7, "name": "daily", "args": ["ann"]})
     new = fa.App()
     declare(
-        new, _copy(_new_send), "moved", schedule={"every": 10**7, "name": "daily", "args": ["b"]}
+        new, copy_of(_new_send), "moved", schedule={"every": 10**7, "name": "daily", "args": ["b"]}
     )
     async with cluster(tmp_path, old, 1, seconds=2000) as c:
         await c.client(1).queues.pause("default")
@@ -150,7 +132,7 @@ async def test_a_task_has_its_own_retention_or_the_apps(
 ):
     """Without either, it is kept for a week."""
     app = fa.App(retention=of_app and fa.Retention(completed=of_app))
-    task = declare(app, _copy(_old_send), retention=of_task and fa.Retention(completed=of_task))
+    task = declare(app, copy_of(_old_send), retention=of_task and fa.Retention(completed=of_task))
     async with cluster(tmp_path, app, 1, seconds=2000) as c:
         await c.client(1).execute(fa.call(task, "ann"))
         await trio.sleep(200)
@@ -201,7 +183,7 @@ async def onboard() -> None:
 async def test_the_first_task_of_an_app_waits_for_its_code(tmp_path, autojump_clock):
     """A node that has no tasks accepts it, also with a delay, and ``status`` reports it."""
     new = fa.App([onboard])
-    send = declare(new, _copy(_old_send))
+    send = declare(new, copy_of(_old_send))
     async with cluster(tmp_path, fa.App([onboard]), 1, seconds=2000) as c:
         for name, delay in (("now", 0), ("later", 100)):
             await c.client(1).start(before_its_queue(fa.call(send, name)), id=name, delay=delay)
@@ -220,7 +202,7 @@ async def test_the_first_task_of_an_app_waits_for_its_code(tmp_path, autojump_cl
 def test_enqueue_reaches_a_node_without_tasks(tmp_path, is_async):
     """The web server has been reloaded with the app's first task, and the node has not."""
     new = fa.App([onboard])
-    send = declare(new, _copy(_old_send))
+    send = declare(new, copy_of(_old_send))
     with running(fa.App([onboard]), tmp_path):
         handle = trio.run(send.aenqueue, "ann") if is_async else send.enqueue("ann")
     with running(new, tmp_path) as node:

@@ -28,7 +28,7 @@ from flowactor.tasks.registry import job_call
 from flowactor.workflow.starting.first_calls import first_call_of
 from tests.cluster.harness import cluster
 from tests.features.sealing.vaults import K1, SECRET, files_with_secret
-from tests.tasks.test_deploys import declare, deploy
+from tests.tasks.versions import copy_of, declare, deploy
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 CALLS = []
@@ -55,15 +55,9 @@ def _newer_echo(value: Any, language: str = "en") -> Any:
     return _echo(value)
 
 
-def _copy(function):
-    copy = type(function)(function.__code__, globals(), None, function.__defaults__)
-    copy.__annotations__ = function.__annotations__
-    return copy
-
-
 def app_with(function=_echo, around=(), **options):
     app = fa.App(around=around)
-    return app, declare(app, _copy(function), **options)
+    return app, declare(app, copy_of(function), **options)
 
 
 def enqueued(task, *args, **kwargs):
@@ -131,7 +125,7 @@ async def test_failures_and_objects_go_through_the_interpreter(
 ):
     """A task is retried or fails as usual, and a result keeps its class."""
     app, echo = app_with(retry=fa.RetryPolicy(maximum_attempts=2))
-    once = declare(app, _copy(_echo), "once")
+    once = declare(app, copy_of(_echo), "once")
     async with cluster(tmp_path, app, 1) as c:
         for task in (echo, once):
             await finished(c, enqueued(task, "first"))
@@ -203,7 +197,7 @@ async def test_new_options_apply_after_a_deploy_or_a_reload(tmp_path, autojump_c
         runs.append(await c.client(1).start(enqueued(echo, "deployed"), delay=100))
         await deploy(c, new)
         await c.client(1).get_handle(runs[-1].id).result()
-        declare(new, _copy(_echo), start_to_close=3)
+        declare(new, copy_of(_echo), start_to_close=3)
         runs += [await finished(c, enqueued(echo, "reloaded")) for _ in range(2)]
         limits = [activations(c, each)[0].commands[-1].start_to_close_ns // 10**9 for each in runs]
     assert limits == [1, 2, 3, 3]

@@ -1,7 +1,7 @@
 """Lets the owner of a task execute its step and end its run without an interpreter.
 
 ``machine.execution.task_patterns`` explains how a task's first activation is recorded from a
-*pattern*. ``TaskShortcuts`` learns the patterns of this process from its interpreter, and declares
+pattern. ``TaskShortcuts`` learns the patterns of this process from its interpreter, and declares
 them. For a task that has begun by such a pattern, a ``Shortcut`` then takes the interpreter's
 place. It knows only the usual course: the first attempt returns plain data, which ends the run.
 

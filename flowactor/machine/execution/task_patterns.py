@@ -1,11 +1,11 @@
 """Schedules the step of a task in the log entry that admits the task. Since level 13.
 
-The workflow of a task only calls one step, and its options are the same for all tasks of a *kind*.
+The workflow of a task only calls one step, and its options are the same for all tasks of a kind.
 So its first activation can be recorded without running it (rule *task_begins_by_pattern*):
 
 1. The start of a task brings its kind and the arguments of its step (``first_calls``).
 2. The first task of a kind goes through the interpreter. Its owner then declares the commands,
-   without their arguments, as its *pattern* for that kind.
+   without their arguments, as its pattern for that kind.
 3. At the end of an entry that admits another task of that kind, ``begin`` fills in the pattern of
    the task's owner, and records the result as the task's first activation.
 
