@@ -101,10 +101,12 @@ def load_declarations(hooks: Iterable[Hook]) -> None:
 
 
 def _is_importing() -> bool:
-    return any(
-        frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") != "__main__"
-        for frame, _ in walk_stack(currentframe())
-    )
+    """True below the top level of a module that the project could import. Code that was passed to
+    ``exec``, such as the main loop of a pytest-xdist worker, does not count.
+    """
+    stack = (frame for frame, _ in walk_stack(currentframe()))
+    names = {each.f_globals.get("__name__") for each in stack if each.f_code.co_name == "<module>"}
+    return any(name in sys.modules for name in names - {"__main__"})
 
 
 def task_module(info: StepInfo) -> str:

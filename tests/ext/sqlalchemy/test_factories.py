@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session, sessionmaker
 
 import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
+from flowactor.steps.task_modules import load_project_for_host
 from flowactor.testing import step_attempt
 from tests.ext.sqlalchemy.shop import Base, Entry, async_url, write
 from tests.waiting import until
@@ -150,6 +151,15 @@ def test_an_old_sqlalchemy_is_refused(monkeypatch, version):
     monkeypatch.delitem(sys.modules, "flowactor.ext.sqlalchemy")
     with pytest.raises(ImportError, match=f"2.0.43 or later, but {version} is installed"):
         importlib.import_module("flowactor.ext.sqlalchemy")
+
+
+@pytest.mark.parametrize(("name", "calls"), [("__channelexec__", 1), (__name__, 0)])
+def test_only_an_import_postpones_the_factory(small_shop, site, name, calls):
+    """The top level of code that is not a module, as in a worker of pytest-xdist, does not."""
+    orm, create_app, made = site
+    app = fa.App(databases=[Database(orm, flask_app=create_app)])
+    exec("load(app.around)", {"__name__": name, "load": load_project_for_host, "app": app})
+    assert len(made) == calls
 
 
 @pytest.mark.parametrize("host", ["async", "thread"])
