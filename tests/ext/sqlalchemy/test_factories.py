@@ -19,7 +19,7 @@ from flowactor.ext.sqlalchemy import Database
 from flowactor.steps.task_modules import load_project_for_host
 from flowactor.testing import step_attempt
 from tests.ext.sqlalchemy.shop import Base, Entry, async_url, write
-from tests.waiting import until
+from tests.waiting import until, until_async
 
 
 def node_of(app, folder):
@@ -175,17 +175,19 @@ def test_an_embedded_node_has_the_schedules_that_the_factory_declares(small_shop
 
     app = fa.App(databases=[Database(orm, flask_app=create_app_with_tasks)])
 
+    def has_both(schedules):  # each is listed once its actor has handled the declaration
+        return [each.name for each in schedules] == ["nightly", "outbox"]
+
     async def in_event_loop():
         config = fa.NodeConfig(
             data=small_shop.folder / "node", listen="127.0.0.1:0", bootstrap=True
         )
         async with fa.Node(app, config) as node:
-            return await node.client.schedules.list()
+            return await until_async(node.client.schedules.list, accepts=has_both)
 
     def in_thread():
         with node_of(app, small_shop.folder) as node:
-            return node.client.schedules.list()
+            return until(lambda: has_both(node.client.schedules.list()))
 
     with ThreadPoolExecutor(1) as pool:
-        listed = trio.run(in_event_loop) if host == "async" else pool.submit(in_thread).result()
-    assert [each.name for each in listed] == ["nightly", "outbox"]
+        assert trio.run(in_event_loop) if host == "async" else pool.submit(in_thread).result()
