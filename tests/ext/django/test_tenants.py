@@ -83,7 +83,8 @@ def write_and_count() -> tuple[str, int]:
     write.function()
     with psycopg.connect(host=host, port=pooler, user=user, dbname=name) as other:
         inherited = other.execute("SELECT current_schema()").fetchone()[0]
-    return inherited, Group.objects.count()
+    with transaction.atomic():  # or the relay may take the session between SET and SELECT
+        return inherited, Group.objects.count()
 
 config = fa.NodeConfig(data=folder, listen="127.0.0.1:0", bootstrap=True)
 with fa.sync.Node(make_app([write_and_count]), config) as node:
