@@ -35,8 +35,10 @@ def test_a_backup_from_the_middle_of_a_recovery_can_be_restored():
 @pytest.mark.long
 def test_the_model_notices_needless_doubt():
     """If a batch with a signal reused the counter, a restore could not tell that it is missing."""
+    mutation = (delivery, "is_repeatable_for", lambda *_: True)
+    calm_seeds = range(400, 1200, 4)  # which of them show it changes with the relay's timing
     with pytest.raises(AssertionError, match="needless doubt"):
-        play(400, (delivery, "is_repeatable_for", lambda *_: True))
+        [play(seed, mutation) for seed in calm_seeds]
 
 
 async def start_all_and_hope(cluster, calls):
