@@ -372,7 +372,7 @@ class Declarations:
         """Add an event as (what, workflow id, id of the run or step, ticket, key, priority).
 
         The queue's ``hear`` handler unpacks this layout, and inboxes store it, so it must not
-        change. The *ticket* tells apart the times that one run or step has joined.
+        change. The ticket tells apart the times that one run or step has joined.
         """
         item: News = (
             message.what,

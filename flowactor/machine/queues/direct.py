@@ -38,7 +38,7 @@ from flowactor.levels import DIRECT_ADMISSIONS
 from flowactor.limits import NANOSECONDS, QUEUE_TAKEOVER_MESSAGES_MAX
 from flowactor.machine.actors.rows import reminder_key
 from flowactor.machine.commands import Send
-from flowactor.machine.events import Reminder, RunEvent, SignalReceived
+from flowactor.machine.events import Reminder, SignalReceived
 from flowactor.machine.messages.kinds import Admit, Wanted
 from flowactor.machine.notices import QueueDecided
 from flowactor.machine.queues.declarations import in_portions
@@ -49,6 +49,7 @@ from flowactor.machine.requests.state import MachineState
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.machine.state import RunState, RunSummary
 
+_Message = SignalReceived | Reminder
 _ARGUMENTS: Final[Mapping[str, Any]] = {
     "hear": tuple[list[News], int],
     "admit": tuple[()],
@@ -141,21 +142,22 @@ class DirectQueues:
         sends = tuple(map(_message_of, policy.admissions))
         return QueueDecided(run.run_id, now_ns, taken, news, writes, sends)
 
-    def _inbox_of(self, run: RunState) -> dict[int, RunEvent] | None:
+    def _inbox_of(self, run: RunState) -> dict[int, _Message] | None:
         """The messages of an active actor by number, or None if the actor must handle them."""
         if len(run.inbox) > QUEUE_TAKEOVER_MESSAGES_MAX or not self._actors.is_between_messages(
             run
         ):
             return None
-        if not all(map(_is_for_the_policy, run.inbox.values())):
-            return None
-        return {number: self._live.inbox.event(run, number) for number in sorted(run.inbox)}
+        messages: dict[int, _Message] = {}
+        for number in sorted(run.inbox):
+            event = self._live.inbox.event(run, number)
+            if not (isinstance(event, _Message) and _is_for_the_policy(event)):
+                return None
+            messages[number] = event
+        return messages
 
-    def _handle(self, policy: QueuePolicy, run_id: RunId, message: RunEvent) -> None:
+    def _handle(self, policy: QueuePolicy, run_id: RunId, message: _Message) -> None:
         """Pass a message from the inbox to the policy."""
-        assert isinstance(message, SignalReceived | Reminder), "_inbox_of has checked it"
-        if is_sealed(message.arguments):
-            raise InvalidInput("the arguments are encrypted or compressed")
         if isinstance(message, Reminder):
             name = (message.name, message.key)
             row = self._actors.rows.get(run_id, reminder_key(*name))
@@ -176,11 +178,11 @@ class DirectQueues:
             self._actors.watch.admitted(run.run_id, live.clock_ns)
 
 
-def _is_for_the_policy(event: RunEvent) -> bool:
+def _is_for_the_policy(message: _Message) -> bool:
     """A redelivered reminder has no row to compare it with, so it stays with the actor."""
-    if isinstance(event, Reminder):
-        return event.name in _ARGUMENTS and not event.redelivered
-    return isinstance(event, SignalReceived) and event.name in _ARGUMENTS
+    if isinstance(message, Reminder) and message.redelivered:
+        return False
+    return message.name in _ARGUMENTS and not is_sealed(message.arguments)
 
 
 def _reminder_rows(policy: QueuePolicy, now_ns: int) -> dict[bytes, bytes]:

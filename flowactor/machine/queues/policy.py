@@ -12,7 +12,8 @@ The state machine reports each run's progress to ``hear``:
 
 1. ``joined``: the run gets a place in its key's line, and ``line_up`` gives the key a turn.
 2. ``admit`` takes the first turn, moves that key's first run to ``running``, and tells it to begin.
-   The message repeats the run's *ticket*, so that the run can ignore an outdated admission.
+   The message repeats how often the run has joined (``ticket``), so that the run can ignore an
+   outdated admission.
 3. ``began``: sent only if a rate needs to know (``reports``).
 4. ``left``: the slot is free again.
 
