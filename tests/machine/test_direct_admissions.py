@@ -27,6 +27,7 @@ from flowactor.machine.start_policy import QueuePlace, StartPolicy
 from flowactor.workflow import RunInfo
 from flowactor.workflow.definition import definition_of
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
+from flowactor.workflow.keyed.message import query_actor
 from flowactor.workflow.starting.declared import declarations_of
 from tests.machine.conftest import SECOND
 
@@ -46,16 +47,21 @@ def actor_of(group):
     return group.machine.runs.get(group.machine.find(ACTOR, "").run_id)
 
 
+def code_of_actor(group):
+    """The definition, the info and the rows from which a node runs the actor's code."""
+    run = group.machine.find(ACTOR, "")
+    definition = definition_of(QueueActor)
+    definition.resolve()
+    info = RunInfo(ACTOR, run.run_id, QUEUE_TYPE, ACTOR_VERSION, run.started_ns)
+    return definition, info, StateRows(partial(group.machine.actors.rows.page, run.run_id))
+
+
 def activation(group):
     """What the owner of the queue's actor would propose for the whole inbox."""
     machine, run = group.machine, actor_of(group)
-    info = RunInfo(ACTOR, run.run_id, QUEUE_TYPE, ACTOR_VERSION, run.started_ns)
-    rows = StateRows(partial(machine.actors.rows.page, run.run_id))
-    definition = definition_of(QueueActor)
-    definition.resolve()
     offered = [InboxRef(number) for number in run.inbox]
     events = [machine.inbox_event(run, number) for number in run.inbox]
-    with closing(ActorInterpreter(definition, info, rows)) as actor:
+    with closing(ActorInterpreter(*code_of_actor(group))) as actor:
         slices = actor.activate_in_slices(machine.clock_ns, offered, events, machine.level)
         try:
             while True:
@@ -113,6 +119,16 @@ def test_the_machine_handles_the_reminders_of_a_rate(empty_group, limit):
     assert not admitted(group)
     group.apply(at=group.machine.next_due_ns / SECOND)
     assert (admitted(group), actor_of(group)) == (["b"], None)
+
+
+def test_the_actor_answers_queries_from_the_rows_of_the_machine(empty_group):
+    """A query fails if the actor would store a collection that it has read in another form."""
+    declare(group := empty_group, rate=fa.Rate(1, per=10))
+    start(group, "a", "b")
+    end(group, "a")
+    query = (group.machine.clock_ns, "view_limits", arguments([""]))
+    answer = query_actor(*code_of_actor(group), *query)
+    assert b"the queue has reached its rate of 1/10s" in answer
 
 
 def test_a_backlog_of_the_actor_continues_in_its_order(empty_group):

@@ -13,10 +13,11 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from flowactor.codec import records
 from flowactor.codec.changes.envelope import only_value
-from flowactor.codec.payloads.api import decode_payload
+from flowactor.codec.payloads.api import decode_payload, encode_exact
 from flowactor.codec.sealing import is_sealed
 from flowactor.errors import InvalidInput
 from flowactor.identity import RunId
+from flowactor.levels import DIRECT_ADMISSIONS
 from flowactor.limits import QUEUE_CACHE_BYTES_MAX
 from flowactor.machine.actors.map_keys import pack_key, unpack_key
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, ActorRows, StatePage
@@ -63,7 +64,7 @@ class _Entries:
         self._state: Final = state
         self._head_key: Final = HEAD + name.encode()
         self.prefix: Final = ENTRY + name.encode() + b"\x00"
-        self.head: Final[dict[str, int]] = decode_head(state.read_row(self._head_key))
+        self.head: Final[dict[str, int]] = _decode_head(state.read_row(self._head_key))
         self._stored_head = dict(self.head)
         # An empty collection has nothing to read.
         self.rows: Final = StateRows(state.read_page, None if self.head["entries"] else StatePage())
@@ -83,7 +84,9 @@ class _Entries:
     def finish(self) -> None:
         """Add the head to the writes of a decision that is complete."""
         if self.head != self._stored_head:
-            self._state.writes[self._head_key] = records.encode_plain(self.head)
+            self._state.writes[self._head_key] = _encode_head(
+                self.head["entries"], self.head.get("first")
+            )
             self._stored_head = dict(self.head)
 
 
@@ -221,8 +224,16 @@ class StoredQueue(QueueState):
         return writes
 
 
-def decode_head(row: bytes) -> dict[str, int]:
-    """The fields of a collection's head. The actor also stores their order, which means nothing."""
+@lru_cache(_RECENT_MAX)
+def _encode_head(entries: int, first: int | None) -> bytes:
+    """A head must have the same bytes as the actor would write. Otherwise a query that reads the
+    collection would seem to change it, and would fail.
+    """
+    head = {"entries": entries} if first is None else {"entries": entries, "first": first}
+    return encode_exact(head, dict[str, Any], "the head of a map", level=DIRECT_ADMISSIONS)
+
+
+def _decode_head(row: bytes) -> dict[str, int]:
     return decode_payload(row, dict[str, int], "the head of a map") if row else {"entries": 0}
 
 

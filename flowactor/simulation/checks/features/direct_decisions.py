@@ -12,13 +12,12 @@ from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.codec.changes.envelope import only_value
-from flowactor.machine.actors.rows import HEAD, REMINDER, subject_of
+from flowactor.machine.actors.rows import ENTRY, REMINDER, subject_of
 from flowactor.machine.commands import Command, EndMessage, Send
 from flowactor.machine.events import RunEvent, SignalReceived
 from flowactor.machine.notices import QueueDecided
 from flowactor.machine.operations import InboxRef
 from flowactor.machine.queues.declarations import encoded_news
-from flowactor.machine.queues.stored_state import decode_head
 from flowactor.simulation.checks.features.actors import ActorBook, rows_after, state_rows
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
 
@@ -68,12 +67,10 @@ def _admissions(commands: Sequence[Command]) -> list[object]:
 
 
 def _meaning(key: bytes, data: bytes | None) -> object:
-    """A row without what only the actor adds: descriptions, orders of fields, and ``set_by``."""
+    """A row without what only the actor adds: the types of entries, and who has set a reminder."""
     if data is None:
         return None
-    if key.startswith(HEAD):
-        return decode_head(data)
     if key.startswith(REMINDER):
         reminder = records.decode(data)
         return evolve(reminder, arguments=only_value(reminder.arguments), set_by=0)
-    return only_value(data)
+    return only_value(data) if key.startswith(ENTRY) else data
