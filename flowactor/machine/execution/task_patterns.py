@@ -29,6 +29,7 @@ from flowactor.codec import records
 from flowactor.identity import NodeId
 from flowactor.levels import TASK_PATTERNS
 from flowactor.limits import TASK_KINDS_MAX
+from flowactor.machine.commands import Command
 from flowactor.machine.execution.advance import commit_advance
 from flowactor.machine.execution.first_calls import FIRST_CALLS, FirstCall
 from flowactor.machine.live_state import LiveState
@@ -139,6 +140,7 @@ class TaskPatterns:
 
     def _activation(self, run: RunState, first: FirstCall, declared: DeclarePattern) -> Advance:
         pattern = declared.pattern
-        commands = (*pattern.marks, evolve(pattern.step, arguments=first.arguments))
+        step = evolve(pattern.step, arguments=first.arguments)
+        commands: tuple[Command, ...] = (*pattern.marks, step)
         now_ns = self._live.clock_ns
         return Advance(run.run_id, run.epoch, 0, now_ns, _START, commands, python=declared.python)
