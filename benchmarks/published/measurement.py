@@ -66,7 +66,8 @@ class Measurement:
         changes = " with uncommitted changes" if git("status", "--short", "flowactor") else ""
         code = f"flowactor at commit `{commit}`{changes}"
         tools = "".join(f", {each}" for each in dict.fromkeys(self.tools))
-        method = f"Medians of {self.rounds} rounds" if self.has_rounds else "Single measurements"
+        is_median = self.has_rounds and self.rounds > 1
+        method = f"Medians of {self.rounds} rounds" if is_median else "Single measurements"
         return f"*{method}, {datetime.now(UTC):%Y-%m-%d}: {code}{tools}, {describe_machine()}.*"
 
 
