@@ -24,6 +24,7 @@ import flowactor
 from flowactor.cli import main
 from flowactor.client.queues import Queues
 from flowactor.client.schedules import Schedules
+from flowactor.observability.events import ObservedEvent
 
 DEFAULT_TOPIC = "Workflows and steps"
 TOPICS = {
@@ -53,6 +54,11 @@ FOREIGN_BASES = "object, int, str, tuple, dict, RuleBasedStateMachine"
 """Methods that a public class inherits from these classes are not shown."""
 
 COMMON_OPTIONS = ("--connect", "--tls", "--token", "--json")
+
+ALL_EVENTS = re.compile(
+    r" \| ".join(rf"[~\w.]*\b{event.__name__}" for event in typing.get_args(ObservedEvent))
+)
+"""The union of all events as autodoc writes it, which fills a screen."""
 
 
 def entry(module: str, name: str) -> str:
@@ -188,6 +194,20 @@ def drop_arguments(_app: Sphinx, _context: click.Context, lines: list[str]) -> N
     lines.clear()
 
 
+def shorten_signature(*arguments: typing.Any) -> tuple[str, str] | None:
+    """Call the union of all events by its name."""
+    *_, signature, result = arguments
+    if signature and ALL_EVENTS.search(signature):
+        return ALL_EVENTS.sub("ObservedEvent", signature), result
+    return None
+
+
+def shorten_attribute_types(*arguments: typing.Any) -> None:
+    """Do the same in the types that Napoleon has added to the attributes in a docstring."""
+    *_, lines = arguments
+    lines[:] = [ALL_EVENTS.sub("ObservedEvent", line) for line in lines]
+
+
 def link_names(app: Sphinx, doctree: nodes.document, docname: str) -> None:
     """Link inline code that names something in the reference."""
     objects = app.env.domains["py"].objects
@@ -209,5 +229,7 @@ def link_names(app: Sphinx, doctree: nodes.document, docname: str) -> None:
 def setup(app: Sphinx) -> dict[str, bool]:
     app.connect("builder-inited", write_reference)
     app.connect("sphinx-click-process-arguments", drop_arguments)
+    app.connect("autodoc-process-signature", shorten_signature)
+    app.connect("autodoc-process-docstring", shorten_attribute_types)
     app.connect("doctree-resolved", link_names)
     return {"parallel_read_safe": True}

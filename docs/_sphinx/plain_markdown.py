@@ -22,7 +22,7 @@ NOT_IN_SIDEBAR = "internals/packages/"
 """The architecture page lists these pages. In the sidebar they would slow down the build a lot."""
 
 LINK = re.compile(r"\[([^\]]*)\]\((\.{0,2}[\w./-]+)\)")
-LISTED_PAGE = re.compile(r"^\| \[[^\]]+\]\(([\w./]+)\.md\)", re.MULTILINE)
+LISTED_PAGE = re.compile(r"^\| \[([^\]]+)\]\(([\w./]+)\.md\)", re.MULTILINE)
 
 
 @cache
@@ -66,10 +66,15 @@ def toctree(entries: list[str], caption: str = "") -> str:
     return "\n".join(["", "", "```{toctree}", *options, "", *entries, "```", ""])
 
 
+def listed_pages(text: str) -> list[str]:
+    """The pages in the tables of an index. The sidebar calls them by the same names."""
+    return [f"{name} <{page}>" for name, page in LISTED_PAGE.findall(text)]
+
+
 def sidebar(index: str) -> str:
     """One section of the sidebar for each section of the index, with the pages of its table."""
     sections = [section.split("\n", 1) for section in index.split("\n## ")[1:]]
-    listed = {caption: LISTED_PAGE.findall(body) for caption, body in sections}
+    listed = {caption: listed_pages(body) for caption, body in sections}
     return "".join(toctree(pages, caption) for caption, pages in listed.items() if pages)
 
 
@@ -94,7 +99,7 @@ def adapt_page(app: Sphinx, docname: str, source: list[str]) -> None:
     if docname == "index":
         text += sidebar(text)
     elif docname == "internals/index":
-        text += toctree(LISTED_PAGE.findall(text))
+        text += toctree(listed_pages(text))
     elif docname in SUBPAGES:
         text += toctree(SUBPAGES[docname])
     elif docname.startswith(NOT_IN_SIDEBAR):
