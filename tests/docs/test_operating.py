@@ -321,10 +321,17 @@ def test_a_run_that_kills_its_node_is_found_and_resumed(operator):
 
 @follows("dashboard.md#dashboard", "dashboard.md#controlling-access", "deploy.md#deployment")
 def test_the_dashboard_and_its_certificates(operator):
-    """The page is served, and a new client certificate can be packaged for a browser."""
-    operator.start("--web")
-    page = httpx.get(operator.local("http://127.0.0.1:7480/"), trust_env=False, timeout=60)
-    assert "flowactor" in page.raise_for_status().text
+    """The page is served, tokens make it ask for a login, and a browser can get a certificate."""
+    address = operator.local("http://127.0.0.1:7480")
+    with httpx.Client(base_url=address, trust_env=False, timeout=60) as browser:
+        node = operator.start("--web")
+        assert "flowactor" in browser.get("/").raise_for_status().text
+        node.stop()
+        token = re.search(r"flowactor_\w+", operator.run("cert token bob"))[0]
+        operator.start("--web 127.0.0.1:7480 --tokens")
+        assert browser.get("/", follow_redirects=True).url.path == "/login"
+        form = {"form_token": browser.cookies["flowactor_form"], "token": token}
+        assert "bob · operator" in browser.post("/login", data=form, follow_redirects=True).text
     for kind in ("authority", "node", "client"):
         operator.run(f"cert {kind}")
     operator.run("cert browser", {"DIR": "certs/admin"})
