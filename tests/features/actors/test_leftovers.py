@@ -93,7 +93,8 @@ def slow_sweeps(monkeypatch):
 
 
 def rows_in(c, table):
-    groups = c.node(1).groups.values()
+    nodes = [c.node(1), *(each.node for each in c.members[1].companions)]
+    groups = [group for node in nodes for group in node.groups.values()]
     for group in groups:
         group.hand_over_rows()
     return sum(len(group.state.scan(table)) for group in groups)

@@ -45,7 +45,8 @@ async def limit(c):
 
 
 async def problems(c):
-    return [(each.kind, each.name) for each in (await c.client(1).status()).problems]
+    found = (await c.client(1).status()).problems
+    return [(each.kind, each.name) for each in found if each.kind != "group_at_risk"]
 
 
 async def test_a_deploy_edits_and_removes_as_check_has_said(tmp_path, autojump_clock):

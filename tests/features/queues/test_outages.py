@@ -73,17 +73,17 @@ async def test_a_restore_keeps_the_limit_of_an_hour(tmp_path, autojump_clock, la
         await trio.sleep(1)
         backup = await c.client(1).backup(store)
         await stop_until(c, times=1, later=later)
-        member = c.members[2] = Member(2, declared, tmp_path, seed="memory:1")
+        member = c.members[4] = Member(4, declared, tmp_path, seed="memory:1")
         with closing(InlineDisk(member.data)) as disk:
             entropy = SeededEntropy("restore")
             restore_backup(store, backup, disk, address=member.address, entropy=entropy, now_ns=0)
-        await c.start(2)
+        await c.start(4)
         await trio.sleep(5)
-        assert await outcomes(c.client(2)) == {"billing": [outcome]}
+        assert await outcomes(c.client(4)) == {"billing": [outcome]}
         await stop_until(c, times=1)
-        await c.start(2)
+        await c.start(4)
         await trio.sleep(5)
-        assert await outcomes(c.client(2)) == {"billing": [outcome, "started"]}
+        assert await outcomes(c.client(4)) == {"billing": [outcome, "started"]}
 
 
 @contextmanager
