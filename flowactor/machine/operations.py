@@ -28,7 +28,7 @@ from flowactor.levels import (
     TASK_PATTERNS,
 )
 from flowactor.machine.attempts.reasons import Reason
-from flowactor.machine.commands import Command, MarkReading, ScheduleStep
+from flowactor.machine.commands import Command, MarkReading, RetryRule, ScheduleStep
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.failures import Failure
 from flowactor.security import Role
@@ -169,17 +169,31 @@ class ParkRun:
     has_not_begun: bool = since(TASK_PATTERNS, default=False)
 
 
+@record(3143)
+@frozen
+class DeclaredOptions:
+    """The fields of a ``ScheduleStep`` that come from a task's options. Since level 13."""
+
+    retry: RetryRule
+    start_to_close_ns: int
+    cleanup_ns: int
+
+
 @record(1000)
 @frozen
 class RecoverRun:
     """A process has replayed a run that was parked by a mismatch at ``epoch``, found no mismatch,
     and asks to become its owner. Since level 6.
+
+    For a task that has not begun, ``options`` are what the code of this process declares. They
+    replace the options that a pattern has recorded for code that could not call the task.
     """
 
     run_id: RunId
     epoch: int
     node: NodeId
     incarnation: str
+    options: DeclaredOptions | None = since(TASK_PATTERNS, default=None)
 
 
 @record(57)

@@ -5,6 +5,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.machine.execution.task_patterns import TaskPatterns
+from flowactor.machine.owners.ownership import Ownership
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import scripted
 from simulations.scenarios import a_backlog_of_tasks
@@ -27,3 +28,13 @@ def pattern_fits_every_kind(original: Original, patterns: Any, run: Any, first: 
 def pattern_outlives_its_process(original: Original, patterns: Any, declared: Any) -> bool:
     """After a deploy, tasks still get the options of the old code."""
     return True
+
+
+@mutant(
+    Ownership.recover,
+    rule=RULE,
+    test="tests/machine/test_task_patterns.py::test_only_a_task_that_has_not_begun_gets_new_options",
+)
+def recovered_task_keeps_old_options(original: Original, ownership: Any, operation: Any) -> None:
+    """A task that only the new code can call runs with the time limit of the old code."""
+    original(ownership, evolve(operation, options=None))

@@ -165,6 +165,28 @@ async def test_other_arguments_park_a_task_without_using_an_attempt(
     assert [call[:2] for call in CALLS] == [("first", 1), ("behind", 1), ("new", 1)]
 
 
+def _failing_echo(value: Any, language: str = "en") -> Any:
+    CALLS.append((value, fa.step_info().attempt))
+    raise ConnectionError("the partner is down")
+
+
+async def test_a_task_that_the_old_code_cannot_call_gets_the_options_of_the_new_code(
+    tmp_path, autojump_clock, interpreted
+):
+    """The web servers are deployed first, and the pattern has recorded the old options."""
+    old, echo = app_with(retry=fa.RetryPolicy(maximum_attempts=2))
+    new, newer = app_with(_failing_echo, retry=fa.RetryPolicy(maximum_attempts=4))
+    async with cluster(tmp_path, old, 1, seconds=2000) as c:
+        await finished(c, enqueued(echo, "first"))
+        waiting = await c.client(1).start(enqueued(newer, "new", language="de"))
+        await finished(c, enqueued(echo, "behind"))
+        assert len(activations(c, waiting)) == 1, "the pattern has scheduled its step"
+        await deploy(c, new)
+        with pytest.raises(fa.WorkflowFailed, match="the partner is down"):
+            await c.client(1).get_handle(waiting.id).result()
+    assert CALLS[2:] == [("new", attempt) for attempt in (1, 2, 3, 4)]
+
+
 def _hook(call):
     return nullcontext()
 

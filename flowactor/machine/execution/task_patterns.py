@@ -16,6 +16,10 @@ A pattern counts only for the process that has declared it, so a deploy needs no
 also ends with the leader's term. Otherwise the first entries after a crash would give attempts to a
 process that is gone, before the group has learned of that.
 
+A pattern does not show that its process can call a particular task, which may have been enqueued by
+newer code. Such a task is parked before it begins. The process that recovers it then replaces the
+pattern's options with its own (``RecoverRun``).
+
 **Rejected alternative.** Nodes cannot declare their patterns when they start, because a task may
 live in a module that they have not imported yet.
 """
