@@ -179,6 +179,17 @@ async def test_a_rollback_removes_a_schedule_that_only_the_newer_release_had(
 
 
 @pytest.mark.long
+async def test_a_removed_schedule_is_no_longer_reported_as_failing(tmp_path, autojump_clock):
+    """It keeps its events for a rollback, but an operator has nothing left to fix."""
+    async with cluster(tmp_path, release(2), 1) as c:
+        await deploy(c, fa.App(), 1)
+        await trio.sleep(6)
+        assert await failing(c.client(1))
+        await deploy(c, release(1, scheduled=False), 1)
+        assert (await c.client(1).schedules.list(), await failing(c.client(1))) == ((), [])
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("is_apart", [False, True], ids=["same-group", "other-group"])
 async def test_status_names_a_schedule_that_a_parked_run_blocks(tmp_path, autojump_clock, is_apart):
     """The rollback has parked a run of the newer release, so the schedule skips all its times."""
