@@ -141,7 +141,7 @@ async def test_an_app_leaves_the_schedules_of_another_alone(tmp_path, autojump_c
         await c.start(3)
         await deploy(c, app(invoices=10_000), 1, 2)
         assert set(await periods(c)) == {"invoices", "digest"}
-        await c.client(1).cluster.remove(3)
+        await c.client(1).cluster.remove(c.ids[-1])
         await c.dead(3)
         await trio.sleep(2)
         assert ("digest" in await periods(c)) == (name != "app")
