@@ -50,6 +50,7 @@ NEVER_STORED = frozenset(
         "ext.pydantic_ai._Runs",
         "ext.pydantic_ai._WorkflowStep",
         "ext.sqlalchemy._Tables",
+        "library.due_order.DueOrder",
         "library.flow_context.Places",
         "library.flow_plan.Way",
         "library.graph_nodes.GraphNode",
