@@ -45,6 +45,8 @@ NEVER_STORED = frozenset(
         "ext.outbox.journal.Entry",
         "ext.outbox.journal.Span",
         "ext.outbox.pruning._Step",
+        "ext.outbox.reading.Pending",
+        "ext.outbox.reading._Predecessors",
         "ext.outbox.relay.State",
         "ext.pydantic_ai._AgentRun",
         "ext.pydantic_ai._Runs",
