@@ -165,6 +165,25 @@ async def test_other_arguments_park_a_task_without_using_an_attempt(
     assert [call[:2] for call in CALLS] == [("first", 1), ("behind", 1), ("new", 1)]
 
 
+async def test_a_lone_node_schedules_no_task_while_it_drains(tmp_path, autojump_clock, interpreted):
+    """Such a task has no interrupted attempt after the restart."""
+    app, echo = app_with()
+    async with cluster(tmp_path, app, 1, seconds=200) as c:
+        await c.stop(1)
+        c.members[1].drain = 60
+        await c.start(1)
+        await finished(c, enqueued(echo, "first"))
+        client, taken = c.client(1), c.node(1).steps.slots.take(1)  # the drain waits for this slot
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(c.stop, 1)
+            await trio.sleep(1)
+            late = await client.start(enqueued(echo, "late"))
+            taken.release()
+        await c.start(1)
+        await c.client(1).get_handle(late.id).result()
+    assert [call[:2] for call in CALLS] == [("first", 1), ("late", 1)]
+
+
 def _failing_echo(value: Any, language: str = "en") -> Any:
     CALLS.append((value, fa.step_info().attempt))
     raise ConnectionError("the partner is down")

@@ -84,6 +84,10 @@ class TaskPatterns:
             return len(self._by_kind) < TASK_KINDS_MAX
         return by_node.get(declared.node) != declared
 
+    def has_any(self, node: NodeId) -> bool:
+        """True if a process of this node has declared a pattern."""
+        return any(node in by_node for by_node in self._by_kind.values())
+
     def declare(self, declared: DeclarePattern, term: int) -> None:
         """Record a pattern. A late report of an earlier process is ignored."""
         self._enter(term)
