@@ -7,12 +7,12 @@ threads and contexts than the one that has started the node.
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
-from weakref import WeakSet
 
 from attrs import field, frozen
 
 from flowactor._support.fork_safety import FORKS, notice_fork
 from flowactor._support.under_test import is_inside_a_test
+from flowactor._support.weak_registry import WeakRegistry
 from flowactor.transport.contacts import Contact
 from flowactor.workflow import App
 
@@ -58,7 +58,7 @@ class OnDemand:
     start: Callable[[], bool]
 
 
-ON_DEMAND: Final[WeakSet[OnDemand]] = WeakSet()
+ON_DEMAND: Final[WeakRegistry[OnDemand]] = WeakRegistry()
 """Each node keeps its own entry alive."""
 
 

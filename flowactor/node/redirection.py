@@ -7,8 +7,8 @@ a web app in other threads and contexts.
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Final, Protocol
-from weakref import WeakSet
 
+from flowactor._support.weak_registry import WeakRegistry
 from flowactor.node_config import NodeConfig
 from flowactor.ports import Clock
 from flowactor.workflow import App
@@ -44,7 +44,7 @@ class _Redirections:
 
     def __init__(self) -> None:
         self.active: Redirection | None = None
-        self.unredirected: Final[WeakSet[Node]] = WeakSet()
+        self.unredirected: Final[WeakRegistry[Node]] = WeakRegistry()
 
 
 REDIRECTIONS: Final = _Redirections()

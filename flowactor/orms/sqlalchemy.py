@@ -32,6 +32,7 @@ from attrs import define, field
 from flowactor._support.database_facts import pool_capacity
 from flowactor._support.fork_safety import after_fork
 from flowactor._support.timed_queue import Empty, TimedQueue
+from flowactor._support.weak_registry import items_of
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_RESERVED_SHARE
 from flowactor.orms.connection_users import ConnectionUser, is_in_asyncio, is_in_event_loop, user_of
@@ -221,8 +222,7 @@ def engine_waits() -> list[float]:
 
 
 def _all_shares() -> list[_Share]:
-    shares = [_SHARES.get(pool) for weak in _SHARES.keyrefs() if (pool := weak()) is not None]
-    return [each for each in shares if each is not None]
+    return [share for _, share in items_of(_SHARES) if share is not None]
 
 
 def _share_of(engine: Any) -> _Share | None:

@@ -130,7 +130,7 @@ def _host_of(app: App, task: str) -> Host | None:
 def _start_shared_nodes(app: App, task: str) -> None:
     if is_test_runner() and CLIENT_REDIRECTION.active is None:
         return  # the node would open its real data directory
-    for node in tuple(ON_DEMAND):
+    for node in ON_DEMAND:
         if _has_task(node.app, app, task) and node.start():
             return
 

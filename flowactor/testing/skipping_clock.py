@@ -377,7 +377,7 @@ def skipping_time(*, busy_seconds: float | timedelta = BUSY_SECONDS) -> Iterator
         raise InvalidInput(f"busy_seconds is {busy_seconds!r}, but it must be a number above 0")
     if REDIRECTIONS.active is not None:
         raise CallerError("blocks of skipping_time() cannot be nested")
-    for node in list(REDIRECTIONS.unredirected):
+    for node in REDIRECTIONS.unredirected:
         raise CallerError(
             f"a node is already running on the data directory {node.config.data}, so the test would"
             " use real data: start the node inside the block of skipping_time(), not at import or"

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+from flowactor._support.weak_registry import items_of
+
 _Function = Callable[..., Any]
 
 _DECLARED: Final[dict[tuple[str, int], WeakKeyDictionary[_Function, str]]] = {}
@@ -19,4 +21,5 @@ def note_declared(name: str, version: int, function: _Function, module: str) -> 
 
 def declared_as(name: str, version: int = 1) -> dict[_Function, str]:
     """The functions that this process has declared under the name, with their modules."""
-    return dict(_DECLARED.get((name, version), {}))
+    declared = _DECLARED.get((name, version))
+    return dict(items_of(declared)) if declared is not None else {}

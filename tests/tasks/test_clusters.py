@@ -257,7 +257,7 @@ def test_a_test_starts_a_shared_node_only_on_a_temporary_directory(tmp_path, mon
     monkeypatch.setattr(clusters, "ON_DEMAND", type(hosts.ON_DEMAND)())
     node = fa.sync.Node(app, config(tmp_path / "real", shared=True))
     clusters.ON_DEMAND.add(node._on_demand)
-    hosts.ON_DEMAND.remove(node._on_demand)
+    hosts.ON_DEMAND.discard(node._on_demand)
     with pytest.raises(fa.ConfigurationError, match="has started no node"):
         double.enqueue(1)
     with skipping_time():

@@ -8,11 +8,11 @@ from contextvars import Context, copy_context
 from threading import Lock, Thread
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
-from weakref import WeakSet
 
 import trio
 
 from flowactor._support.fork_safety import after_fork, notice_fork
+from flowactor._support.weak_registry import WeakRegistry
 from flowactor.concurrency.bridge.event_loops import current_loop
 from flowactor.concurrency.bridge.green_threads import (
     refuse_green_threads,
@@ -129,7 +129,7 @@ def end_of_thread() -> Latch:
     return end
 
 
-_RUNNING: Final[WeakSet[OwnThread[Any]]] = WeakSet()
+_RUNNING: Final[WeakRegistry[OwnThread[Any]]] = WeakRegistry()
 _INHERITED: Final[list[OwnThread[Any]]] = []
 """Threads that a fork has left behind. Garbage-collecting them would run their ``finally``
 blocks, which close connections of the parent.

@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import Any, Final
 from weakref import WeakKeyDictionary, ref
 
+from flowactor._support.weak_registry import items_of
 from flowactor.simulation.real_steps import states
 from flowactor.testing.crashes.effects import (
     ON_BEGIN,
@@ -310,7 +311,7 @@ def _watch_open_files(attempt: ObservedAttempt) -> None:
 
     def measure() -> dict[Path, tuple[int, int]]:
         sizes_and_times = {}
-        for file, path in list(_OPEN.items()):
+        for file, path in items_of(_OPEN):
             with suppress(OSError, ValueError):  # it is closed
                 file.flush()
                 status = os.fstat(file.fileno())
