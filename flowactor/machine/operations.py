@@ -28,7 +28,7 @@ from flowactor.levels import (
     TASK_PATTERNS,
 )
 from flowactor.machine.attempts.reasons import Reason
-from flowactor.machine.commands import Command, MarkReading, RetryRule, ScheduleStep
+from flowactor.machine.commands import Command, MarkReading, ScheduleStep
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.failures import Failure
 from flowactor.security import Role
@@ -158,8 +158,8 @@ class ParkRun:
 
     ``is_mismatch`` says that the owner's code does not match the run's history or state, so a node
     with different code may recover the run. Otherwise an operator must resume it. With
-    ``has_not_begun``, the owner has not called the task that a pattern has given an attempt, so the
-    next owner executes the same attempt.
+    ``has_not_begun``, the owner has not called the task that a pattern has given an attempt, for
+    example because it lacks the key. The next owner then executes the same attempt.
     """
 
     run_id: RunId
@@ -169,31 +169,17 @@ class ParkRun:
     has_not_begun: bool = since(TASK_PATTERNS, default=False)
 
 
-@record(3143)
-@frozen
-class DeclaredOptions:
-    """The fields of a ``ScheduleStep`` that come from a task's options. Since level 13."""
-
-    retry: RetryRule
-    start_to_close_ns: int
-    cleanup_ns: int
-
-
 @record(1000)
 @frozen
 class RecoverRun:
     """A process has replayed a run that was parked by a mismatch at ``epoch``, found no mismatch,
     and asks to become its owner. Since level 6.
-
-    For a task that has not begun, ``options`` are what the code of this process declares. They
-    replace the options that a pattern has recorded for code that could not call the task.
     """
 
     run_id: RunId
     epoch: int
     node: NodeId
     incarnation: str
-    options: DeclaredOptions | None = since(TASK_PATTERNS, default=None)
 
 
 @record(57)

@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from flowactor.tasks.periodic import has_started, listed_schedules, name_of, task_schedule
     from flowactor.tasks.registry import IMPORTED, job_call
     from flowactor.tasks.sources import BoundJob, TaskExpired
-    from flowactor.workflow.engine.readings import MISSING_CODE
 else:
     import_on_first_use()
 
@@ -48,7 +47,6 @@ __all__ = [
     "JOB_INPUT",
     "KINDS",
     "MISFIT_KEY",
-    "MISSING_CODE",
     "NOT_ENQUEUED",
     "RETENTION",
     "SHARED_KINDS",

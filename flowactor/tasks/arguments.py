@@ -23,6 +23,7 @@ from flowactor.codec.payloads.guard import caller_role
 from flowactor.codec.payloads.validating_hints import with_value_types
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.tasks.jobs import JOB_INPUT
+from flowactor.workflow.engine.plain_types import has_plain_types
 from flowactor.workflow.engine.signatures import Signature
 
 _EMPTY: Final[dict[Any, object]] = {Parameter.VAR_POSITIONAL: (), Parameter.VAR_KEYWORD: {}}
@@ -85,6 +86,21 @@ class TaskArguments:
                     f" @fa.changed(removed=[{names}])"
                 )
         return values
+
+    @functools.cached_property
+    def plain_parameters(self) -> str:
+        """Describes the parameters if they all have types of Python itself. Functions with the same
+        description accept the same arguments. It is empty if other types take part.
+        """
+        if not has_plain_types(self._stored):
+            return ""
+        hints = self._stored.hints
+        return repr(
+            [
+                (name, each.kind.name, each.default is Parameter.empty, hints.get(name))
+                for name, each in self._declared.parameters.items()
+            ]
+        )
 
     @functools.cached_property
     def compared_by(self) -> Signature:

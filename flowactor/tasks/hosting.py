@@ -1,7 +1,6 @@
 """Joins the tasks of ``@app.task`` and the tasks of a framework in the one workflow of an app."""
 
 import functools
-import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Protocol
 
@@ -54,19 +53,21 @@ class AppTasks:
         """See ``TaskSource``."""
         return self._source(job).bind(job, checks_arguments=checks_arguments)
 
+    def form_of(self, job: Job) -> str | None:
+        """See ``TaskSource``."""
+        return self._source(job).form_of(job)
+
     def scheduled_job(self, job: Job, workflow_id: str) -> Job | None:
         """See ``TaskSource``."""
         return self._source(job).scheduled_job(job, workflow_id)
 
     def may_use_processes(self) -> bool:
-        """See ``TaskHost``."""
+        """See ``KindSource``."""
         return self._framework is None or self._framework.may_use_processes()
 
     def loaded(self, job: Job) -> object:
-        """See ``TaskHost``."""
-        module, _, name = job.task.rpartition(".")
-        variables: Mapping[str, object] = getattr(sys.modules.get(module), "__dict__", {})
-        return self._tasks.get(job.task) or variables.get(name)
+        """See ``KindSource``."""
+        return self._registry.loaded(job.task)
 
     def has_queue(self, name: str) -> bool:
         """See ``TaskHost``."""

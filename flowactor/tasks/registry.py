@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import sys
 from collections.abc import Awaitable, Mapping
 from dataclasses import replace
 from typing import Annotated, Any, Final
@@ -20,7 +21,7 @@ from flowactor.tasks.attempts import run_attempt
 from flowactor.tasks.jobs import FILLED_IN, JOB_INPUT, LATE_QUEUE_KEY, Job, ReturnValue
 from flowactor.tasks.options import TaskOptions
 from flowactor.tasks.periodic import has_started, listed_schedules
-from flowactor.tasks.sources import BoundJob
+from flowactor.tasks.sources import LOCAL_FORM, BoundJob
 from flowactor.workflow import FAIL_ON_ERROR, Retention, step
 from flowactor.workflow.starting.calls import Call
 
@@ -50,6 +51,24 @@ class Registry:
         if job.backend:
             raise LookupError(f"{job.task} is a Django task, but the app has no Django backend")
         return _BoundTask(job, self._find(job.task))
+
+    def form_of(self, job: Job) -> str | None:
+        """See ``TaskSource``. Values decide whether typed arguments fit, so they are checked here,
+        and their form is the declaration that has accepted them.
+        """
+        task = self.loaded(job.task)
+        if job.backend or not isinstance(task, DeclaredTask):
+            return None
+        try:
+            return _BoundTask(job, task).form()
+        except LookupError:
+            return None
+
+    def loaded(self, path: str) -> object:
+        """The object that a path names at present, or None. It imports nothing."""
+        module, _, name = path.rpartition(".")
+        variables: Mapping[str, object] = getattr(sys.modules.get(module), "__dict__", {})
+        return self._tasks.get(path) or variables.get(name)
 
     def scheduled_job(self, job: Job, workflow_id: str) -> Job | None:
         """See ``TaskSource``."""
@@ -122,6 +141,9 @@ class _BoundTask(BoundJob):
             self._args, self._kwargs = task.arguments.decode(data)
         except (InvalidInput, ConfigurationError) as error:
             raise LookupError(f"the stored arguments do not fit {job.task}: {error}") from error
+
+    def form(self) -> str:
+        return self._task.arguments.plain_parameters or LOCAL_FORM
 
     def call(self) -> object:
         returned = self.function(*self._args, **self._kwargs)

@@ -3,12 +3,15 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar, Final, Protocol
 
 from flowactor.errors import NonRetryableError
 from flowactor.extending import encode_value
 from flowactor.tasks.jobs import Job
 from flowactor.tasks.options import TaskOptions
+
+LOCAL_FORM: Final = "checked by classes"
+"""The form of arguments that fit in this process, but might not fit in any other."""
 
 
 class TaskExpired(NonRetryableError):
@@ -35,6 +38,10 @@ class BoundJob(ABC):
         must be able to store that result, because ``finish`` reports it first.
         """
 
+    @abstractmethod
+    def form(self) -> str:
+        """See ``TaskSource.form_of``."""
+
     def _encoded(self, value: object, hint: Any = Any) -> bytes:
         """Encode a result. Raises ``InvalidInput`` if it cannot be stored with this hint."""
         return encode_value(value, hint, f"result of task {self.job.task}")
@@ -59,6 +66,13 @@ class TaskSource(Protocol):
 
         Raises:
             LookupError: the code of this process cannot call it.
+        """
+
+    def form_of(self, job: Job) -> str | None:
+        """Describe what decides whether the job's arguments fit, or return None if that is unknown.
+
+        If a process has bound one job of a task, all jobs with the same form fit there too. This
+        imports no task.
         """
 
     def scheduled_job(self, job: Job, workflow_id: str) -> Job | None:

@@ -20,7 +20,7 @@ live in any module. A type would also say nothing about a new parameter.
 import dataclasses
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Annotated, Any, Final, Protocol
+from typing import Annotated, Any, Protocol
 
 import attrs
 
@@ -43,8 +43,9 @@ from flowactor.tasks.jobs import (
     ReturnValue,
     fitted_at_enqueue,
 )
+from flowactor.tasks.kinds import JobKinds, KindSource
 from flowactor.tasks.options import TaskOptions
-from flowactor.tasks.sources import BoundJob, TaskSource, current_job
+from flowactor.tasks.sources import BoundJob, current_job
 from flowactor.workflow import (
     FAIL_ON_ERROR,
     RetryPolicy,
@@ -61,7 +62,7 @@ from flowactor.workflow.starting.scheduled_time import scheduled_time
 JobStep = Step[[Job], Any]
 
 
-class TaskHost(TaskSource, Protocol):
+class TaskHost(KindSource, Protocol):
     """The tasks of an app.
 
     Attributes:
@@ -70,12 +71,6 @@ class TaskHost(TaskSource, Protocol):
 
     body: Callable[[Job], Any]
 
-    def may_use_processes(self) -> bool:
-        """False while the option ``process`` must be ignored."""
-
-    def loaded(self, job: Job) -> object:
-        """The object that the job's path names at present, or None. It imports nothing."""
-
     def has_queue(self, name: str) -> bool:
         """True if the app declares this queue."""
 
@@ -83,14 +78,13 @@ class TaskHost(TaskSource, Protocol):
 def task_workflow(host: TaskHost) -> object:
     """Return the workflow that an app with tasks registers."""
     steps: dict[tuple[str, str, bool], tuple[object, JobStep]] = {}
-    kinds = _Kinds(host)
+    kinds = JobKinds(host)
 
     def step_for(bound: BoundJob) -> JobStep:
         may_use_process = host.may_use_processes()
         key = (bound.job.task, bound.job.queue, may_use_process)
         # A task has another function once its module has been reloaded.
         if key not in steps or steps[key][0] is not bound.function:
-            kinds.count_reloads(bound.job)  # a pattern may be learned from this definition
             options = bound.options
             if options.retry is not None and is_transactional(bound.function):
                 policy = attrs.evolve(options.retry, repeats_interrupted=True)
@@ -111,7 +105,10 @@ def task_workflow(host: TaskHost) -> object:
             current = job
             if is_scheduled:
                 current = current_job(host, job, workflow_id, checks_arguments=checks_arguments)
-            found = step_for(host.bind(current, checks_arguments=checks_arguments))
+            bound = host.bind(current, checks_arguments=checks_arguments)
+            if checks_arguments:
+                kinds.note_fitting(bound)
+            found = step_for(bound)
             if not job.backend and LATE_QUEUE_KEY in job.kwargs:
                 found = _in_late_queue(host, found, job)
             notes = {} if current is job else {OUTDATED_KEY: workflow_id}
@@ -131,34 +128,7 @@ def task_workflow(host: TaskHost) -> object:
             return await run_task(job)
 
     unknown_task = placed_step(host, None, process=False).options(retry=FAIL_ON_ERROR)
-    return with_kinds(as_job(django_task, is_task=True), kinds.of)
-
-
-class _Kinds:
-    """Names what ``django_task`` looks at when it chooses the step of a job."""
-
-    def __init__(self, host: TaskHost) -> None:
-        self._host: Final = host
-        # For each task: its latest definition, and how often it has been replaced, as by a reload.
-        self._definitions: Final[dict[str, tuple[object, int]]] = {}
-
-    def of(self, job: Job) -> str:
-        """The job's kind. Empty if the workflow has more to do than to pass the job on."""
-        if job.enqueued_at == NOT_ENQUEUED or LATE_QUEUE_KEY in job.kwargs:
-            return ""
-        may_use_process = self._host.may_use_processes()
-        return repr((job.task, job.queue, job.backend, may_use_process, self.count_reloads(job)))
-
-    def count_reloads(self, job: Job) -> int:
-        """Note the task's present definition, and return how many have come before it."""
-        present = self._host.loaded(job)
-        if present is None:
-            return 0
-        known, reloads = self._definitions.setdefault(job.task, (present, 0))
-        if known is not present:
-            reloads += 1
-            self._definitions[job.task] = (present, reloads)
-        return reloads
+    return with_kinds(as_job(django_task, is_task=True), kinds)
 
 
 def _in_late_queue(host: TaskHost, run_task: JobStep, job: Job) -> JobStep:

@@ -25,6 +25,7 @@ from flowactor.workflow.engine.signatures import Signature, looks_async
 from flowactor.workflow.functions import WorkflowFunction
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.steps.hooks import Hook, Invocation, await_in_hooks, call_in_hooks
+from flowactor.workflow.task_kinds import TaskKinds
 
 C = TypeVar("C", bound=type)
 P = ParamSpec("P")
@@ -97,7 +98,7 @@ class WorkflowDefinition:
         is_job: it only calls one step, and gives its queue slot back while it is parked.
         is_task: it is a job that also gives its slot back during a backoff.
         steps: the variants of a job's step that workers must offer.
-        kind_of: see ``with_kinds``.
+        kinds: see ``with_kinds``.
     """
 
     name: str
@@ -113,7 +114,7 @@ class WorkflowDefinition:
     is_job: bool = field(repr=False, default=False, init=False)
     is_task: bool = field(repr=False, default=False, init=False)
     steps: tuple[Any, ...] = field(repr=False, default=(), init=False)
-    kind_of: Callable[..., str] | None = field(repr=False, default=None, init=False)
+    kinds: TaskKinds | None = field(repr=False, default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
         identity = (self.version, self.cls.__module__, self.cls.__qualname__)
@@ -354,14 +355,9 @@ def as_job(reference: R, *, is_task: bool = False, steps: Iterable[object] = ())
     return reference
 
 
-def with_kinds(reference: R, kind_of: Callable[..., str]) -> R:
-    """Let the runs of a task's workflow begin and end without its code, and return the workflow.
-
-    ``kind_of`` takes the workflow's arguments. It returns a name that they share with all inputs
-    that the code passes on to the same step with the same options, in order to return its result.
-    For any other input, it returns an empty string. See ``machine.execution.task_patterns``.
-    """
-    object.__setattr__(definition_of(reference), "kind_of", kind_of)
+def with_kinds(reference: R, kinds: TaskKinds) -> R:
+    """Let the runs of a task's workflow begin and end without its code, and return the workflow."""
+    object.__setattr__(definition_of(reference), "kinds", kinds)
     return reference
 
 

@@ -5,7 +5,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.machine.execution.task_patterns import TaskPatterns
-from flowactor.machine.owners.ownership import Ownership
+from flowactor.tasks.kinds import JobKinds
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import scripted
 from simulations.scenarios import a_backlog_of_tasks
@@ -30,11 +30,17 @@ def pattern_outlives_its_process(original: Original, patterns: Any, declared: An
     return True
 
 
+@mutant(JobKinds._name, rule=RULE, workload=BACKLOG)
+def pattern_fits_all_arguments(original: Original, kinds: Any, job: Any, form: str) -> Any:
+    """A task that only newer code can call gets the options of the old code."""
+    return original(kinds, job, "")
+
+
 @mutant(
-    Ownership.recover,
+    TaskPatterns._agreed,
     rule=RULE,
-    test="tests/machine/test_task_patterns.py::test_only_a_task_that_has_not_begun_gets_new_options",
+    test="tests/machine/test_task_patterns.py::test_a_local_kind_needs_the_process_that_checked_it",
 )
-def recovered_task_keeps_old_options(original: Original, ownership: Any, operation: Any) -> None:
-    """A task that only the new code can call runs with the time limit of the old code."""
-    original(ownership, evolve(operation, options=None))
+def owner_trusts_another_process(original: Original, patterns: Any, run: Any, first: Any) -> Any:
+    """A task is scheduled for an owner whose classes refuse its arguments."""
+    return original(patterns, run, evolve(first, only_for=""))

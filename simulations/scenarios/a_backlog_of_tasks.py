@@ -1,6 +1,7 @@
 """A backlog of tasks of two kinds drains, while nodes crash and an operator intervenes.
 
-The tasks run in the real workflow of all tasks. Some fail once, and some return an object.
+The tasks run in the real workflow of all tasks. Some fail once, and some return an object. One
+has an argument that this code lacks, so it is parked until the operator terminates it.
 
 Protects: a task that begins by a pattern has the history that its interpreter would have written.
 """
@@ -14,7 +15,7 @@ import flowactor as fa
 from flowactor.extending import JSON_LIKE
 from flowactor.identity import TASK_TYPE
 from flowactor.simulation.faults import Crash
-from flowactor.simulation.scenario import Cancel, Pause, Resume, Scenario, Start
+from flowactor.simulation.scenario import Cancel, Pause, Resume, Scenario, Start, Terminate
 from flowactor.tasks.jobs import Job, ReturnValue
 from flowactor.tasks.options import TaskOptions
 from flowactor.tasks.sources import BoundJob
@@ -27,6 +28,7 @@ OPTIONS: Final = {
     "shop.report": TaskOptions(retry=fa.RetryPolicy(initial_interval=2), start_to_close=30),
 }
 TASKS: Final = 40
+FROM_NEWER_CODE: Final = 10
 
 
 @dataclass
@@ -49,6 +51,9 @@ class _Bound(BoundJob):
     def storable(self, returned: object) -> object:
         return returned
 
+    def form(self) -> str:
+        return repr(sorted(self.job.kwargs))
+
 
 class _Host:
     """Has async steps, so that they take virtual time."""
@@ -56,7 +61,12 @@ class _Host:
     body: Any = staticmethod(perform)
 
     def bind(self, job: Job, *, checks_arguments: bool) -> BoundJob:  # noqa: ARG002
+        if "language" in job.kwargs:
+            raise LookupError(f"{job.task} has no parameter 'language'")
         return _Bound(job, perform, OPTIONS[job.task])
+
+    def form_of(self, job: Job) -> str:
+        return _Bound(job, perform, OPTIONS[job.task]).form()
 
     def scheduled_job(self, job: Job, workflow_id: str) -> None:  # noqa: ARG002
         return None
@@ -72,10 +82,11 @@ class _Host:
 
 
 def _start(number: int) -> Start:
+    newer = {"language": "de"} if number == FROM_NEWER_CODE else {}
     job = {
         "task": "shop.send" if number % 3 else "shop.report",
         "args": [number],
-        "kwargs": {"to": "ann", "copies": 1.5},
+        "kwargs": {"to": "ann", "copies": 1.5, **newer},
         "backend": "default",
         "queue": QUEUE.name,
         "priority": 0,
@@ -95,6 +106,7 @@ STORY = ScenarioTest(
             *(Pause(5.8, f"task-{number}") for number in (12, 13, 14)),
             *(Cancel(6.4, f"task-{number}") for number in (13, 16, 17, 30)),
             *(Resume(7.0, f"task-{number}") for number in (12, 13, 14)),
+            Terminate(14.0, f"task-{FROM_NEWER_CODE}"),
         ),
         faults=(Crash(1, 7.5, 9.5), Crash(2, 11.0, 11.5)),
         seconds=40.0,

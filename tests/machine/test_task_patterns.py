@@ -7,7 +7,6 @@ from flowactor.levels import TASK_PATTERNS
 from flowactor.machine.execution.first_calls import FirstCall
 from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import (
-    DeclaredOptions,
     DeclarePattern,
     FinishSteps,
     ParkRun,
@@ -90,15 +89,11 @@ def test_a_parked_task_keeps_an_attempt_that_has_not_begun(group, has_not_begun,
     assert (group.run().owner, group.run().steps[STEP.step].attempt) == (2, attempt)
 
 
-@pytest.mark.parametrize("has_not_begun", [True, False])
-def test_only_a_task_that_has_not_begun_gets_new_options(group, has_not_begun):
-    """The old code could not call it, so its options must not decide how the task runs."""
-    older = evolve(STEP, is_task=True, start_to_close_ns=1)
-    group.apply(evolve(DECLARED, pattern=TaskPattern(TASK_PATTERNS, (), older)))
+@pytest.mark.parametrize(("only_for", "position"), [("first", 1), ("another", 0)])
+def test_a_local_kind_needs_the_process_that_checked_it(group, only_for, position):
+    """The classes of any other process might refuse the arguments."""
+    call = FirstCall("mail", b"arguments", TASK_PATTERNS, only_for)
+    policy = StartPolicy(delay_ns=SECOND)
+    group.ask(StartRun("local", "local", "T", 1, b"input", 1, policy=policy, first_call=call))
     group.apply(at=1)
-    group.apply(ParkRun("w", group.run().epoch, "no code", True, has_not_begun))
-    newer = DeclaredOptions(evolve(STEP.retry, at_most_once=True), 60 * SECOND, SECOND)
-    group.apply(RecoverRun("w", group.run().epoch, 2, "first", newer))
-    command = group.run().steps[STEP.step].command
-    found = (command.retry.at_most_once, command.start_to_close_ns, command.cleanup_ns)
-    assert found == ((True, 60 * SECOND, SECOND) if has_not_begun else (False, 1, 0))
+    assert (group.run("local").owner, group.run("local").position) == (1, position)

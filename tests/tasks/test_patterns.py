@@ -7,7 +7,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from typing import Any
+from typing import Any, Literal
 
 import pytest
 import trio
@@ -25,13 +25,16 @@ from flowactor.machine.execution.call_identities import key_of_step, key_prefix
 from flowactor.machine.operations import Advance
 from flowactor.tasks.jobs import Job, ReturnValue
 from flowactor.tasks.registry import job_call
+from flowactor.workflow.definition import definition_of
 from flowactor.workflow.starting.first_calls import first_call_of
+from simulations.scenarios import a_backlog_of_tasks
 from tests.cluster.harness import cluster
 from tests.features.sealing.vaults import K1, SECRET, files_with_secret
 from tests.tasks.versions import copy_of, declare, deploy
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 CALLS = []
+WORKFLOW_OF_ANY_JOB = definition_of(a_backlog_of_tasks.WORKFLOW)
 
 
 @dataclass
@@ -159,7 +162,7 @@ async def test_other_arguments_park_a_task_without_using_an_attempt(
         view = await waiting.describe()
         assert view.status is fa.RunStatus.PARKED
         assert "this code cannot call the task" in view.reason
-        assert len(activations(c, waiting)) == 1, "the pattern has scheduled its step"
+        assert not activations(c, waiting)
         await deploy(c, new)
         assert await c.client(1).get_handle(waiting.id).result() == "new"
     assert [call[:2] for call in CALLS] == [("first", 1), ("behind", 1), ("new", 1)]
@@ -192,18 +195,77 @@ def _failing_echo(value: Any, language: str = "en") -> Any:
 async def test_a_task_that_the_old_code_cannot_call_gets_the_options_of_the_new_code(
     tmp_path, autojump_clock, interpreted
 ):
-    """The web servers are deployed first, and the pattern has recorded the old options."""
+    """The web servers are deployed first, while the node has a pattern with the old options."""
     old, echo = app_with(retry=fa.RetryPolicy(maximum_attempts=2))
     new, newer = app_with(_failing_echo, retry=fa.RetryPolicy(maximum_attempts=4))
     async with cluster(tmp_path, old, 1, seconds=2000) as c:
         await finished(c, enqueued(echo, "first"))
         waiting = await c.client(1).start(enqueued(newer, "new", language="de"))
         await finished(c, enqueued(echo, "behind"))
-        assert len(activations(c, waiting)) == 1, "the pattern has scheduled its step"
         await deploy(c, new)
         with pytest.raises(fa.WorkflowFailed, match="the partner is down"):
             await c.client(1).get_handle(waiting.id).result()
     assert CALLS[2:] == [("new", attempt) for attempt in (1, 2, 3, 4)]
+
+
+def _takes_a_number(value: int) -> None:
+    _echo(value)
+
+
+def _takes_more(value: int | str) -> None:
+    _echo(value)
+
+
+def _takes_a_known_value(value: Literal[1, 2, 3]) -> None:
+    _echo(value)
+
+
+def _takes_a_new_value(value: Literal[1, 2, 3, "new"]) -> None:
+    _echo(value)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("entrance", [1, 2], ids=["old node", "new node"])
+@pytest.mark.parametrize(
+    ("older", "newer"),
+    [(_takes_a_number, _takes_more), (_takes_a_known_value, _takes_a_new_value)],
+    ids=["plain types", "other types"],
+)
+async def test_no_pattern_schedules_a_value_that_the_owner_refuses(
+    tmp_path, autojump_clock, interpreted, older, newer, entrance
+):
+    """It does not matter which node has validated the start, or which values have fitted before."""
+    queue = fa.Queue("wide", concurrency=100)
+    old, _ = app_with(older, queue=queue)
+    new, task = app_with(newer, queue=queue)
+    async with cluster(tmp_path, {1: old, 2: new, 3: old}, seconds=2000) as c:
+        for value in (1, "new"):
+            # Tasks that are due at the same moment are spread over all nodes.
+            runs = [
+                await c.client(entrance).start(enqueued(task, value), delay=5) for _ in range(40)
+            ]
+            for each in runs:
+                await each.result()
+        histories = [[event.kind for event in await each.history()] for each in runs]
+    parked = [kinds for kinds in histories if "parked" in kinds]
+    assert parked
+    assert all(kinds.index("parked") < kinds.index("step_scheduled") for kinds in parked)
+    assert {attempt for _, attempt, *_ in CALLS} == {1}
+
+
+def test_only_plain_arguments_are_known_to_fit_in_another_process():
+    """Their kind is the same wherever the task has the same parameters."""
+
+    def first_call(function, value):
+        app, _ = app_with(function)
+        call = enqueued(app_with(_takes_more)[1], value)
+        return first_call_of(app.get("django_task", 1), call.arguments, LEVEL, "here")
+
+    plain = first_call(_takes_a_number, 1)
+    assert not plain.only_for
+    assert plain.kind == first_call(_takes_a_number, 2).kind != first_call(_takes_more, 1).kind
+    assert first_call(_takes_a_known_value, 1).only_for == "here"
+    assert first_call(_takes_a_number, "new") is None
 
 
 def _hook(call):
@@ -282,14 +344,14 @@ def _value(rng, depth=0):
 def test_values_have_the_bytes_that_the_interpreter_would_write():
     """This holds for every input with a first call, and every result that ends a run directly."""
     rng = random.Random(1)
-    definition = app_with()[0].get("django_task", 1)
+    definition = WORKFLOW_OF_ANY_JOB
     inputs = results = 0
     for _ in range(300):
         job = Job(
             "shop.send", [_value(rng)], {"z": 1, "a": _value(rng)}, "default", "q", 0, None, NOW
         )
         data = job_call(job, "q", None).arguments
-        if first := first_call_of(definition, data, LEVEL):
+        if first := first_call_of(definition, data, LEVEL, "first"):
             inputs += 1
             read = definition.run.decode(data)
             assert first.arguments == definition.run.encode(*read, compact=True)
@@ -303,9 +365,9 @@ def test_values_have_the_bytes_that_the_interpreter_would_write():
 
 def test_an_input_with_an_unknown_class_has_no_first_call():
     """The step would otherwise get a plain value in place of the member of an enum."""
-    definition = app_with()[0].get("django_task", 1)
+    definition = WORKFLOW_OF_ANY_JOB
     job = Job("shop.send", [], {}, "default", "q", 0, None, NOW)
     data = job_call(replace(job, args=[Color.RED]), "q", None).arguments
-    assert first_call_of(definition, data, LEVEL)
-    assert first_call_of(definition, data.replace(b"Color", b"Other"), LEVEL) is None
-    assert first_call_of(definition, data, LEVEL - 1) is None
+    assert first_call_of(definition, data, LEVEL, "first")
+    assert first_call_of(definition, data.replace(b"Color", b"Other"), LEVEL, "first") is None
+    assert first_call_of(definition, data, LEVEL - 1, "first") is None

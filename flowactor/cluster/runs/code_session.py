@@ -48,7 +48,6 @@ from flowactor.errors import FlowactorError
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.events import RunStarted
 from flowactor.machine.notices import Advanced
-from flowactor.machine.operations import DeclaredOptions
 from flowactor.machine.state import RunState
 from flowactor.workflow import StepCall
 
@@ -107,7 +106,6 @@ class CodeSession:
     Attributes:
         continues: the last activation was cut short and needs no event to continue.
         calls: how to execute steps that have not begun yet.
-        options: the options of a task in this code, once ``find_steps`` has been answered.
         activating: the activation in progress.
         shortcut: what stands in for the interpreter of a task, if anything.
         activations_max: an upper estimate of the activations in the history, not a limit. A replay
@@ -125,7 +123,6 @@ class CodeSession:
         self.continues = False
         self.activations_max = 0
         self.calls: dict[StepKey, StepCall] = {}
-        self.options: DeclaredOptions | None = None
         self.activating: Activate | None = None
         self.shortcut: Shortcut | None = None
         self._run_id: Final = run_id
@@ -196,7 +193,7 @@ class CodeSession:
         """Discard the interpreter. Queries that it has received are still answered."""
         if self._code is not None:
             self._code.close()
-        self._code = self.activating = self._awaited = self.shortcut = self.options = None
+        self._code = self.activating = self._awaited = self.shortcut = None
         self._is_paused = False
         self.calls.clear()
 
@@ -318,7 +315,6 @@ class CodeSession:
                 self._client.wake()
             case StepsFound():
                 self.calls.update(answer.calls)
-                self.options = answer.options
                 self.continues = answer.continues
             case CaughtUp():
                 self.continues = answer.continues

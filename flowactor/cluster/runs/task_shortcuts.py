@@ -6,12 +6,10 @@ them. For a task that has begun by such a pattern, a ``Shortcut`` then takes the
 place. It knows only the usual course: the first attempt returns plain data, which ends the run.
 
 For anything else, the run's ``CodeSession`` leaves the shortcut. It opens an interpreter, which
-repeats the first activation as a standby would. So the run is parked if this node cannot call the
-task.
+repeats the first activation as a standby would.
 
-Whether a task's arguments fit this code only shows in its step, before its function is called. So
-there are no patterns for tasks that must be checked earlier: those for workers, and those whose
-start is recorded because they must not run twice.
+There are no patterns for the tasks of workers, or for tasks whose start is recorded because they
+must not run twice.
 """
 
 from collections.abc import Mapping
@@ -124,6 +122,8 @@ class TaskShortcuts:
         first = self.first_call_of(run)
         if first is None or first.level != machine.level or surrounds_runs(definition.around):
             return
+        if not (definition.kinds and definition.kinds.is_own(first.kind)):
+            return  # the next task of that kind might not fit this code
         *others, step = outcome.advance.commands
         marks = tuple(each for each in others if isinstance(each, MarkReading))
         is_alone = run.inbox_last == 1 and len(marks) == len(others)

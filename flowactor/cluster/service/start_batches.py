@@ -19,13 +19,13 @@ from attrs import define
 from flowactor.cluster.group.proposals import PendingOperation
 from flowactor.cluster.service import runs
 from flowactor.cluster.service.context import RequestContext, leave_admission, rejection_of
-from flowactor.cluster.user_code import has_plain_types
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.replies import Rejected, Started
 from flowactor.machine.requests import StartRun
 from flowactor.protocol.requests import Answer, Request
 from flowactor.workflow import WorkflowDefinition
+from flowactor.workflow.engine.plain_types import has_plain_types
 
 _CHECKS_AT_ONCE: Final = 32
 """Other runs wait while the workflow thread validates this many starts."""

@@ -52,7 +52,6 @@ from flowactor.cluster.user_code.interface import (
     Ticket,
     UserCode,
 )
-from flowactor.cluster.user_code.plain_types import has_plain_types
 from flowactor.cluster.user_code.threads import OpenCode, open_code
 from flowactor.cluster.user_code.watchdog import CodeLimits
 
@@ -82,7 +81,6 @@ __all__ = [
     "StepsFound",
     "Ticket",
     "UserCode",
-    "has_plain_types",
     "history_events",
     "open_code",
     "query_history",

@@ -21,7 +21,7 @@ from flowactor.errors import FlowactorError, UnsealError
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.actors.rows import StatePage
 from flowactor.machine.events import RunEvent
-from flowactor.machine.operations import Advance, Consumed, DeclaredOptions
+from flowactor.machine.operations import Advance, Consumed
 from flowactor.workflow import CallUserCode, RunInfo, StepCall, WorkflowDefinition
 
 R = TypeVar("R")
@@ -151,13 +151,10 @@ class Diverged:
 
 @frozen
 class StepsFound:
-    """The calls that execute the pending steps, and ``continues`` as in ``CaughtUp``. For a task,
-    ``options`` are what this code declares, which may differ from its history.
-    """
+    """The calls that execute the pending steps, and ``continues`` as in ``CaughtUp``."""
 
     calls: Mapping[StepKey, StepCall]
     continues: bool
-    options: DeclaredOptions | None = None
 
 
 @fast_frozen

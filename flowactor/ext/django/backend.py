@@ -13,7 +13,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from itertools import pairwise
 from typing import Any, Final, ParamSpec, TypeVar, cast
 
 import attrs
@@ -46,14 +45,7 @@ from flowactor.ext.django.tables import Tables
 from flowactor.ext.django.task_signals import signals_named
 from flowactor.ext.outbox.tables import load
 from flowactor.extending import is_sealed, members_of
-from flowactor.tasks.adapters import (
-    JOB_INPUT,
-    MISSING_CODE,
-    NOT_ENQUEUED,
-    TASK_TYPE,
-    Job,
-    ReturnValue,
-)
+from flowactor.tasks.adapters import JOB_INPUT, NOT_ENQUEUED, TASK_TYPE, Job, ReturnValue
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -157,7 +149,7 @@ def _in_cluster(workflow_id: str, run_id: str | None = None) -> tuple[Job, JobPr
     # A stored call, such as a schedule's, only has a placeholder for this time.
     if job.enqueued_at == NOT_ENQUEUED:
         job = replace(job, enqueued_at=_time(view.started_ns, job))
-    if attempts := _attempts_among(events):
+    if attempts := [event for event in events if event.kind in _ATTEMPTS]:
         progress.status = TaskResultStatus.RUNNING
         progress.started_at = _time(attempts[0].stamp_ns, job)
         progress.last_attempted_at = _time(attempts[-1].stamp_ns, job)
@@ -169,22 +161,6 @@ def _in_cluster(workflow_id: str, run_id: str | None = None) -> tuple[Job, JobPr
         except fa.RunError as error:
             progress.status, progress.errors = TaskResultStatus.FAILED, [_error(run, error)]
     return job, progress
-
-
-def _attempts_among(events: Sequence[Any]) -> list[Any]:
-    """Return the events with which attempts have begun. If a node has parked the task right after
-    its step was scheduled, the first attempt begins only with the next admission.
-    """
-    attempts: list[Any] = []
-    kinds: tuple[str, ...] = _ATTEMPTS
-    for before, event in pairwise(events):
-        lacks_code = event.kind == "parked" and event.detail.startswith(MISSING_CODE)
-        if lacks_code and before.kind == "step_scheduled":
-            attempts, kinds = [], ("admitted",)
-        elif event.kind in kinds:
-            attempts.append(event)
-            kinds = _ATTEMPTS
-    return attempts
 
 
 def _time(stamp_ns: int, job: Job) -> datetime:

@@ -32,6 +32,11 @@ def misfit(task: "Task[..., Any]", args: Sequence[Any], kwargs: Mapping[str, Any
     return _binding_error(outer.bind, task, args, kwargs)
 
 
+def form_of(args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
+    """Describe all that ``misfit`` looks at in the arguments."""
+    return repr((len(args), sorted(kwargs)))
+
+
 def may_misfit(task: "Task[..., Any]", args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
     """True if the arguments do not fit, or only fit if a decorator consumes some of them."""
     return bool(misfit(task, args, kwargs)) or _has_surplus(task, args, kwargs)

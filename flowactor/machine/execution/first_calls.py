@@ -18,13 +18,17 @@ class FirstCall:
     """The part of a task's first activation that depends on the task's input.
 
     Attributes:
-        kind: in one process, all tasks of a kind call their step with the same options.
+        kind: a process that can call one task of a kind can call them all, and gives their steps
+            the same options.
         arguments: the step's arguments, as the interpreter encodes them at ``level``.
+        only_for: the incarnation of the process that has validated the start, if no other process
+            is known to accept the task's arguments. Otherwise it is empty.
     """
 
     kind: str
     arguments: Payload
     level: int
+    only_for: str = ""
 
 
 FIRST_CALLS: Final = ResidentTable[FirstCall]("first_calls")

@@ -16,9 +16,10 @@ A pattern counts only for the process that has declared it, so a deploy needs no
 also ends with the leader's term. Otherwise the first entries after a crash would give attempts to a
 process that is gone, before the group has learned of that.
 
-A pattern does not show that its process can call a particular task, which may have been enqueued by
-newer code. Such a task is parked before it begins. The process that recovers it then replaces the
-pattern's options with its own (``RecoverRun``).
+A pattern must show that its process can call the task, which may have been enqueued by other code.
+Otherwise a task that has to wait for a deploy would get the options of the old code. So the kind
+includes the form of the arguments (``tasks.kinds``). If users' classes decide whether they fit, the
+pattern applies only if the owner itself has validated the start.
 
 **Rejected alternative.** Nodes cannot declare their patterns when they start, because a task may
 live in a module that they have not imported yet.
@@ -136,10 +137,14 @@ class TaskPatterns:
         )
 
     def _agreed(self, run: RunState, first: FirstCall) -> DeclarePattern | None:
-        """Return the pattern of the run's owner, unless another voter has a different one."""
+        """Return the pattern of the run's owner, if the owner is known to accept the task, and no
+        other voter has a different pattern.
+        """
         by_node = self._by_kind.get(first.kind, {})
         own = by_node.get(run.owner)
         if own is None or own.pattern.level != first.level or not self._counts(own):
+            return None
+        if first.only_for not in ("", own.incarnation):
             return None
         for other in by_node.values():
             if other is not own and other.pattern != own.pattern and self._counts(other):

@@ -42,8 +42,6 @@ Round-robin would be simpler, but would make a single run on an idle cluster pay
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from attrs import evolve
-
 from flowactor._support.lazy_classes import frozen
 from flowactor._support.shell_words import last_argument
 from flowactor.codec.record_layouts import record
@@ -413,14 +411,6 @@ class Ownership:
             reason = f"node {operation.node} may not recover it at epoch {operation.epoch}"
             self._live.refuse(operation.run_id, "RecoverRun", reason)
             return
-        if (options := operation.options) and (step := self._live.steps.of_unbegun_task(run)):
-            step.command = evolve(
-                step.command,
-                retry=options.retry,
-                start_to_close_ns=options.start_to_close_ns,
-                cleanup_ns=options.cleanup_ns,
-            )
-            self._live.steps.put(run, step)
         self._try_to_continue(run, operation.node)
         self._recoveries.put(run.run_id, "", Recovered())
 

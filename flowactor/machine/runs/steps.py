@@ -19,7 +19,7 @@ from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.codec.record_layouts import record
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey
-from flowactor.levels import RETRIED_MESSAGES, TASK_PATTERNS
+from flowactor.levels import RETRIED_MESSAGES
 from flowactor.machine.execution.timers import DueKind, DueQueue
 from flowactor.machine.interaction.checkpoints import StepCheckpoints
 from flowactor.machine.interaction.heartbeats import StepProgress
@@ -160,14 +160,6 @@ class PendingSteps:
         if not released:
             return False
         return released.get(name_in_queue(key)) == ReleasedAttempt(run.steps[key].attempt)
-
-    def of_unbegun_task(self, run: RunState) -> PendingStep | None:
-        """Return the step of a task that was parked or handed over before its first attempt."""
-        if self._level.number >= TASK_PATTERNS:
-            for key, step in run.steps.items():
-                if step.command.is_task and step.attempt == 1 and self.is_released(run, key):
-                    return step
-        return None
 
     def take_released(self, run: RunState) -> set[StepKey]:
         """Return the steps whose attempts were released. The new owner may now begin them."""

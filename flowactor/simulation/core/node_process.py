@@ -137,7 +137,7 @@ class NodeProcess:
         self.look_at_runs = True
         self.handled = 0
         self.step_host: Final = CoreStepHost(self, context.world, context.heap, rng)
-        self._incarnation: Final = f"{node}.{life}"
+        self.incarnation: Final = f"{node}.{life}"
         self._machine_of: Final = partial(
             StateMachine, context.voters, known=known, at_once=context.direct_messages
         )
@@ -177,11 +177,11 @@ class NodeProcess:
         self.liveness: Final = self._owner_leases()
         self.step_tasks: Final = ProcessStepTasks(self, context.bodies)
         self.steps: Final = self._step_runner()
-        self._shortcuts: Final = TaskShortcuts(self.group, self.node, self._incarnation)
+        self._shortcuts: Final = TaskShortcuts(self.group, self.node, self.incarnation)
         self.variables: Final = VariableActors(self.step_tasks, self.group)
         self.instances: Final = self._run_actors()
         # Delivers the messages that runs send to each other.
-        self._courier: Final = Courier(self.group, self._incarnation, self.watch)
+        self._courier: Final = Courier(self.group, self.incarnation, self.watch)
         self.instances.open_all()
         self.group.begin()
         self.group.wake()
@@ -193,7 +193,7 @@ class NodeProcess:
             self.group,
             node=self.node,
             disk=f"disk {self.node}",
-            incarnation=self._incarnation,
+            incarnation=self.incarnation,
             app=context.app,
             lease_seconds=OWNER_LEASE_SECONDS,
             level=lambda: CommonLevel(context.level()),
@@ -225,7 +225,7 @@ class NodeProcess:
         return StepRequests(
             self,
             self._context,
-            self._incarnation,
+            self.incarnation,
             group=self.group,
             run_actors=self.instances,
             variables=self.variables,
@@ -249,7 +249,7 @@ class NodeProcess:
             unloader=Unloader(self.node, self.group, self._context.app, idle.unloading),
             check=BackgroundCheck(
                 self.node,
-                self._incarnation,
+                self.incarnation,
                 self.group,
                 self._context.app,
                 self.code,
@@ -505,7 +505,7 @@ class NodeProcess:
         return RunActor(
             run_id,
             node=self.node,
-            incarnation=self._incarnation,
+            incarnation=self.incarnation,
             group=self.group,
             definition=self._context.app.find(run.workflow_type, run.version),
             steps=self.steps,

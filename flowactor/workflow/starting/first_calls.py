@@ -9,24 +9,27 @@ from flowactor.workflow.definition import WorkflowDefinition
 from flowactor.workflow.steps.hooks import surrounds_runs
 
 
-def first_call_of(definition: WorkflowDefinition, data: bytes, level: int) -> FirstCall | None:
+def first_call_of(
+    definition: WorkflowDefinition, data: bytes, level: int, incarnation: str
+) -> FirstCall | None:
     """Return the first call of a run with this validated input, or None if only the interpreter
-    can tell it.
+    can tell it. ``incarnation`` names the calling process.
 
     The step's arguments must have exactly the interpreter's bytes, because its idempotency key is
     made from them, and a restored cluster may begin the same task in the other way.
     """
-    if definition.kind_of is None or level < TASK_PATTERNS or len(data) > PATTERN_VALUE_BYTES_MAX:
+    if definition.kinds is None or level < TASK_PATTERNS or len(data) > PATTERN_VALUE_BYTES_MAX:
         return None
     if surrounds_runs(definition.around):
         return None
     signature = definition.run
     with caller_role(is_operator=True):
         args, kwargs = signature.decode(data, strict=True)
-    if not (kind := definition.kind_of(*args, **kwargs)):
+    if (kind := definition.kinds.of(*args, **kwargs)) is None:
         return None
     arguments = signature.encode(args, kwargs, level=level, compact=True)
     # Validation imports nothing, so it may have read a member of an enum as a plain value.
     given = without_context(data)
-    is_faithful = arguments == given or signature.encode(args, kwargs, level=level) == given
-    return FirstCall(kind, arguments, level) if is_faithful else None
+    if arguments != given and signature.encode(args, kwargs, level=level) != given:
+        return None
+    return FirstCall(kind.name, arguments, level, incarnation if kind.is_local else "")

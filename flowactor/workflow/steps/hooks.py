@@ -61,7 +61,7 @@ def checked_hooks(given: object) -> tuple[Hook, ...]:
 
 
 def surrounds_runs(hooks: Iterable[Hook]) -> bool:
-    """False if all hooks are those of integrations that do nothing around workflow code."""
+    """True if one of these hooks may act on workflow code. Some integrations only act on steps."""
     return not all(getattr(hook, "__flowactor_steps_only__", False) for hook in hooks)
 
 

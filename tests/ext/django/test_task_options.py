@@ -301,8 +301,8 @@ def test_a_wrong_call_fails_but_a_newer_call_waits(stack, monkeypatch):
     assert (outcome(right), outcome(retried)) == (["ACME", "ann"], ["", "Dr", "bob"])
 
 
-def test_a_task_that_is_parked_after_a_pattern_has_no_attempt(stack, monkeypatch):
-    """Its step was scheduled before the node could see that the arguments do not fit."""
+def test_a_pattern_does_not_schedule_a_task_with_other_arguments(stack, monkeypatch):
+    """The task is parked without an attempt, although the same task has run before."""
     node, write = node_with(stack, {}), tasks.write
     with monkeypatch.context() as old_code:
         old_code.setattr(tasks, "write", old_write)
@@ -311,7 +311,8 @@ def test_a_task_that_is_parked_after_a_pattern_has_no_attempt(stack, monkeypatch
         parked = write.enqueue("new", suffix="!")
         node.run(5)
     kinds = [event.kind for event in node.client.get_handle(parked.id).history()]
-    assert kinds[-2:] == ["step_scheduled", "parked"]
+    assert kinds[-1] == "parked"
+    assert "step_scheduled" not in kinds
     parked.refresh()
     assert (parked.status, parked.attempts) == ("READY", 0)
     node.client.get_handle(parked.id).resume()

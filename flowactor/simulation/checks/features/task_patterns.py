@@ -27,7 +27,7 @@ def check_task_history(
     definition: WorkflowDefinition, info: RunInfo, past: Sequence[Activated]
 ) -> None:
     """Give the events of a task to a new interpreter, and compare its commands byte for byte."""
-    started = past[0].events[0] if past and definition.kind_of else None
+    started = past[0].events[0] if past and definition.kinds else None
     if not isinstance(started, RunStarted) or started.origin or started.level < TASK_PATTERNS:
         return
     with closing(Interpreter(definition, info, strict=True)) as interpreter:

@@ -6,7 +6,7 @@ import typing
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from flowactor.workflow import Signature
+from flowactor.workflow.engine.signatures import Signature
 
 _PLAIN: Final = frozenset({int, float, bool, str, bytes, type(None)})
 _CONTAINERS: Final = frozenset({list, tuple, dict, typing.Union, types.UnionType})
