@@ -17,8 +17,8 @@ policy says so. Like any other conflict, that leaves the row in the table with a
 A row that is too old to repeat stays with an error, and an operator decides. A cluster that
 remembered the ids of deleted runs for longer would need a time limit as well.
 
-To learn a run's retention period, the relay creates a delayed run of the same call,
-``outbox-probe-KEY``, and deletes it before it begins.
+To learn the retention period of a call that has none of its own, the relay creates a delayed run of
+the same call, ``outbox-probe-KEY``, and deletes it before it begins.
 
 **A change must preserve** these rules (``tests/ext/outbox/test_model.py``):
 
@@ -610,9 +610,12 @@ async def _should_repeat(client: fa.Client, row: Start) -> bool:
 
 async def _retention_of(client: fa.Client, row: Start) -> float:
     """The shorter retention period that the row's run gets. Only the cluster knows the defaults of
-    the nodes, so this creates a run of the same call, and deletes it before it begins.
+    the nodes, so unless the call has its own retention, this creates a run of the same call, and
+    deletes it before it begins.
     """
     call = row.decoded()
+    if call.filing and call.filing.keep:
+        return _shortest_seconds(call.filing.keep)
     probe_id = f"outbox-probe-{row.key}"
     probe = await client.start(call, id=probe_id, delay=_PROBE_DELAY_SECONDS)
     filing = (await probe.describe()).filing

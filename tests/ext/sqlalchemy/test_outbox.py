@@ -120,6 +120,30 @@ def test_an_interrupted_start_never_runs_twice(shop, monkeypatch):
     assert client.get_handle("expired").result() == "1 for None"
 
 
+def test_an_interrupted_start_with_its_own_retention_needs_no_probe(small_shop, monkeypatch):
+    """A crash leaves hundreds of rows marked as attempted, and a probe costs three commits for
+    each. The call's own retention tells just as well which rows are safe to repeat.
+    """
+    shop = small_shop
+    client, starts = shop.client(ship), shop.db.starts
+    start(shop, fa.call(ship, 1, retention=fa.Retention(completed=600)), "doubtful")
+    start(shop, fa.call(ship, 2, retention=fa.Retention(completed=86_400)), "safe")
+    with shop.engine.begin() as connection:
+        connection.execute(starts.update().values(attempted=starts.c.created - 3600))
+    started_ids = []
+    start_run = fa.Client.start
+
+    async def noting_start(self, *args, **options):
+        started_ids.append(options.get("id"))
+        return await start_run(self, *args, **options)
+
+    monkeypatch.setattr(fa.Client, "start", noting_start)
+    assert relay(client, shop) == ["doubtful"]
+    assert "its retention is 600 s" in shop.column(starts.c.error)[0]
+    assert client.get_handle("safe").result() == "2 for None"
+    assert list(filter(None, started_ids)) == ["safe"]
+
+
 def test_a_delay_reaches_the_run(small_shop):
     """The run exists at once, and begins only when its delay is ended."""
     start(small_shop, fa.call(ship, 1), "later", delay=3600)
