@@ -4,7 +4,7 @@ Users' async bodies share a loop, and one of them may block it. Such a step must
 it cannot use objects of the shared loop, like the connections of an async engine.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from typing import Any, Final
@@ -19,15 +19,18 @@ _ANY_LOOP: Final = "__flowactor_any_loop__"
 """True for a hook of an integration whose async context manager works in every loop."""
 
 
-def give_side_loop(step: Step[..., Any]) -> None:
-    """Run this async step in a separate event loop of its kind."""
-    vars(step.function)[_SIDE_LOOP] = True
+def give_side_loop(step: Step[..., Any], when: Callable[[], bool] = lambda: True) -> None:
+    """Run this async step in a separate event loop of its kind. ``when`` is asked before each
+    attempt, and must not block.
+    """
+    vars(step.function)[_SIDE_LOOP] = when
 
 
 def has_side_loop(call: StepCall) -> bool:
-    """True if ``give_side_loop`` has marked the call's step."""
+    """True if ``give_side_loop`` has marked the call's step, and applies to this attempt."""
     declared = call.signature and call.signature.function  # without the engine's wrappers
-    return hasattr(declared, _SIDE_LOOP)
+    when = getattr(declared, _SIDE_LOOP, None)
+    return when is not None and bool(when())
 
 
 def without_async_hooks(call: StepCall) -> StepCall:

@@ -14,8 +14,8 @@ from flowactor.ext import outbox
 from flowactor.ext.sqlalchemy import after_commit, fallback, sessions, tables, waking
 from flowactor.ext.sqlalchemy.engine_source import EngineSource, check_engine
 from flowactor.ext.sqlalchemy.flask_site import FlaskSite, calling_module, is_flask_sqlalchemy
-from flowactor.ext.sqlalchemy.loop_pools import own_pools
 from flowactor.ext.sqlalchemy.once import Transactions
+from flowactor.ext.sqlalchemy.relay_loop import RelayLoop
 from flowactor.extending import set_database
 
 if TYPE_CHECKING:  # importing these needs greenlet
@@ -92,6 +92,7 @@ class Database:
         self.messages: Final = self._tables["messages"]
         source = self._source = EngineSource(given, self._tables)
         self._transactions: Final = Transactions(source, self.steps, session_factory)
+        relay_loop = RelayLoop(source)
         self.relay, self.schedule = outbox.relay_of(
             name,
             self._use_tables,
@@ -99,8 +100,9 @@ class Database:
             # An engine that does not exist yet may be async. A sync one works in both loops.
             None if source.is_async is False or self.hooks else "asyncio",
             lambda: waking.listen(source.access().engine),
-            call_tables=lambda function: source.access().call_on_new_connection(function),
-            connections=own_pools,
+            call_tables=lambda function: source.access().call_before_founding(function),
+            connections=relay_loop.entered,
+            may_have_own_loop=relay_loop.choose_own_loop,
         )
         set_database(self.relay, self)
 

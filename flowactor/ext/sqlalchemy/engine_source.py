@@ -28,6 +28,11 @@ class EngineSource:
         if self.is_async is not None:
             self.access()
 
+    @property
+    def latest(self) -> TableAccess | None:
+        """The latest result of ``access``, if there is one. This never calls the function."""
+        return self._latest
+
     def access(self) -> TableAccess:
         """Return the access to flowactor's tables through the present engine.
 

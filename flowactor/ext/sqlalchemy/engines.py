@@ -7,6 +7,7 @@ import asyncio
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -125,6 +126,22 @@ def is_private(engine: sql.Engine) -> bool:
     return _address(engine) is engine.pool
 
 
+def has_own_creator(engine: sql.Engine) -> bool:
+    """True if the application provides the engine's connections, as with ``creator=``. They may
+    come from another pool, to which closing them only returns them.
+    """
+    creator = engine.pool._creator  # noqa: SLF001  # it has no public name
+    return getattr(creator, "__module__", None) != "sqlalchemy.engine.create"
+
+
+def may_need_apps_loop(engine: sql.Engine) -> bool:
+    """True if an async engine connects through the application's code. That code may work only in
+    the application's event loop, as the connector for Google's Cloud SQL does.
+    """
+    has_listeners = bool(engine.dialect.dispatch.do_connect)
+    return engine.dialect.is_async and (has_listeners or has_own_creator(engine))
+
+
 def on_new_connection(
     engine: sql.Engine,
     function: Callable[[sql.Connection], Any],
@@ -134,26 +151,31 @@ def on_new_connection(
     exhausted, and its connections may still have the settings of a tenant. The work happens in
     another thread, inside ``around()``.
     """
-
-    def use(_: object = None) -> Any:
-        pool = engine.pool.recreate()
-        driver = None
-        try:
-            with around(), sql.Connection(engine, pool.connect()) as connection:
-                driver = connection.connection.driver_connection
-                return function(connection)
-        except engine.dialect.loaded_dbapi.Error as error:
-            raise sql.exc.OperationalError(None, None, error) from error
-        finally:
-            with DriverSocket(driver, time_limits.ANSWER_SECONDS):  # asyncpg waits for the server
-                pool.dispose()
+    use = partial(outside_the_pool, engine, function, around)
 
     def use_async() -> Any:
-        from sqlalchemy.ext.asyncio import AsyncSession
-
-        return asyncio.run(AsyncSession().run_sync(use))
+        return asyncio.run(sql.util.greenlet_spawn(use))
 
     return home.without_tenant(use_async if engine.dialect.is_async else use)
+
+
+def outside_the_pool(
+    engine: sql.Engine,
+    function: Callable[[sql.Connection], Any],
+    around: Callable[[], AbstractContextManager[None]],
+) -> Any:
+    """Like ``on_new_connection``, but in this thread. An async engine needs a greenlet."""
+    pool = engine.pool.recreate()
+    driver = None
+    try:
+        with around(), sql.Connection(engine, pool.connect()) as connection:
+            driver = connection.connection.driver_connection
+            return function(connection)
+    except engine.dialect.loaded_dbapi.Error as error:
+        raise sql.exc.OperationalError(None, None, error) from error
+    finally:
+        with DriverSocket(driver, time_limits.ANSWER_SECONDS):  # asyncpg waits for the server
+            pool.dispose()
 
 
 def name_of(engine: sql.Engine) -> str:

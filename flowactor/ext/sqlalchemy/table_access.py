@@ -5,11 +5,12 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import anyio.to_thread
 import sqlalchemy as sql
 
+import flowactor as fa
 from flowactor._support.database_facts import pool_capacity
 from flowactor._support.silent_sockets import DriverSocket
 from flowactor.ext import databases, outbox, time_limits
@@ -35,6 +36,22 @@ class TableAccess:
         _prepare_time_limits(self._sync_engine.dialect)
         renew_after_errors(self._sync_engine)
 
+    @property
+    def may_need_apps_loop(self) -> bool:
+        """See ``engines.may_need_apps_loop``."""
+        return engines.may_need_apps_loop(self._sync_engine)
+
+    def call_before_founding(self, function: Callable[[outbox.Tables], R]) -> R:
+        """Like ``call_on_new_connection``, before the application may have connected.
+
+        Raises:
+            ConfigurationError: the engine has an ``async_creator``. That often binds itself to the
+                first event loop that calls it, and would then refuse the application's loop.
+        """
+        if self._sync_engine.dialect.is_async and engines.has_own_creator(self._sync_engine):
+            raise fa.ConfigurationError("the engine's async_creator needs the app's event loop")
+        return self.call_on_new_connection(function)
+
     async def use(self, function: Callable[[outbox.Tables], R], /) -> R:
         """Implements ``outbox.UseTables``, for both kinds of engine. This waits neither for a
         connection nor for a thread that users' work has taken.
@@ -44,7 +61,11 @@ class TableAccess:
             pool = self._own_pools.of_this_loop()
             return await sql.util.greenlet_spawn(self._call_with_pool, pool, function)
         if _is_better_bypassed(self._sync_engine):
-            return await in_own_thread(self.call_on_new_connection, function)
+            if not is_async:
+                return await in_own_thread(self.call_on_new_connection, function)
+            transact = partial(self._transact, function=function)
+            arguments = (self._sync_engine, transact, connecting_in_time)
+            return cast("R", await sql.util.greenlet_spawn(engines.outside_the_pool, *arguments))
         if not is_async:
             return await in_own_thread(self.call, function)
         with connecting_in_time():

@@ -13,6 +13,7 @@ import sqlalchemy as sql
 
 from flowactor.ext import time_limits
 from flowactor.ext.outbox import waking
+from flowactor.ext.sqlalchemy import engines
 from flowactor.ext.sqlalchemy.table_access import connecting_in_time, in_own_thread
 
 _HAS_ROWS: Final = "flowactor_has_rows"
@@ -44,9 +45,13 @@ def _notify(driver: Any, record: Any, state: Any) -> None:
 async def listen(engine: Any) -> AsyncIterator[waking.Wait]:
     """Provide a function that waits for new rows. Its connection is outside the engine's pool,
     which may be small.
+
+    If the application provides the connections, the relay only polls. Closing such a connection may
+    return it to the application, whose rollbacks would have no effect in autocommit mode.
     """
     sync_engine = getattr(engine, "sync_engine", engine)
-    if sync_engine.dialect.driver not in ("psycopg", "psycopg2", "asyncpg"):
+    can_listen = sync_engine.dialect.driver in ("psycopg", "psycopg2", "asyncpg")
+    if not can_listen or engines.has_own_creator(sync_engine):
         yield anyio.sleep_forever
         return
     run_blocking: Any = in_own_thread if sync_engine is engine else sql.util.greenlet_spawn
