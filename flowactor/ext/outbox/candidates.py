@@ -14,14 +14,7 @@ from attrs import frozen
 
 from flowactor.ext.outbox import keys
 from flowactor.ext.outbox.rows import Message, Start
-from flowactor.ext.outbox.searches import (
-    Pending,
-    between,
-    first_rows,
-    search,
-    sort_if_few,
-    within_bytes,
-)
+from flowactor.ext.outbox.searches import Pending, Search, between, within_bytes
 from flowactor.ext.outbox.tables import IS_WAITING, Condition, Subquery, Tables
 
 _LOW_SHARE: Final = 0.1
@@ -75,8 +68,8 @@ class Candidates:
             ("id", "not in", Subquery(table, "id", is_postponed))
             for table in (Message.table, Start.table)
         ]
-        filters = [*self._is_not_busy, *is_free]
-        found = first_rows(self._tables, "messages", self._is_due, filters, ["number"], self._limit)
+        search = Search(self._tables, "messages", ["number"], self._limit)
+        found = search.first_rows(self._is_due, self._is_not_busy + is_free)
         return within_bytes(found), self._is_full(found)
 
     def starts(self) -> tuple[list[Pending], bool]:
@@ -131,19 +124,20 @@ class Candidates:
         yield first, end
 
     def _oldest_in(self, first: str, end: str, limit: int) -> list[Pending]:
-        tables, is_due, is_not_busy = self._tables, self._is_due, self._is_not_busy
+        search = Search(self._tables, "starts", _OLDEST, limit)
+        is_due, is_not_busy = self._is_due, self._is_not_busy
         if not (part := between(first, end)):
-            return search(tables, "starts", is_due, is_not_busy, _OLDEST, limit)
-        found = sort_if_few(tables, "starts", part, is_due + is_not_busy, _OLDEST, limit)
+            return search.follow_order(is_due, is_not_busy)
+        found = search.sort_if_few(part, is_due + is_not_busy)
         if found is not None:
             return found
         found = []
         if (created := self._bookmarks.get((first, end))) is not None:
             before = math.nextafter(created, -math.inf)
             is_new: list[Condition] = [("due", "exact", 0), ("created", "gt", before)]
-            found = search(tables, "starts", is_new, part + is_not_busy, _OLDEST, limit)
+            found = search.follow_order(is_new, part + is_not_busy)
         if len(found) < limit:
-            found = search(tables, "starts", is_due, part + is_not_busy, _OLDEST, limit)
+            found = search.follow_order(is_due, part + is_not_busy)
         if not is_not_busy and (new := [each for each in found if each.due == 0]):
             self._bookmarks[first, end] = new[0].position[0]
         return found

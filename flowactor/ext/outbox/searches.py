@@ -7,7 +7,7 @@ the transaction also rules out scans of a whole table (``Sessions.begin_own_tran
 
 There are two ways to find the first rows of a part of a table, such as a line. A small part is read
 through its own index, and sorted here (``sort_if_few``). For a large part, the search follows the
-index that has the wanted order, and stops once it has enough rows (``search``).
+index that has the wanted order, and stops once it has enough rows (``follow_order``).
 """
 
 from collections import defaultdict
@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
-from attrs import Factory, define
+from attrs import Factory, define, frozen
 
 import flowactor as fa
 from flowactor.ext.outbox import keys
@@ -76,53 +76,42 @@ def pending_of(table: Table, found: Sequence[Any]) -> Pending:
     return Pending(table, key, workflow_id, (created, number, key), size, due, error or "", line)
 
 
-def search(
-    tables: Tables,
-    table: Table,
-    indexed: Sequence[Condition],
-    filters: Sequence[Condition],
-    order: Sequence[str],
-    limit: int,
-) -> list[Pending]:
-    """Return the first rows that meet all conditions, by following the index that has this
-    ``order``. ``indexed`` has the conditions that limit the range of that index.
+@frozen
+class Search:
+    """Finds the first ``limit`` rows of a table in this ``order``.
+
+    Each method takes the conditions that an index should answer, and further ``filters``.
     """
-    where = [*indexed, *map(unindexed, filters)]
-    found = tables.select(table, COLUMNS[table], *where, order=order, limit=limit)
-    return [pending_of(table, each) for each in found]
 
+    _tables: Tables
+    _table: Table
+    _order: Sequence[str]
+    _limit: int
 
-def sort_if_few(
-    tables: Tables,
-    table: Table,
-    part: Sequence[Condition],
-    filters: Sequence[Condition],
-    order: Sequence[str],
-    limit: int,
-) -> list[Pending] | None:
-    """Return the first rows that meet all conditions, by reading all of them through the index of
-    ``part``. Return None if there are too many for that.
-    """
-    many = _SORTED_PAGES_MAX * limit
-    columns = COLUMNS[table]
-    found = tables.select(table, columns, *part, *map(unindexed, filters), limit=many)
-    if len(found) == many:
-        return None
-    ordered = sorted(found, key=itemgetter(*map(columns.index, order)))
-    return [pending_of(table, each) for each in ordered[:limit]]
+    def follow_order(self, indexed: list[Condition], filters: list[Condition]) -> list[Pending]:
+        """Follow the index that has the order. ``indexed`` limits the range of that index."""
+        found = self._select(indexed, filters, self._order, self._limit)
+        return [pending_of(self._table, each) for each in found]
 
+    def sort_if_few(self, part: list[Condition], filters: list[Condition]) -> list[Pending] | None:
+        """Read all rows through the index of ``part``, or return None if there are too many."""
+        many = _SORTED_PAGES_MAX * self._limit
+        found = self._select(part, filters, (), many)
+        if len(found) == many:
+            return None
+        ordered = sorted(found, key=itemgetter(*map(COLUMNS[self._table].index, self._order)))
+        return [pending_of(self._table, each) for each in ordered[: self._limit]]
 
-def first_rows(
-    tables: Tables,
-    table: Table,
-    part: Sequence[Condition],
-    filters: Sequence[Condition],
-    order: Sequence[str],
-    limit: int,
-) -> list[Pending]:
-    """Like ``sort_if_few``, for a part of any size."""
-    found = sort_if_few(tables, table, part, filters, order, limit)
-    return search(tables, table, [], [*part, *filters], order, limit) if found is None else found
+    def first_rows(self, part: list[Condition], filters: list[Condition]) -> list[Pending]:
+        """Like ``sort_if_few``, for a part of any size."""
+        found = self.sort_if_few(part, filters)
+        return self.follow_order([], part + filters) if found is None else found
+
+    def _select(
+        self, indexed: list[Condition], filters: list[Condition], order: Sequence[str], limit: int
+    ) -> Sequence[Sequence[Any]]:
+        table, where = self._table, [*indexed, *map(unindexed, filters)]
+        return self._tables.select(table, COLUMNS[table], *where, order=order, limit=limit)
 
 
 def between(first: str, end: str) -> list[Condition]:
