@@ -1,8 +1,9 @@
-"""Finds out whether the user has set a connect timeout for libpq, which psycopg 2 and 3 use.
+"""Chooses the connect timeout for psycopg 2 and 3, without overriding one that the user has set.
 
 libpq takes each setting from the first of these places that has it: the connection's parameters,
 the service that they name, and the environment. So a parameter that flowactor adds would override
-the other two.
+the other two. psycopg 3 enforces the timeout itself, and does not read services. So a service's
+timeout is passed as a parameter.
 """
 
 import configparser
@@ -20,21 +21,27 @@ _PARSERS: Final = {
 """The function of each driver that parses a connection string."""
 
 
-def may_have_connect_timeout(
-    driver_name: str, arguments: Sequence[Any], parameters: Mapping[str, Any]
-) -> bool:
-    """Return False if the driver, called with these arguments, would use its default timeout."""
+def missing_connect_timeout(
+    driver_name: str, arguments: Sequence[Any], parameters: Mapping[str, Any], default: int
+) -> int | str | None:
+    """Return the ``connect_timeout`` to add to these arguments, or None if the driver has one."""
     settings = {name: value for name, value in parameters.items() if value is not None}
     if text := next(iter(arguments), None) or settings.get("conninfo") or settings.get("dsn"):
         module, parser = _PARSERS[driver_name]
         settings = getattr(import_module(module), parser)(text) | settings
-    if "connect_timeout" in settings or os.environ.get("PGCONNECT_TIMEOUT"):
-        return True
-    service = settings.get("service") or os.environ.get("PGSERVICE")
-    return service is not None and _service_may_have_timeout(service)
+    if "connect_timeout" in settings:
+        return None
+    name = settings.get("service") or os.environ.get("PGSERVICE")
+    service = {} if name is None else _settings_of(name)
+    if service is None and driver_name == "psycopg2":
+        return None  # libpq may find a timeout
+    if service and "connect_timeout" in service:
+        return service["connect_timeout"]
+    return None if os.environ.get("PGCONNECT_TIMEOUT") else default
 
 
-def _service_may_have_timeout(service: str) -> bool:
+def _settings_of(service: str) -> dict[str, str] | None:
+    """None if the service is defined in a file whose location only libpq knows."""
     files = [os.environ.get("PGSERVICEFILE") or os.path.expanduser("~/.pg_service.conf")]  # noqa: PTH111  # it never raises
     if folder := os.environ.get("PGSYSCONFDIR"):
         files.append(str(Path(folder, "pg_service.conf")))
@@ -43,5 +50,5 @@ def _service_may_have_timeout(service: str) -> bool:
         with suppress(configparser.Error):  # libpq accepts more, such as lines for LDAP
             services.read(file, encoding="latin-1")
             if services.has_section(service):
-                return services.has_option(service, "connect_timeout")
-    return True  # it is defined in a file whose location only libpq knows
+                return dict(services[service])
+    return None

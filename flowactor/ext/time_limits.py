@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from flowactor._support.silent_sockets import DriverSocket
-from flowactor.ext import libpq_settings
+from flowactor.ext.libpq_settings import missing_connect_timeout
 
 ANSWER_SECONDS: Final = 10
 """How long a database has to accept a connection, or to answer a statement that is always quick."""
@@ -52,12 +52,12 @@ def connect_in_time(
     """Call ``connect`` with a driver's parameters, and add a timeout unless the user has set one.
     ``arguments`` are the positional arguments that ``connect`` will pass to the driver.
     """
-    limits = {}
+    limits: dict[str, Any] = {}
     if driver_name == "asyncpg":
         limits = {"timeout": ANSWER_SECONDS}
     elif driver_name in ("psycopg", "psycopg2"):
-        if not libpq_settings.may_have_connect_timeout(driver_name, arguments, parameters):
-            limits = {"connect_timeout": ANSWER_SECONDS}
+        timeout = missing_connect_timeout(driver_name, arguments, parameters, ANSWER_SECONDS)
+        limits = {} if timeout is None else {"connect_timeout": timeout}
     elif driver_name in ("mysqldb", "asyncmy", "aiomysql"):
         # mysqlclient prefers a timeout in its option file to this parameter.
         limits = {"connect_timeout": ANSWER_SECONDS}

@@ -26,12 +26,11 @@ def _services(tmp_path, monkeypatch):
         ({"PGCONNECT_TIMEOUT": "60"}, [], {}, None),
         ({}, ["host=db connect_timeout=60"], {}, None),
         ({}, [], {"dsn": "postgresql://db/shop?connect_timeout=60"}, None),
-        ({}, [], {"service": "patient"}, None),
-        ({"PGSERVICE": "patient"}, [], {}, None),
-        ({}, ["service=patient"], {}, None),
+        ({}, [], {"service": "patient"}, "60"),
+        ({"PGSERVICE": "patient", "PGCONNECT_TIMEOUT": "5"}, [], {}, "60"),
+        ({}, ["service=patient"], {}, "60"),
         ({"PGSERVICE": "patient"}, [], {"service": "plain"}, ANSWER_SECONDS),
         ({}, [], {"service": "of_system"}, ANSWER_SECONDS),
-        ({}, [], {"service": "in_a_file_that_only_libpq_finds"}, None),
     ],
 )
 def test_no_timeout_of_libpq_is_overridden(
@@ -41,6 +40,13 @@ def test_no_timeout_of_libpq_is_overridden(
     for name, value in environment.items():
         monkeypatch.setenv(name, value)
     assert connect_in_time(dict, driver, parameters, arguments).get("connect_timeout") == expected
+
+
+@pytest.mark.parametrize(("driver", "expected"), [("psycopg", ANSWER_SECONDS), ("psycopg2", None)])
+def test_only_psycopg2_may_find_a_timeout_in_an_unknown_service(driver, expected):
+    """Version 3 ignores the timeout of a service, and would wait for over two minutes."""
+    given = connect_in_time(dict, driver, {"service": "in_a_file_that_only_libpq_finds"})
+    assert given.get("connect_timeout") == expected
 
 
 def test_the_connect_timeout_of_pymysql_also_covers_the_handshake():
