@@ -2,13 +2,13 @@
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import attrs
-import sqlalchemy as sql
 
 import flowactor as fa
-from flowactor.ext import outbox
+from flowactor.ext import databases, outbox
 from flowactor.ext.outbox import direct_starts
 from flowactor.ext.sqlalchemy.engine_source import EngineSource
 
@@ -45,10 +45,11 @@ def start_or_keep(
 
     if (unsent := direct_starts.try_directly(row, addresses, send)) is None:
         return
-    values = attrs.asdict(unsent, recurse=False)
     try:
-        source.access().call_on_new_connection(lambda tables: tables.insert("starts", [values]))
-    except sql.exc.SQLAlchemyError as cause:
+        source.access().call_on_new_connection(partial(_insert, row=unsent))
+    except fa.ConfigurationError:
+        raise
+    except Exception as cause:  # SQLAlchemy does not wrap the errors of asyncpg or of a creator
         error = fa.Unavailable(
             f"neither a node at {addresses} nor the outbox could take the task"
             f" {row.decoded().task}. Start a node with 'flowactor dev' or 'flowactor node', and"
@@ -57,3 +58,11 @@ def start_or_keep(
         )
         error.outcome_unknown = bool(unsent.attempted)
         raise error from cause
+
+
+def _insert(tables: outbox.Tables, row: outbox.Start) -> None:
+    """Like all other rows, this one is ordered by the server's clock."""
+    if clock := databases.CLOCKS.get(tables.sessions.server.kind):
+        ((now,),) = tables.sessions.query(f"SELECT {clock}")
+        row = attrs.evolve(row, created=float(now))
+    tables.insert("starts", [attrs.asdict(row, recurse=False)])

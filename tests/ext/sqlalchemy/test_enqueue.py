@@ -1,6 +1,7 @@
 """Tasks of an app with a database: their handles, an outage, and tests that run them at once."""
 
 import asyncio
+import os
 import socket
 from contextlib import suppress
 from types import SimpleNamespace
@@ -12,6 +13,7 @@ from sqlalchemy.orm import Session
 
 import flowactor as fa
 from flowactor._support.under_test import OUTSIDE_VARIABLE
+from flowactor.ext import system
 from flowactor.ext.outbox import direct_starts
 from flowactor.ext.sqlalchemy import Database
 from flowactor.extending import decode_value
@@ -100,6 +102,31 @@ def test_enqueue_fails_without_a_node_and_without_tables(site, outage):
     site.db.starts.drop(site.engine)
     with pytest.raises(fa.Unavailable, match=r"flowactor node.*migrations"):
         site.send.enqueue("ada")
+
+
+def do_nothing() -> None:
+    pass
+
+
+def test_enqueue_fails_in_the_same_way_with_asyncpg(outage):
+    """SQLAlchemy does not wrap this driver's error for a server that is down."""
+    engine = create_async_engine(f"postgresql+asyncpg://shop@{os.environ['FLOWACTOR_CONNECT']}/db")
+    app = fa.App(databases=[Database(engine, sql.MetaData())])
+    with pytest.raises(fa.Unavailable, match="nor the outbox"):
+        app.task(do_nothing).enqueue()
+
+
+@pytest.mark.parametrize("url", ["postgres", "mysql"], indirect=True)
+def test_the_clock_of_a_web_server_does_not_reorder_tasks(shop, outage, monkeypatch):
+    """A task without a session follows an earlier one, although its writer's clock is behind."""
+    monkeypatch.setattr(system, "increasing_time", lambda: 1.0)
+    task = fa.App(databases=[shop.db]).task(do_nothing)
+    with shop.engine.begin() as connection:
+        shop.db.start(connection, fa.call(task), id="first")
+    second = task.enqueue()
+    with shop.engine.connect() as connection:
+        ids = connection.scalars(sql.select(shop.db.starts.c.id).order_by("created")).all()
+    assert ids == ["first", second.id]
 
 
 def test_a_test_does_not_fall_back_to_the_outbox(site, outage, monkeypatch):
