@@ -11,6 +11,8 @@ from attrs import evolve, field, fields, frozen
 
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.old_wording import worded
+from flowactor.codec.payloads.compact_form import comparable
+from flowactor.codec.payloads.context_envelope import context_of, without_context
 from flowactor.errors import InvalidInput
 from flowactor.levels import LATE_STARTS, ONE_CRON
 from flowactor.limits import CRON_EXPRESSIONS_MAX, SKIPPED_DATES_MAX
@@ -311,7 +313,9 @@ def with_call(schedule: Schedule, call: Call) -> Schedule:
 
 
 def has_same_settings(one: Schedule, other: Schedule) -> bool:
-    """True if two declarations differ only in what an upgrade from 0.9.0 has changed."""
+    """True if two declarations differ only in what an upgrade from 0.9.0 has changed, or in the
+    order of dicts and cron expressions. That order can differ between processes with the same code.
+    """
     return _settings(one) == _settings(other)
 
 
@@ -319,11 +323,15 @@ def _settings(schedule: Schedule) -> dict[str, object]:
     settings = {each.name: getattr(schedule, each.name) for each in fields(Schedule)}
     if schedule.has_default_catch_up:
         settings["catch_up"] = CATCH_UP_SECONDS
+    settings["cron"] = sorted(schedule.cron)
     call = schedule.call
     filing = call.filing or Filing()
     # Version 0.9.0 marked the calls of periodic Django tasks with this attribute.
     attributes = tuple(each for each in filing.attributes if each[0] != "follows_deploys")
-    settings["start"] = evolve(call, filing=evolve(filing, attributes=attributes)).to_bytes()
+    start = evolve(call, arguments=b"", filing=evolve(filing, attributes=attributes))
+    settings["start"] = start.as_child()
+    settings["arguments"] = comparable(without_context(without_descriptions(call.arguments)))
+    settings["context"] = context_of(call.arguments)
     return settings
 
 

@@ -83,6 +83,33 @@ async def test_an_operators_change_lasts_until_its_own_declaration_changes(
         assert (await periods(c), await limit(c)) == ({"a": 300, "b": 100}, 20)
 
 
+@fa.workflow
+async def bill(rates: dict[str, int]) -> None:
+    pass
+
+
+@pytest.mark.long
+async def test_another_order_is_no_edit(tmp_path, autojump_clock):
+    """What is built from a set has another order after a restart, which must not undo a deletion.
+    Another context is an edit.
+    """
+
+    def billing(order, tenant="acme"):
+        rates, crons = dict(order([("eu", 1), ("us", 2)])), [*order(["0 1 * * *", "5 2 * * *"])]
+        with fa.context(tenant=tenant):
+            by_rates = fa.Schedule("rates", fa.call(bill, rates), every=1000)
+        by_crons = fa.Schedule("crons", fa.call(chore), cron=crons)
+        return fa.App([bill, chore], schedules=[by_rates, by_crons])
+
+    async with cluster(tmp_path, billing(iter), 1) as c:
+        for name in ("rates", "crons"):
+            assert await c.client(1).schedules.delete(name)
+        await deploy(c, billing(reversed))
+        assert await periods(c) == {}
+        await deploy(c, billing(iter, "globex"))
+        assert await periods(c) == {"rates": 1000}
+
+
 @pytest.mark.long
 async def test_a_rollback_brings_a_schedule_back_with_its_pause_and_its_count(
     tmp_path, autojump_clock
