@@ -22,8 +22,8 @@ FILE_NAME = re.compile(r"# (\w+\.py)\b")
 PROGRAM = "program.py"
 
 
-def name(page):
-    return page.relative_to(ROOT).as_posix()
+def name(page, root=ROOT):
+    return page.relative_to(root).as_posix()
 
 
 def files_of(page, *, fragments=False):
@@ -33,7 +33,7 @@ def files_of(page, *, fragments=False):
     for block in BLOCK.finditer(text):
         language, code = block.groups()
         named = FILE_NAME.match(code) if language == "py" else None
-        if language == "py" and not named and (not fragments or is_example_file(code)):
+        if language == "py" and not named and (not fragments or is_example_file(code, page)):
             continue
         file = named[1] if named else PROGRAM
         blank_lines = text.count("\n", 0, block.start(2)) - files[file].count("\n")
@@ -41,8 +41,10 @@ def files_of(page, *, fragments=False):
     return dict(files)
 
 
-def is_example_file(code):
-    return any(code == path.read_text() for path in (DOCS / "examples").rglob("*.py"))
+def is_example_file(code, page):
+    """The page may belong to the manual of a release, which has its own examples."""
+    docs = next((each for each in page.parents if each.name == "docs"), page.parent / "docs")
+    return any(code == path.read_text() for path in (docs / "examples").rglob("*.py"))
 
 
 def save_files(page, folder):

@@ -17,9 +17,9 @@ MYPY_OPTIONS = "# mypy: allow-untyped-defs, allow-incomplete-defs, allow-untyped
 ANY_MODULE = "from typing import Any\n\ndef __getattr__(name: str) -> Any: ...\n"
 
 
-def write_package(page, folder):
+def write_package(page, folder, root=ROOT):
     """Save the page's files as a package, because several pages may use the same file name."""
-    package = "page_" + re.sub(r"\W", "_", name(page).removesuffix(".md"))
+    package = "page_" + re.sub(r"\W", "_", name(page, root).removesuffix(".md"))
     files = files_of(page, fragments=True)
     if not files:
         return
@@ -31,15 +31,20 @@ def write_package(page, folder):
         (folder / package / file).write_text(qualified + MYPY_OPTIONS)
 
 
+def write_packages(pages, folder, root=ROOT):
+    """Save the pages below ``root`` and stubs for what they import. Returns the paths to check."""
+    for page in pages:
+        write_package(page, folder, root)
+    (folder / "pandas.pyi").write_text(ANY_MODULE)  # it is too large to install for one recipe
+    (folder / "my_workflows.pyi").write_text(ANY_MODULE)  # it stands for the reader's own code
+    return sorted(map(str, folder.iterdir()))
+
+
 def main(arguments):
     pages = [Path(argument).resolve() for argument in arguments] or PAGES
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary)
-        for page in pages:
-            write_package(page, folder)
-        (folder / "pandas.pyi").write_text(ANY_MODULE)  # it is too large to install for one recipe
-        (folder / "my_workflows.pyi").write_text(ANY_MODULE)  # it stands for the reader's own code
-        packages = sorted(map(str, folder.iterdir()))
+        packages = write_packages(pages, folder)
         paths = [str(path) for path in (ROOT, *(DOCS / "examples").glob("*/"))]
         (folder / "pyrightconfig.json").write_text(json.dumps({"extraPaths": paths}))
         examples = [] if arguments else [str(DOCS / "examples")]

@@ -1,8 +1,8 @@
 """Records the current commit as a release, so that later versions are tested against it.
 
-The command writes the data fixtures of a new level, pins the surface, archives the package, runs
-the tests of compatibility, and commits the new files. If a step fails, fix the cause and run the
-command again. docs/contributing.md says what to do beforehand.
+The command writes the data fixtures of a new level, pins the surface, archives the package and the
+manual, runs the tests of compatibility, and commits the new files. If a step fails, fix the cause
+and run the command again. docs/contributing.md says what to do beforehand.
 """
 
 import argparse
@@ -16,6 +16,7 @@ import sys
 import tomllib
 
 from flowactor.limits import LEVEL
+from tests.released.manual.archive import ARCHIVED
 from tests.released.releases import HERE, TABLE, archive_of
 
 ROOT = HERE.parents[1]
@@ -86,7 +87,7 @@ def main() -> None:
         help="after a last fix, archive the latest release again; its data and surface stay",
     )
     updates_archive = parser.parse_args().update_archive
-    if changed := git("status", "--short", "--", "flowactor", "pyproject.toml"):
+    if changed := git("status", "--short", "--", "flowactor", "pyproject.toml", *ARCHIVED):
         sys.exit(f"a release is a commit, so commit these changes first:\n{changed.decode()}")
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     commit = git("rev-parse", "--short=8", "HEAD").decode().strip()
@@ -103,6 +104,7 @@ def main() -> None:
     archive_of(version).write_bytes(lzma.compress(package, preset=9 | lzma.PRESET_EXTREME))
     releases[version] = {"level": LEVEL, "commit": commit}
     TABLE.write_text(json.dumps(releases, indent=2) + "\n")
+    run_module("tests.released.make_manual", version)
     run_module("tests.released.make_killed")
 
     run_module("pytest", "-m", "", HERE, *sorted(ROOT.glob("tests/processes/test_upgrade*.py")))

@@ -28,3 +28,8 @@ def versions_from(first: str) -> tuple[str, ...]:
 def archive_of(version: str) -> Path:
     """The file that has the package as it was released."""
     return HERE / f"flowactor-{version}.tar.xz"
+
+
+def manual_archive_of(version: str) -> Path:
+    """The file that has the manual as it was released, with the tests of its examples."""
+    return HERE / f"manual-{version}.tar.xz"

@@ -5,17 +5,18 @@ import tarfile
 import pytest
 
 from tests.released import release
-from tests.released.releases import HERE, RELEASES, SUPPORTED, archive_of
+from tests.released.releases import HERE, RELEASES, SUPPORTED, archive_of, manual_archive_of
 
 
 @pytest.mark.parametrize("version", RELEASES)
 def test_each_release_has_its_files(version):
     """Its archive is from the commit that the table names, and its level counts as released. Its
-    surface is pinned only while it is supported.
+    surface and its manual are kept only while it is supported.
     """
     with tarfile.open(archive_of(version)) as archive:
         assert archive.pax_headers["comment"].startswith(RELEASES[version]["commit"])
     assert (HERE / f"surface/{version}/python.json").exists() == (version in SUPPORTED)
+    assert manual_archive_of(version).exists() == (version in SUPPORTED)
     assert f"| {RELEASES[version]['level']} | not released" not in release.LEVELS_PAGE.read_text()
 
 
