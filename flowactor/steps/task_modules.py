@@ -82,22 +82,23 @@ def load_project_in_own_process(hooks: Iterable[Hook]) -> None:
 def load_project_for_host(hooks: Iterable[Hook]) -> None:
     """Import the project when a program starts a node or a worker in its main thread.
 
-    If the program is in the middle of an import, that is left to the first task. The project may
-    need the module that is being imported, and would find only half of it.
+    If the program is in the middle of an import, that is left to the first task where possible. The
+    project may need the module that is being imported, and would find only half of it.
     """
-    if threading.current_thread() is not threading.main_thread():
-        load_declarations(hooks)
-    elif not _is_importing():
+    if threading.current_thread() is threading.main_thread() and not _is_importing():
         load_project(hooks)
+    else:
+        load_declarations(hooks)
 
 
 def load_declarations(hooks: Iterable[Hook]) -> None:
     """Import a project that cannot wait for the first task, because a node reads the app's queues
-    and schedules when it starts. As above, this is not possible in the middle of an import.
+    and schedules when it starts, and removes the schedules that are missing.
+
+    Call this in the thread that starts the node. If that thread is in the middle of an import,
+    any other thread that needs the same module would wait for it forever.
     """
-    declaring = [hook for hook in hooks if getattr(type(hook), _DECLARES, False)]
-    if declaring and not _is_importing():
-        load_project(declaring)
+    load_project(hook for hook in hooks if getattr(type(hook), _DECLARES, False))
 
 
 def _is_importing() -> bool:

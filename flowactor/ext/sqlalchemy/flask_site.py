@@ -9,6 +9,7 @@ Flask is optional, so it is imported only where it is needed.
 
 import pkgutil
 import sys
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from importlib import import_module
 from threading import RLock
@@ -71,6 +72,7 @@ class FlaskSite:
         self._given: Final[Any] = flask_app
         self._created: Any = None  # Flask-SQLAlchemy has only a weak reference
         self._creating: Final = RLock()
+        self._is_in_factory = False
         _SITES[name] = self
 
     def engine(self) -> sql.Engine:
@@ -126,16 +128,29 @@ class FlaskSite:
                 found = pkgutil.resolve_name(found)
             except (ImportError, AttributeError, ValueError) as error:
                 raise fa.ConfigurationError(
-                    f"flask_app is {self._given!r}, which cannot be imported: {error}"
+                    f"flask_app is {self._given!r}, which cannot be imported: {error}. If a node"
+                    " is started during that import, create the Flask application before the node"
                 ) from error
         # The import may have created the application.
         if not self._engines and callable(found) and not isinstance(found, flask.Flask):
-            self._created = found()
+            self._created = self._call_factory(found)
         if not self._engines:
             raise fa.ConfigurationError(
                 f"flask_app is {self._given!r:.80}, but that has not called init_app of the"
                 " Flask-SQLAlchemy object which was passed to Database"
             )
+
+    def _call_factory(self, factory: Callable[[], object]) -> object:
+        if self._is_in_factory:
+            raise fa.ConfigurationError(
+                "the Flask application factory has started a node or used the Database before it"
+                " has called init_app of the Flask-SQLAlchemy object: call init_app first"
+            )
+        self._is_in_factory = True
+        try:
+            return factory()
+        finally:
+            self._is_in_factory = False
 
 
 class _InChildProcess:

@@ -153,13 +153,30 @@ def test_an_old_sqlalchemy_is_refused(monkeypatch, version):
         importlib.import_module("flowactor.ext.sqlalchemy")
 
 
-@pytest.mark.parametrize(("name", "calls"), [("__channelexec__", 1), (__name__, 0)])
-def test_only_an_import_postpones_the_factory(small_shop, site, name, calls):
+@pytest.mark.parametrize(("name", "loads"), [("__channelexec__", 1), (__name__, 0)])
+def test_an_import_postpones_only_a_project_that_declares_nothing(site, name, loads):
     """The top level of code that is not a module, as in a worker of pytest-xdist, does not."""
     orm, create_app, made = site
-    app = fa.App(databases=[Database(orm, flask_app=create_app)])
-    exec("load(app.around)", {"__name__": name, "load": load_project_for_host, "app": app})
-    assert len(made) == calls
+    loaded = []
+
+    class Project:
+        def __flowactor_load__(self, task):
+            loaded.append(task)
+
+    hooks = [Project(), *Database(orm, flask_app=create_app).hooks]
+    exec("load(hooks)", {"__name__": name, "load": load_project_for_host, "hooks": hooks})
+    assert (len(loaded), len(made)) == (loads, 1)
+
+
+def test_a_factory_must_not_start_the_node_before_init_app(small_shop):
+    """The node would call the factory again, without end."""
+
+    def create_app():
+        node_of(app, small_shop.folder).start()
+
+    app = fa.App(databases=[Database(SQLAlchemy(), flask_app=create_app)])
+    with pytest.raises(fa.ConfigurationError, match="call init_app first"):
+        create_app()
 
 
 @pytest.mark.parametrize("host", ["async", "thread"])

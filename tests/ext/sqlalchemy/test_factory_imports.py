@@ -54,6 +54,20 @@ def create_app():
         import tasks
     return site
 """,
+    "wsgi.py": """
+import flowactor as fa, jobs, sys, web
+
+is_shared = "shared" in sys.argv
+config = fa.NodeConfig(data="data", listen=sys.argv[1], bootstrap=True, shared=is_shared)
+node = fa.sync.Node(jobs.app, config)
+if is_shared:
+    node.client.status()
+else:
+    node.start()
+site = web.create_app()
+print(node.client.schedules.trigger("tasks.clean").result())
+node.stop()
+""",
 }
 COMMAND = [sys.executable, "-m", "flowactor"]
 
@@ -99,3 +113,13 @@ def test_a_process_creates_the_application_before_it_imports_a_task(small_shop):
     """The task's module needs the application's settings."""
     with running_site(small_shop.folder) as address, fa.sync.connect(address) as client:
         assert run_schedule(client, "tasks.clean").result(20) == "site"
+
+
+@pytest.mark.parametrize("kind", ["plain", "shared"])
+def test_a_node_that_starts_during_an_import_keeps_the_factorys_schedules(small_shop, kind):
+    """The module starts its node, or uses a shared one, before it creates the application."""
+    folder = small_shop.folder
+    with running_site(folder) as address, fa.sync.connect(address) as client:
+        until(lambda: "tasks.clean" in [each.name for each in client.schedules.list()])
+    words = [sys.executable, "-c", "import wsgi", address, kind]
+    assert subprocess.check_output(words, cwd=folder, text=True) == "site\n"
