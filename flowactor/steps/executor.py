@@ -122,8 +122,8 @@ class IsolatedSteps:
         return self._collector.begin(job, self._runner_for(job))
 
     def asks_at_gate(self, call: StepCall) -> bool:
-        """See ``StepExecutor``. Only processes and threads do."""
-        return call.is_plain and call.on not in self._executors
+        """See ``StepExecutor``. Only event loops do not."""
+        return (call.is_plain or self.is_on_executor(call)) and not has_side_loop(call)
 
     def is_on_executor(self, call: StepCall) -> bool:
         """True if the body runs on one of the app's executors."""

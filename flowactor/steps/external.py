@@ -3,11 +3,21 @@
 An executor's methods may block, so each executor has a thread that creates it and calls them. As
 with worker processes, the other side imports the step's function by name, and only bytes and
 failures come back.
+
+**Bodies that must not be repeated.** An executor does not say when it calls a body, so the start is
+recorded before the body is submitted (``attempts.gate``). Such a body must therefore not wait in
+the executor's queue. The standard library's pools work in order, so a pool first gets an empty
+*probe*. When that has run, the pool has room. All later jobs wait here until then.
+
+Other executors get no probes. A cluster that scales with its backlog, or that takes minutes to
+start each call, would then run only one body at a time.
 """
 
 import pickle
 import threading
+from collections import deque
 from collections.abc import Callable
+from concurrent import futures
 from concurrent.futures import BrokenExecutor, Executor, Future
 from contextlib import suppress
 from contextvars import Context
@@ -25,6 +35,7 @@ from flowactor.errors import ConfigurationError, WorkerLost, WorkflowMisuse
 from flowactor.limits import STEP_GRACE_SECONDS
 from flowactor.machine.attempts.reasons import Reason
 from flowactor.steps.attempts.endings import ended_by
+from flowactor.steps.attempts.gate import StartGate, wait_in_thread
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome
 from flowactor.steps.worker import WorkerJob, call_body
@@ -59,6 +70,8 @@ class ExternalExecutor:
         # Only the thread uses these:
         self._executor: Executor | None = None
         self._futures: Final[dict[Job, Future[Outcome]]] = {}
+        self._line: Final[deque[tuple[Job, int]]] = deque()  # the jobs behind the probe
+        self._probe: Future[int] | None = None
         self._refused: tuple[int, Outcome] = (0, b"")
         """The number of the last job that waited for an executor that could not be created, and
         the failure that all jobs up to that number get. The number is 0 if that never happened.
@@ -76,7 +89,7 @@ class ExternalExecutor:
             self._thread = thread
         self._received += 1
         self._jobs.add(job)
-        self._calls.put(partial(self._submit, job, self._received))
+        self._calls.put(partial(self._enqueue, job, self._received))
 
     def cancel(self, job: Job, taker: object) -> None:  # noqa: ARG002
         """See ``BodyRunner``. Most executors can only cancel a body that has not started."""
@@ -105,6 +118,8 @@ class ExternalExecutor:
     def _abandon_all(self, error: BaseException) -> None:
         """Fail all attempts, so that they are retried on a new executor."""
         self._discard(self._executor)
+        self._probe = None
+        self._line.clear()
         for job in self._jobs.copy():
             self._cancel(job)
             self._futures.pop(job, None)
@@ -114,6 +129,14 @@ class ExternalExecutor:
                 what = f"failed while it had step {job.info.name}"
                 self._settle(job, self._lost(what, error, reason))
             self._jobs.discard(job)
+
+    def _enqueue(self, job: Job, number: int) -> None:
+        self._line.append((job, number))
+        self._advance()
+
+    def _advance(self) -> None:
+        while self._line and self._probe is None:
+            self._submit(*self._line.popleft())
 
     def _submit(self, job: Job, number: int) -> None:
         """Pass a job to the executor, or fail it if that is impossible.
@@ -132,6 +155,9 @@ class ExternalExecutor:
             )
         else:
             ready = self._ready(number)
+        if isinstance(ready, Executor) and (gate := job.gate) and not gate.opened.done:
+            self._approach_gate(job, number, gate, ready)
+            return
         if not job.take(self):
             self._jobs.discard(job)
             return
@@ -147,6 +173,48 @@ class ExternalExecutor:
             # These errors mean that it is broken or shut down. Others may be the step's own fault.
             reason = Reason.NOT_BEGUN if isinstance(error, RuntimeError) else Reason.HOST_LOST
             self._settle(job, self._lost(f"did not accept step {job.info.name}", error, reason))
+
+    def _approach_gate(self, job: Job, number: int, gate: StartGate, executor: Executor) -> None:
+        """Have the job's start recorded, which in a pool waits until there is room for it."""
+        if not isinstance(executor, futures.ThreadPoolExecutor | futures.ProcessPoolExecutor):
+            self._jobs.discard(job)  # ``begin`` adds it again, unless it is given up first
+            self._back.put(gate.ask, partial(self.begin, job))
+            self._back.flush()
+            return
+        try:
+            probe = self._probe = executor.submit(int)
+        except Exception as error:  # noqa: BLE001  # a subclass may raise anything
+            self._discard(executor)
+            self._fail_waiting(job, error)
+            return
+        probed = partial(self._probed, job, number, gate, executor, probe)
+        probe.add_done_callback(lambda _: self._calls.put(probed))
+
+    def _probed(
+        self, job: Job, number: int, gate: StartGate, pool: Executor, probe: Future[int]
+    ) -> None:
+        """The pool has room for the job, or has failed."""
+        if probe is not self._probe:
+            return  # it was abandoned
+        self._probe = None
+        error = futures.CancelledError() if probe.cancelled() else probe.exception()
+        self._jobs.discard(job)
+        if error is not None:
+            if isinstance(error, BrokenExecutor):
+                self._discard(pool)
+            self._fail_waiting(job, error)
+        elif not (job.is_taken or self._is_closed) and wait_in_thread(
+            gate, self._back, partial(self.begin, job)
+        ):
+            self._jobs.add(job)
+            self._submit(job, number)
+        self._advance()
+
+    def _fail_waiting(self, job: Job, error: BaseException) -> None:
+        if job.take(self):
+            what = f"failed while step {job.info.name} was waiting"
+            self._settle(job, self._lost(what, error, Reason.NOT_BEGUN))
+        self._jobs.discard(job)
 
     def _ready(self, number: int) -> Executor | Outcome:
         """Return the executor, or the failure of the job with this number if there is none."""

@@ -17,12 +17,12 @@ from typing import Final
 
 import trio
 
-from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.concurrency.gil import PACER, EngineLoop, Enrolled, PacedBody
 from flowactor.machine.attempts.reasons import Reason
 from flowactor.orms.attempts import invoke_with_own_connections
 from flowactor.steps.attempts.endings import ended_by, withdrawal
+from flowactor.steps.attempts.gate import wait_in_thread
 from flowactor.steps.attempts.stop_evidence import STOP_CHECK
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.jobs import Job
@@ -33,9 +33,6 @@ from flowactor.steps.task_modules import import_task, needs_import
 from flowactor.steps.variables import StepVariables
 from flowactor.workflow import step_context
 from flowactor.workflow.engine.errors.tracebacks import stopped_at
-
-_GATE_WAIT_SECONDS: Final = 1.0
-"""How long a thread keeps its permit while the start of its step is being recorded."""
 
 
 class WorkerThreads:
@@ -107,21 +104,13 @@ class WorkerThreads:
                 PACER.deliver_soon(self._back.flush)
 
     def _pass_gate(self, job: Job) -> bool:
-        """In the worker thread: wait until the job may begin. Return False if that takes too long,
-        as in a group without a majority. The job then gets another thread once its gate is open.
+        """In the worker thread: wait until the job may begin. Return False if that takes too long.
+        The job then gets another thread once its gate is open.
         """
         gate = job.gate
         if gate is None or gate.opened.done or job.is_given_up:
             return True
-        opened = TimedQueue[None]()
-        self._back.put(gate.ask, partial(opened.put, None))
-        self._back.flush()
-        try:
-            opened.get(_GATE_WAIT_SECONDS)
-        except Empty:
-            self._back.put(gate.ask, partial(self.begin, job))
-            return False
-        return True
+        return wait_in_thread(gate, self._back, partial(self.begin, job))
 
 
 def _perform(job: Job, paced: PacedBody) -> Outcome | None:

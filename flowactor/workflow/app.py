@@ -178,9 +178,13 @@ class App:
     If one of the ``executors`` cannot be created or loses a step, the attempt fails with
     ``WorkerLost`` and is retried. The attempt also starts again if the node restarts. Its
     ``start_to_close`` includes the time in the executor's queue. A cancellation or a timeout
-    cancels the future, but a body that has started usually keeps running. The node cannot see the
-    body start, so after a crash, an at-most-once step has an unknown outcome even if it was only
-    queued.
+    cancels the future, but a body that has started usually keeps running.
+
+    A step that must not be repeated is submitted to a ``ThreadPoolExecutor`` or a
+    ``ProcessPoolExecutor`` only when the pool has room, so it survives a crash while it waits.
+    Later steps wait behind it, and that wait does not count toward their ``start_to_close``. With
+    any other executor, the node cannot tell a queued body from a running one, so both have an
+    unknown outcome after a crash.
 
     Args:
         workflows: functions and classes decorated with ``@workflow``; may contain several versions

@@ -94,6 +94,18 @@ def dies_once() -> int:
     return fa.step_info().attempt
 
 
+@fa.step(on="engine", at_most_once=True)
+def pays(path: str) -> None:
+    with Path(path).open("a") as ledger:
+        ledger.write("paid")
+
+
+@fa.step(on="engine", retry=ONCE)
+def waits_and_dies(path: str) -> None:
+    waits.function(path)
+    os._exit(1)
+
+
 @fa.workflow
 async def impatient(path: str) -> str:
     try:
@@ -104,4 +116,4 @@ async def impatient(path: str) -> str:
 
 
 STEPS = (mirror, fails_twice, sold_out, exits, beats, streams, watched, with_trio, with_asyncio)
-LISTED = (*STEPS, waits, dies_once, impatient)
+LISTED = (*STEPS, waits, dies_once, impatient, pays, waits_and_dies)

@@ -40,10 +40,10 @@ def dask_executors(closing: ExitStack):
     return partial(client.get_executor, pure=False)
 
 
-def start_node(closing: ExitStack, directory, create):
+def start_node(closing: ExitStack, directory, create, **options):
     """Return the client of a node that has an executor for the steps' label."""
     app = fa.App(steps.LISTED, executors={"engine": create})
-    config = fa.NodeConfig(data=directory, listen="127.0.0.1:0", bootstrap=True)
+    config = fa.NodeConfig(data=directory, listen="127.0.0.1:0", bootstrap=True, **options)
     return closing.enter_context(fa.sync.Node(app, config)).client
 
 
@@ -127,6 +127,14 @@ def test_a_cancelled_run_ends_without_its_body(client, tmp_path):
     assert client.execute(steps.mirror.run, Point(1, 2))[0] == Point(2, 1)
 
 
+def test_an_at_most_once_step_runs_once(client, tmp_path):
+    """Each body waits until its start is recorded."""
+    ledgers = [tmp_path / name for name in "abc"]
+    for run in [client.start(steps.pays.run, str(ledger)) for ledger in ledgers]:
+        run.result()
+    assert [ledger.read_text() for ledger in ledgers] == ["paid"] * 3
+
+
 def test_a_replaced_step_runs_in_the_test(client):
     """A fake cannot be imported by another process, so it does not go to the executor."""
     with steps.mirror.replaced(lambda point: (point, os.getpid(), "fake")):
@@ -143,11 +151,11 @@ def test_a_process_that_dies_costs_one_attempt(client, engine):
 # -- the life of an executor ----------------------------------------------------------------------
 
 
-class WatchedPool(ThreadPoolExecutor):
-    """Keeps its futures, and notes its shutdown."""
+class Watched:
+    """Makes a pool keep its futures, and note its shutdown."""
 
-    def __init__(self):
-        super().__init__(1)
+    def __init__(self, *options):
+        super().__init__(1, *options)
         self.futures = []
         self.was_shut_down = threading.Event()
 
@@ -158,6 +166,48 @@ class WatchedPool(ThreadPoolExecutor):
     def shutdown(self, *args, **kwargs):
         super().shutdown(*args, **kwargs)
         self.was_shut_down.set()
+
+
+class WatchedPool(Watched, ThreadPoolExecutor):
+    pass
+
+
+class WatchedProcesses(Watched, ProcessPoolExecutor):
+    def __init__(self):
+        super().__init__(get_context("spawn"))
+
+
+@pytest.mark.parametrize("kind", [WatchedPool, WatchedProcesses])
+def test_an_at_most_once_step_that_waits_for_a_pool_survives_its_node(tmp_path, kind):
+    """The node ends without a drain, while another body occupies the pool."""
+    pool, busy, ledger = kind(), tmp_path / "busy", tmp_path / "ledger"
+    with ExitStack() as closing:
+        client = start_node(closing, tmp_path / "data", lambda: pool, drain=0)
+        first = client.start(steps.waits.run, str(busy))
+        until(busy.exists)
+        client.start(steps.pays.run, str(ledger), id="payment")
+        until(lambda: len(pool.futures) == 2)
+        first.terminate()
+    busy.unlink()
+    with ExitStack() as closing:
+        start_node(closing, tmp_path / "data", kind).get_handle("payment").result()
+    assert ledger.read_text() == "paid"
+
+
+def test_an_at_most_once_step_that_waits_for_a_pool_survives_its_crash(tmp_path):
+    """The process dies in the body of another step."""
+    pools, busy, ledger = [WatchedProcesses()], tmp_path / "busy", tmp_path / "ledger"
+    futures = pools[0].futures
+    with ExitStack() as closing:
+        client = start_node(closing, tmp_path, lambda: pools.pop() if pools else process_pool())
+        client.start(steps.waits_and_dies.run, str(busy))
+        until(busy.exists)
+        payment = client.start(steps.pays.run, str(ledger))
+        until(lambda: len(futures) == 2)
+        busy.unlink()
+        payment.result()
+        assert [each.reason for each in payment.history() if each.reason] == ["not_begun"]
+    assert ledger.read_text() == "paid"
 
 
 def test_a_queued_body_is_cancelled(tmp_path):
@@ -217,9 +267,12 @@ def test_an_unusable_executor_is_created_again(tmp_path):
 def test_a_worker_has_executors_too(tmp_path):
     """The node only knows the label, and the worker submits the body to its pool."""
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
-    app = fa.App([steps.mirror], executors={"engine": partial(ThreadPoolExecutor, 1, "pool")})
-    with fa.sync.Node(fa.App([steps.mirror]), config) as node, fa.sync.Worker(app, node.address):
+    listed = [steps.mirror, steps.pays]
+    app = fa.App(listed, executors={"engine": partial(ThreadPoolExecutor, 1, "pool")})
+    with fa.sync.Node(fa.App(listed), config) as node, fa.sync.Worker(app, node.address):
         assert node.client.execute(steps.mirror.run, Point(1, 2))[2].startswith("pool")
+        node.client.execute(steps.pays.run, str(tmp_path / "ledger"))
+    assert (tmp_path / "ledger").read_text() == "paid"
 
 
 def test_the_function_must_return_an_executor(tmp_path):

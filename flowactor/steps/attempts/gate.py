@@ -6,9 +6,15 @@ runner asks at the gate when nothing remains but to call the body.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency import Promise
+from flowactor.concurrency.bridge.crossing import Crossing
+
+_THREAD_WAIT_SECONDS: Final = 1.0
+"""How long a thread keeps its place free while the start of a step is being recorded."""
 
 
 class StartGate:
@@ -37,3 +43,19 @@ class StartGate:
 
     def _pass(self) -> None:
         self._go()
+
+
+def wait_in_thread(gate: StartGate, back: Crossing, later: Callable[[], None]) -> bool:
+    """Ask at the gate from another thread, and wait until it opens. Return False if that takes too
+    long, as in a group without a majority. The event loop then calls ``later`` once it is open.
+    """
+    opened = TimedQueue[None]()
+    back.put(gate.ask, partial(opened.put, None))
+    back.flush()
+    try:
+        opened.get(_THREAD_WAIT_SECONDS)
+    except Empty:
+        back.put(gate.ask, later)
+        back.flush()
+        return False
+    return True
