@@ -79,6 +79,7 @@ from flowactor.workflow import (
 )
 from flowactor.workflow.functions import Startable, WorkflowType
 from flowactor.workflow.names import checked_name
+from flowactor.workflow.starting.calls import check_options
 from flowactor.workflow.starting.checks import checked_seconds
 from flowactor.workflow.starting.keywords import (
     OMITTED_NONE,
@@ -209,8 +210,7 @@ class Client:
             arguments=call.arguments,
             origin=NodeId(0),  # the node that receives the request fills this in
             key=UNIQUE_ID_PREFIX + call.start_key if call.start_key and has_choice else "",
-            # With another version, the caller has chosen other code.
-            declared=call.declared if fields["version"] == call.version else "",
+            declared=call.declared_for(fields["version"]),
             **fields,
         )
 
@@ -240,7 +240,8 @@ class Client:
         self, workflow_type: str, arguments_json: str, **options: Unpack[RunOptions]
     ) -> Call:
         """Like ``fa.call``, with the arguments as for ``start_json``."""
-        call = typed_calls.call(workflow_type, **options)
+        check_options("call_json", options, RunOptions.__annotations__)
+        call = Call(workflow_type, b"", Any).with_options(options)
         return await with_json(self._sender, call, arguments_json)
 
     @overload
@@ -334,6 +335,8 @@ class Client:
         at_latest = value_of(at_latest)
         is_whole = isinstance(workflow, Call) and not (args or options)
         call: Call = workflow if is_whole else typed_calls.call(workflow, *args, **options)
+        if isinstance(workflow, str):
+            call = typed_calls.with_described_options(call, args, named | options)
         if isinstance(workflow, str | Call):  # bad arguments would overwrite earlier valid ones
             await check_call(self._sender, call)
         # A built-in actor for each workflow type and id collects the calls, and answers with the

@@ -2,12 +2,15 @@
 
 # ruff: noqa: A002
 
+from datetime import timedelta
 from functools import partial
 
 import pytest
 
 import flowactor as fa
+from flowactor.workflow import definition_of
 from flowactor.workflow.engine.interpreter import RefusedCall
+from flowactor.workflow.starting import keywords
 from tests.cluster.harness import cluster
 from tests.features.sealing.key_rings import parked
 from tests.workflow.driver import Driver
@@ -23,6 +26,12 @@ async def remind_all(id: str | None = "all", timeout: int | None = 30, data: str
 @fa.workflow
 async def numbered(id: int = 1) -> int:
     return id
+
+
+@fa.workflow
+async def report(
+    delay: timedelta = timedelta(0), attributes: dict[str, str] | None = None
+) -> None: ...
 
 
 @fa.actor
@@ -66,6 +75,45 @@ async def test_the_calls_of_a_client(tmp_path, autojump_clock):
         assert await mailer.update(Mailer.resend, "ann", id="fourth") == "ann"
         await mailer.signal(Mailer.expire)
         assert "'key' is both a parameter" in await parked(client.get_handle("Mailer/a"))
+
+
+async def test_a_node_checks_a_workflow_that_the_client_has_not_imported(
+    tmp_path, autojump_clock, monkeypatch
+):
+    """The client has only the name, so it tells the node which options it was given."""
+    monkeypatch.setattr(keywords, "imported_definitions", lambda _name: [])
+    async with cluster(tmp_path, fa.App([remind_all, numbered, report]), 1) as c:
+        client = c.client(1)
+        later = fa.call("remind_all", "acme", timeout=5)
+        calls = [
+            partial(client.start, "remind_all", id="acme"),
+            partial(client.start, "remind_all", id="ü" * 400, version=1),
+            partial(client.execute, "remind_all", "acme", timeout=None),
+            partial(client.start, "report", delay=timedelta(days=1)),
+            partial(client.start, "report", attributes={"color": "red"}),
+            partial(client.debounce, "remind_all", id="acme", quiet=1),
+            partial(client.debounce, "remind_all", "acme", id="a", quiet=1, timeout=5),
+            partial(client.start, later),
+            partial(client.start, fa.Call.from_bytes(later.to_shared_bytes())),
+            partial(client.schedules.put, fa.Schedule("s", later, every=60)),
+        ]
+        for call in calls:
+            with pytest.raises(fa.InvalidInput, match=BOTH):
+                await call()
+        assert await client.select().count() == 0
+        assert await client.execute("remind_all", "acme", id="first") == "acme 30"
+        assert await client.execute("remind_all", "acme", timeout=30) == "acme 30"
+        assert await client.execute(fa.call("remind_all"), id="second") == "all 30"
+        assert await client.execute("numbered", id="third") == 1
+        from_json = await client.call_json("remind_all", '["acme", 9]', timeout=5)
+        assert await client.execute(from_json) == "acme 9"
+
+
+@pytest.mark.parametrize("text", ["[", "[1]", "[-1, {}]", '[0, {"id": [[]]}]', "[" * 1000])
+def test_a_malformed_list_of_options_is_refused(text):
+    """A node does not trust its clients."""
+    with pytest.raises(fa.InvalidInput, match="options of the start are malformed"):
+        keywords.check_described_options(definition_of(remind_all), text)
 
 
 def test_calls_and_scripts(tmp_path):

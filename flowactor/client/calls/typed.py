@@ -10,6 +10,8 @@ code of undeclared classes.
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from typing import Any, Concatenate, ParamSpec, TypeVarTuple, Unpack, overload
 
+from attrs import evolve
+
 from flowactor.client.calls.start_policy import StartOptions
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
@@ -41,6 +43,7 @@ from flowactor.workflow.starting.calls import (
 from flowactor.workflow.starting.keywords import (
     check_handler_keywords,
     check_keywords,
+    describe_options,
     value_of,
 )
 
@@ -91,8 +94,23 @@ def call(  # type: ignore[misc]  # mypy compares *Ts with *Any
         return adapted
     kwargs = take_keywords(workflow, args, others, RunOptions.__annotations__)
     check_options("call", others, RunOptions.__annotations__)
-    check_keywords(workflow, args, others)
-    return workflow_call(workflow, args, kwargs).with_options(others)
+    return _checked_call(workflow, args, kwargs, others).with_options(others)
+
+
+def _checked_call(
+    workflow: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any], options: Mapping[str, Any]
+) -> Call:
+    """Like ``workflow_call``, but refuses an option that may be meant as an argument."""
+    check_keywords(workflow, args, options)
+    encoded = workflow_call(workflow, args, kwargs)
+    return with_described_options(encoded, args, options) if isinstance(workflow, str) else encoded
+
+
+def with_described_options(given: Call, args: tuple[Any, ...], options: Mapping[str, Any]) -> Call:
+    """Let the node check the options of a start by name, since only it may know the parameters."""
+    if ACTIVE.scheduler is not None:  # no node receives a request for a child
+        return given
+    return evolve(given, declared=describe_options(args, options))
 
 
 def take_keywords(
@@ -158,8 +176,7 @@ def call_to_start(workflow: Any, args: tuple[Any, ...], given: Any, **named: obj
         kwargs = take_keywords(workflow, args, used, {*named, *StartOptions.__annotations__})
         for name in kwargs:
             del given[name]
-        check_keywords(workflow, args, named | given)
-        return workflow_call(workflow, args, kwargs)
+        return _checked_call(workflow, args, kwargs, named | given)
     if args:
         raise InvalidInput(
             f"the call of {workflow.name} already has its arguments: pass all of them to fa.call"

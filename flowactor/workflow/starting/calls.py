@@ -72,6 +72,11 @@ def check_options(what: str, given: Collection[str], known: Collection[str]) -> 
             )
 
 
+def describes_options(declared: str) -> bool:
+    """True if ``Call.declared`` belongs to a start by name (``keywords.describe_options``)."""
+    return declared.startswith("[")
+
+
 @frozen
 class Call:
     """An encoded workflow call, together with its result type."""
@@ -90,7 +95,8 @@ class Call:
     """See ``extending.repeatable``."""
     # Where the workflow is declared, unless it was given by name. It is not stored (``namesakes``).
     module: str = field(default="", repr=False, eq=False, kw_only=True)
-    # Tells the node which function is meant (``namesakes.description_of_start``).
+    # Tells the node which function is meant (``namesakes.description_of_start``), or which options
+    # a start by name has (``keywords.describe_options``).
     declared: str = field(default="", repr=False, eq=False, kw_only=True)
     # Reads the arguments for a replay that compares them, if the workflow's own signature cannot.
     compared_by: Signature | None = field(default=None, repr=False, eq=False, kw_only=True)
@@ -119,9 +125,15 @@ class Call:
             place_of(get("queue"), get("key"), get("priority")) or self.place,
             self.start_key,
             module=self.module,
-            declared=self.declared if get("version") in (None, 0, self.version) else "",
+            declared=self.declared_for(get("version") or self.version),
             compared_by=self.compared_by,
         )
+
+    def declared_for(self, version: int) -> str:
+        """What to tell the node in a start of this version. With another version than the call's,
+        the caller has chosen other code.
+        """
+        return self.declared if version == self.version or describes_options(self.declared) else ""
 
     def in_current_context(self) -> "Call":
         """Return the call with the caller's context. Values of the context in which the call was

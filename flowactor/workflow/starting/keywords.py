@@ -6,9 +6,15 @@ accepted only if it cannot have been meant for the parameter, or if that makes n
 
 In workflow code, the run is parked instead of getting an error. A deploy can add such a parameter
 to another workflow, and the history of its callers must still replay.
+
+A client may know a workflow only by its name. It then *describes* the options that it was given,
+and the node that has the workflow applies the same rule.
 """
 
+import json
 from collections.abc import Mapping
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final, TypeVar
 
 from flowactor._support.lazy_classes import frozen
@@ -29,6 +35,15 @@ from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.starting.calls import Call
 
 T = TypeVar("T")
+
+_DESCRIBED_CHARACTERS_MAX: Final = 64
+"""Of each string, so that the description of all options fits into a name."""
+_SAMPLES: Final[dict[str, object]] = {
+    "datetime": datetime.fromtimestamp(0, UTC),
+    "dict": {},
+    "timedelta": timedelta(seconds=1),
+}
+"""An option of one of these types is described only by the type. The node tries this value."""
 
 
 @frozen(repr=False)
@@ -70,7 +85,7 @@ def check_keywords(workflow: Any, args: tuple[Any, ...], options: Mapping[str, A
     else:
         definitions = [definition_of(workflow)]
     # A name may stand for several versions. The clash is certain only if all of them have it.
-    clashes = [_swallowed(each.run, args, options) for each in definitions]
+    clashes = [_swallowed(each.run, len(args), options) for each in definitions]
     if clashes and all(clashes):
         _refuse(clashes[0], definitions[0].name, "start")
 
@@ -89,13 +104,49 @@ def check_call_keywords(
     signature: Signature, function: str, args: tuple[Any, ...], options: Mapping[str, Any]
 ) -> None:
     """Like ``check_keywords``, for any call of a function with this signature and name."""
-    if has_level(REFUSED_MISTAKES) and (name := _swallowed(signature, args, options)):
+    if has_level(REFUSED_MISTAKES) and (name := _swallowed(signature, len(args), options)):
         _refuse(name, function, "call")
 
 
-def _swallowed(signature: Signature, args: tuple[Any, ...], options: Mapping[str, Any]) -> str:
+def describe_options(args: tuple[Any, ...], options: Mapping[str, Any]) -> str:
+    """Describe a start by name as the JSON ``[NUMBER OF ARGUMENTS, {OPTION: VALUE}]``. Return an
+    empty string if it has no option that a parameter could take.
+    """
+    described: dict[str, object] = {}
+    for name, value in options.items():
+        if isinstance(value, str):
+            described[name] = value[:_DESCRIBED_CHARACTERS_MAX].encode("ascii", "replace").decode()
+        elif value is None or isinstance(value, int | float):
+            described[name] = value
+        elif kinds := [kind for kind, x in _SAMPLES.items() if isinstance(value, type(x))]:
+            described[name] = kinds
+    return json.dumps([len(args), described]) if described else ""
+
+
+def check_described_options(definition: WorkflowDefinition, description: str) -> None:
+    """Like ``check_keywords``, on a node that has received the result of ``describe_options``.
+
+    Raises:
+        InvalidInput: an option may be meant as an argument.
+    """
+    if name := _swallowed(definition.run, *_read_options(description)):
+        raise InvalidInput(_explained(name, definition.name, "start"))
+
+
+def _read_options(description: str) -> tuple[int, dict[str, object]]:
+    with suppress(ValueError, LookupError, TypeError, RecursionError):
+        match json.loads(description):
+            case [int(count), dict(described)] if count >= 0:
+                return count, {
+                    name: _SAMPLES[value[0]] if isinstance(value, list) else value
+                    for name, value in described.items()
+                }
+    raise InvalidInput(f"the options of the start are malformed: {description:.80}")
+
+
+def _swallowed(signature: Signature, positional: int, options: Mapping[str, Any]) -> str:
     """The name of an option that may be meant for a parameter, or "" if there is none."""
-    for name in signature.names[len(args) :]:
+    for name in signature.names[positional:]:
         value = options.get(name, OMITTED_NONE)
         # Without a default, the missing argument is an error anyway.
         if isinstance(value, _Omitted) or name not in signature.defaults:
@@ -111,12 +162,16 @@ def _swallowed(signature: Signature, args: tuple[Any, ...], options: Mapping[str
     return ""
 
 
-def _refuse(name: str, function: str, what: str) -> None:
-    text = (
+def _explained(name: str, function: str, what: str) -> str:
+    return (
         f"{name!r} is both a parameter of {function} and an option of the {what}, so the parameter"
         " would not get this value. Pass the argument by position, or rename the parameter. If you"
         " mean the option, pass the parameter's default by position"
     )
+
+
+def _refuse(name: str, function: str, what: str) -> None:
+    text = _explained(name, function, what)
     if ACTIVE.scheduler is None:
         raise TypeError(text)
     site = call_sites.described(call_sites.here(""))
