@@ -23,7 +23,7 @@ from flowactor.tasks.options import TaskOptions
 from flowactor.tasks.periodic import has_started, listed_schedules
 from flowactor.tasks.sources import LOCAL_FORM, BoundJob
 from flowactor.workflow import FAIL_ON_ERROR, Retention, step
-from flowactor.workflow.starting.calls import Call
+from flowactor.workflow.starting.calls import Call, Meant
 
 
 class DeclaredTask:
@@ -118,7 +118,7 @@ def job_call(job: Job, queue: str, retention: Retention | None, key: str | None 
         retention=retention,
     )
     # Nodes list ``task_workflow`` under this name on purpose, so the modules must not be compared.
-    return attrs.evolve(start, module="")
+    return attrs.evolve(start, meant=Meant())
 
 
 def before_its_queue(start: Call) -> Call:

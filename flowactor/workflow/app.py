@@ -399,4 +399,4 @@ class App:
 
 def wrong_start(app: App, call: Call) -> str:
     """Explain that the app would run another function than the call means; otherwise empty."""
-    return call.module and wrong_workflow(app.find(call.name, call.version), call.module)
+    return call.module and wrong_workflow(app.find(call.name, call.version), call.meant.definition)

@@ -1,8 +1,8 @@
 """Tells when one function would run in place of another that has the same name.
 
 Starts, schedules, children and the steps of workers keep only a function's name. If ``mail.send``
-is listed and ``sms.send`` is started, a mail would be sent. So a call also notes the module of its
-function, which is compared wherever the app is at hand.
+is listed and ``sms.send`` is started, a mail would be sent. So a call also notes its function,
+which is compared wherever the app is at hand.
 
 **Across processes.** A client tells the node the module and the *identity* of the called function,
 and a node tells them to a worker. The identity is a digest of the module, the qualified name and
@@ -13,8 +13,7 @@ refused only if one side has both functions: it has imported them, or its source
 Two declarations are meant to be the same function if:
 
 - They are in one file, with the same qualified name and the same captured values. A script can be
-  imported twice, and a notebook can redefine them. For children and the app's schedules, one file
-  is enough.
+  imported twice, and a notebook can redefine them.
 - The called one is a stub, whose body always raises an error or does nothing.
 - The listed one is a fake. It has taken the called function's own name with ``name=``, or it is
   declared in a test file.
@@ -35,8 +34,10 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from flowactor._support.source_search import source_file, written_in
+from flowactor.levels import DECLARED_FUNCTIONS
+from flowactor.limits import LEVEL
 from flowactor.workflow.declarations import declared_as
-from flowactor.workflow.definition import WorkflowDefinition, imported_definitions
+from flowactor.workflow.definition import WorkflowDefinition
 from flowactor.workflow.steps.call_data import data_digest, inputs_of
 
 _TEST_FILE: Final = re.compile(r"test_.*|.*_test|tests|conftest|fakes|mocks")
@@ -61,7 +62,8 @@ class Declared(NamedTuple):
 
 def wrong_function(name: str, called: Declared, listed: Declared) -> str:
     """Explain that ``listed`` would run in place of ``called``. Empty if that is intended."""
-    if _is_one_file(called, listed) or _is_stub(called.function):
+    is_built_in = str(called.module).startswith("flowactor.") and _is_one_file(called, listed)
+    if is_built_in or _is_same(called, listed) or _is_stub(called.function):
         return ""
     return _refusal(name, called.module, called.python_name, listed)
 
@@ -80,16 +82,20 @@ def _refusal(name: str, module: str, python_name: str, listed: Declared) -> str:
     )
 
 
-def wrong_workflow(listed: WorkflowDefinition | None, module: str) -> str:
-    """Like ``wrong_function``, for a start of the workflow with this type and version in
-    ``module``. That is empty for a start by name.
+def wrong_workflow(
+    listed: WorkflowDefinition | None, called: WorkflowDefinition | None, level: int = LEVEL
+) -> str:
+    """Like ``wrong_function``, for a start of ``called``, which is None for a start by name.
+    ``level`` is that of the parent, if there is one.
     """
-    if listed is None or module in ("", listed.cls.__module__):
+    if listed is None or called is None or listed.version != called.version:
         return ""
-    for called in imported_definitions(listed.name):
-        if (called.cls.__module__, called.version) == (module, listed.version):
-            return wrong_function(listed.name, _declared(called), _declared(listed))
-    return ""
+    if listed.run.function is called.run.function:
+        return ""
+    meant, found = _declared(called), _declared(listed)
+    if level < DECLARED_FUNCTIONS and _is_one_file(meant, found):
+        return ""
+    return wrong_function(listed.name, meant, found)
 
 
 def description_of_start(definition: WorkflowDefinition) -> str:

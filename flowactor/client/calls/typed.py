@@ -36,6 +36,7 @@ from flowactor.workflow.namesakes import description_of_start
 from flowactor.workflow.starting.calls import (
     Call,
     Enqueueable,
+    Meant,
     RunOptions,
     adapted_call,
     check_options,
@@ -202,8 +203,8 @@ def workflow_call(
         arguments,
         signature.returns,
         definition.version,
-        module=definition.cls.__module__,
-        # Workflow code must not read source files, and its children are checked by ``module``.
+        meant=Meant(definition),
+        # Workflow code must not read source files, and its children are checked by ``meant``.
         declared=description_of_start(definition) if ACTIVE.scheduler is None else "",
     )
 

@@ -41,6 +41,7 @@ from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
 
 if TYPE_CHECKING:
+    from flowactor.workflow.definition import WorkflowDefinition
     from flowactor.workflow.engine.scheduler import Scheduler
 
 
@@ -127,12 +128,12 @@ class RunOutbox:
 
     Attributes:
         ends: pending requests for the outcome of other runs, by workflow id and run id.
-        started: the type, version and module of each new child whose function is not checked yet.
+        started: the type, version and definition of each new child that is not checked yet.
     """
 
     def __init__(self, scheduler: "Scheduler") -> None:
         self.ends: Final[dict[tuple[str, str], SentMessage]] = {}
-        self.started: Final[dict[tuple[str, int, str], None]] = {}
+        self.started: Final[dict[tuple[str, int, WorkflowDefinition | None], None]] = {}
         self._scheduler: Final = scheduler
         # The messages whose answer or reply is still expected.
         self._sent: Final[dict[StepKey, SentMessage]] = {}

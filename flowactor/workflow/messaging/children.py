@@ -157,8 +157,8 @@ async def _child(
     outbox = scheduler.outbox
     if scheduler.replay.recorded is None and not isinstance(workflow, str):
         is_call = isinstance(workflow, Call)
-        module = workflow.module if is_call else definition_of(workflow).cls.__module__
-        outbox.started[call.name, start.version, module] = None
+        meant = workflow.meant.definition if is_call else definition_of(workflow)
+        outbox.started[call.name, start.version, meant] = None
     explicit_id = options.get("id")
     key = outbox.key(task, f"start {call.name}")
     run_id = id_of_message(scheduler.info.run_id, key)

@@ -23,6 +23,7 @@ from flowactor.machine.retention.attributes import Attribute, Filing, check_fili
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.attributes import Retention, encode_start_options
 from flowactor.workflow.contexts import attach_context
+from flowactor.workflow.definition import WorkflowDefinition
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.names import checked_name
@@ -77,6 +78,18 @@ def describes_options(declared: str) -> bool:
     return declared.startswith("[")
 
 
+@frozen(eq=False)
+class Meant:
+    """The workflow from which a call was made. A pickled call loses it, because a workflow that a
+    factory has made cannot be pickled.
+    """
+
+    definition: WorkflowDefinition | None = None
+
+    def __reduce__(self) -> tuple[type["Meant"], tuple[()]]:
+        return Meant, ()
+
+
 @frozen
 class Call:
     """An encoded workflow call, together with its result type."""
@@ -93,13 +106,18 @@ class Call:
     # restore.
     start_key: str = field(default="", repr=False)
     """See ``extending.repeatable``."""
-    # Where the workflow is declared, unless it was given by name. It is not stored (``namesakes``).
-    module: str = field(default="", repr=False, eq=False, kw_only=True)
+    # The workflow, unless it was given by name. It is not stored (``namesakes``).
+    meant: Meant = field(default=Meant(), repr=False, eq=False, kw_only=True)
     # Tells the node which function is meant (``namesakes.description_of_start``), or which options
     # a start by name has (``keywords.describe_options``).
     declared: str = field(default="", repr=False, eq=False, kw_only=True)
     # Reads the arguments for a replay that compares them, if the workflow's own signature cannot.
     compared_by: Signature | None = field(default=None, repr=False, eq=False, kw_only=True)
+
+    @property
+    def module(self) -> str:
+        """The module that declares its workflow, or an empty string if only the name is known."""
+        return "" if self.meant.definition is None else self.meant.definition.cls.__module__
 
     @property
     def task(self) -> str:
@@ -124,7 +142,7 @@ class Call:
             timeout_ns(get("timeout")) or self.timeout_ns,
             place_of(get("queue"), get("key"), get("priority")) or self.place,
             self.start_key,
-            module=self.module,
+            meant=self.meant,
             declared=self.declared_for(get("version") or self.version),
             compared_by=self.compared_by,
         )

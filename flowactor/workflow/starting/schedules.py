@@ -44,7 +44,7 @@ class _EncodedStart(bytes):
     to the schedule.
     """
 
-    origin: dict[str, str]
+    origin: dict[str, Any]
 
 
 def _start(start: Call | bytes | Enqueueable) -> bytes:
@@ -54,7 +54,7 @@ def _start(start: Call | bytes | Enqueueable) -> bytes:
     if isinstance(given, bytes):
         return given
     encoded = _EncodedStart(given.to_bytes(described=True))
-    encoded.origin = {"module": given.module, "declared": given.declared}
+    encoded.origin = {"meant": given.meant, "declared": given.declared}
     return encoded
 
 

@@ -27,3 +27,14 @@ def resizer(width):
 
 
 thumbnail, poster = resizer(100), resizer(4000)
+
+
+def reminder(days):
+    @fa.workflow
+    async def remind() -> int:
+        return days
+
+    return remind
+
+
+daily, weekly = reminder(1), reminder(7)

@@ -1,5 +1,6 @@
 """A function never runs in place of another one with the same name."""
 
+import pickle
 import secrets
 import sys
 from importlib import import_module
@@ -20,6 +21,7 @@ from flowactor.workflow.namesakes import (
     wrong_description,
     wrong_function,
     wrong_step,
+    wrong_workflow,
 )
 from tests.cluster.harness import cluster
 from tests.features.workers import namesakes_mail as mail
@@ -48,6 +50,12 @@ async def parent(is_sms: bool) -> str:
 
 
 @fa.workflow
+async def parent_of_twin(days: int, is_call: bool) -> int:
+    child = mail.reminder(days)
+    return int(await fa.execute_child(fa.call(child) if is_call else child))
+
+
+@fa.workflow
 async def both_steps() -> list[str]:
     return [await mail.send(), await sms.send()]
 
@@ -71,6 +79,36 @@ def test_an_app_refuses_a_schedule_for_the_other_function():
     assert app(mail.send.run).schedules[0].call.name == app("send").schedules[0].call.name
     with pytest.raises(fa.ConfigurationError, match=f"schedule s: .*{REFUSAL}"):
         app(sms.send.run)
+
+
+def test_an_app_refuses_a_schedule_for_another_function_of_the_same_factory():
+    """A function that the factory has made from the same values is accepted."""
+
+    def app(workflow):
+        return fa.App([mail.daily], schedules=[fa.Schedule("s", fa.call(workflow), every=60)])
+
+    assert pickle.loads(pickle.dumps(app(mail.reminder(1)).schedules[0])).call.name == "remind"
+    with pytest.raises(fa.ConfigurationError, match=r"schedule s: .* as another .*remind"):
+        app(mail.weekly)
+
+
+@pytest.mark.parametrize("is_call", [False, True])
+async def test_a_parent_is_parked_before_it_starts_another_function_of_the_same_factory(
+    autojump_clock, tmp_path, is_call
+):
+    """A function that the factory has made from the same values is accepted."""
+    async with cluster(tmp_path, fa.App([parent_of_twin, mail.daily]), 1) as c:
+        assert await c.client(1).execute(parent_of_twin, 1, is_call) == 1
+        run = await c.client(1).start(parent_of_twin, 7, is_call)
+        await trio.sleep(1)
+        assert "as another" in (await run.describe()).reason
+
+
+def test_a_parent_of_an_older_level_accepts_any_function_of_the_same_file():
+    """It must end as it would have in its own release."""
+    listed, called = definition_of(mail.daily), definition_of(mail.weekly)
+    assert wrong_workflow(listed, called, DECLARED_FUNCTIONS)
+    assert not wrong_workflow(listed, called, DECLARED_FUNCTIONS - 1)
 
 
 async def test_a_client_refuses_to_start_the_other_function(autojump_clock, tmp_path):
