@@ -7,7 +7,7 @@ failures come back.
 **Bodies that must not be repeated.** An executor does not say when it calls a body, so the start is
 recorded before the body is submitted (``attempts.gate``). Such a body must therefore not wait in
 the executor's queue. The standard library's pools work in order, so a pool first gets an empty
-*probe*. When that has run, the pool has room. All later jobs wait here until then.
+probe. When that has run, the pool has room. All later jobs wait here until then.
 
 Other executors get no probes. A cluster that scales with its backlog, or that takes minutes to
 start each call, would then run only one body at a time.

@@ -10,7 +10,8 @@ import trio
 import flowactor as fa
 from flowactor.concurrency.gil import PACER
 from flowactor.limits import PERMITS_MAX
-from flowactor.steps import backlog, threads
+from flowactor.steps import backlog
+from flowactor.steps.attempts import gate
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
@@ -188,7 +189,7 @@ async def test_steps_that_wait_for_a_thread_have_not_begun(node_of, crowd_of, no
 
 async def test_a_slow_record_of_the_start_frees_the_thread(node_of, crowd_of, monkeypatch):
     """The step gets another thread afterwards, and still runs once."""
-    monkeypatch.setattr(threads, "_GATE_WAIT_SECONDS", 0)
+    monkeypatch.setattr(gate, "_THREAD_WAIT_SECONDS", 0)
     crowd = crowd_of(1)
     async with node_of(app, embedded=False) as node:
         assert await node.client.execute(fan_out, "single", 50, 0) == [1] * 50
