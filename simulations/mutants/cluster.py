@@ -14,7 +14,7 @@ from flowactor.cluster.runs.catching_up import CatchUp
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.identity import NodeId
 from flowactor.machine.level import Level
-from flowactor.machine.migration import busy_slots
+from flowactor.machine.migration import busy_slots, delays
 from flowactor.machine.migration.moves import SlotMigrations
 from flowactor.machine.migration.slots import SlotPlacement, SlotState
 from flowactor.machine.owners import stopped_bodies
@@ -64,6 +64,7 @@ from simulations.scenarios import (
     a_deploy_with_a_drain,
     a_laggard_at_night,
     a_majority_cannot_write,
+    a_saga_delays_a_move,
     a_sleeping_cluster,
     long_steps_meet_a_move_and_a_removal,
     retries_after_timeouts,
@@ -73,6 +74,7 @@ IDLE_CLUSTER = scripted(a_sleeping_cluster.STORY)
 DRAINING_CLUSTER = scripted(a_deploy_with_a_drain.STORY)
 LONG_TASKS = scripted(a_deploy_during_long_tasks.STORY)
 LONG_STEPS = scripted(long_steps_meet_a_move_and_a_removal.STORY)
+DELAYED_MOVE = scripted(a_saga_delays_a_move.STORY)
 TIMEOUTS = scripted(retries_after_timeouts.STORY)
 
 # -- configurations -------------------------------------------------------------------------------
@@ -357,6 +359,12 @@ def frozen_during_a_step(original: Original, migrations: SlotMigrations, slots: 
 def busy_slots_are_moved(original: Original, live: Any, moving: Any, since_ns: int) -> Any:
     """A move gives tasks and payouts only the time of ordinary steps."""
     return tuple(moving)
+
+
+@mutant(delays.begin_delay, rule="planned_handover", workload=DELAYED_MOVE)
+def move_is_not_delayed(original: Original, live: Any, run: Any, wait_ns: int) -> None:
+    """A move ignores the time that an owner has asked for, so a saga compensates too early."""
+    original(live, run, 0)
 
 
 @mutant(slots.narrow_move, rule="slot_hand_off", workload=LONG_STEPS)

@@ -7,6 +7,7 @@ from attrs import evolve
 import flowactor as fa
 from flowactor.client.forks import planning
 from flowactor.levels import LASTING_VERSIONS
+from flowactor.machine.actors import kept_checkpoints
 from flowactor.machine.actors.failed_messages import FailedMessages
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.clients.cluster_variables import Variables
@@ -108,16 +109,31 @@ def retry_ignores_a_refund(original: Original, cautions: Any, other: Any, *, pro
     return other
 
 
-@mutant(
-    FailedMessages.keep,
-    rule="redelivery_is_a_retry",
-    workload=scripted(a_message_is_redelivered.STORY),
-)
+REDELIVERED: Final = scripted(a_message_is_redelivered.STORY)
+
+
+@mutant(FailedMessages.keep, rule="redelivery_is_a_retry", workload=REDELIVERED)
 def failed_message_forgets_its_calls(
     original: Original, failed: Any, run: Any, event: Any, end: Any
 ) -> None:
     """A redelivered message pays again."""
     original(failed, run, event, evolve(end, delivery=None))
+
+
+@mutant(kept_checkpoints.with_checkpoints, rule="redelivery_is_a_retry", workload=REDELIVERED)
+def failed_message_forgets_its_checkpoints(
+    original: Original, live: Any, run: Any, end: Any
+) -> Any:
+    """A failed message is stored without the checkpoints of its unfinished step."""
+    kept = original(live, run, end)
+    return evolve(kept, delivery=kept.delivery and evolve(kept.delivery, checkpoints=()))
+
+
+@mutant(kept_checkpoints.inherit_checkpoints, rule="redelivery_is_a_retry", workload=REDELIVERED)
+def redelivery_ignores_kept_checkpoints(
+    original: Original, live: Any, run: Any, begin: Any
+) -> None:
+    """A redelivered step repeats its finished call of ``fa.compute``."""
 
 
 @mutant(Lineage.claim, rule="one_retry_per_run", workload=scripted(two_retries_at_once.STORY))

@@ -6,13 +6,19 @@ from attrs import evolve
 
 from flowactor.cluster.attempts.saga_bodies import SagaBodies
 from flowactor.cluster.attempts.step_reports import StepReports
+from flowactor.limits import CLEANUP_RENEWALS_MAX
 from flowactor.machine.execution import run_timeouts, steps
 from flowactor.machine.state import StepState
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
-from simulations.mutants.workload import Workload
+from simulations.mutants.workload import Workload, scripted
+from simulations.scenarios import (
+    a_signal_meets_a_timeout,
+    cleanup_meets_a_drain,
+    cleanup_meets_an_outage,
+)
 from simulations.step_cleanup import with_step_cleanup
 from simulations.workflows import app
 
@@ -30,6 +36,9 @@ def _draw(seed: int) -> Scenario:
 
 
 STEP_CLEANUP: Final = Workload(_draw)
+OUTAGE: Final = scripted(cleanup_meets_an_outage.STORY)
+DRAIN: Final = scripted(cleanup_meets_a_drain.STORY)
+LATE_SIGNAL: Final = scripted(a_signal_meets_a_timeout.STORY)
 
 
 @mutant(StepReports.wait_for_cleanup, rule="cleanup_is_awaited", workload=STEP_CLEANUP)
@@ -65,4 +74,22 @@ def timeout_skips_cleanup(original: Original, live: Any, run: Any) -> None:
 @mutant(run_timeouts.close_if_timed_out, rule="timeout_allows_cleanup", workload=STEP_CLEANUP)
 def timeout_becomes_cancellation(original: Original, live: Any, run: Any) -> bool:
     """A run that has cleaned up after its timeout closes as its code has ended."""
+    return False
+
+
+@mutant(run_timeouts._reach_second_deadline, rule="timeout_allows_cleanup", workload=OUTAGE)
+def outage_uses_up_the_cleanup(original: Original, live: Any, run: Any, timing_out: Any) -> None:
+    """A run whose time for cleanup has passed during an outage is closed at the restart."""
+    original(live, run, evolve(timing_out, renewals=CLEANUP_RENEWALS_MAX))
+
+
+@mutant(run_timeouts._is_held_back, rule="timeout_allows_cleanup", workload=DRAIN)
+def drain_uses_up_the_cleanup(original: Original, live: Any, run: Any, event: Any) -> bool:
+    """A run is closed although its draining owner has not let it clean up."""
+    return False
+
+
+@mutant(run_timeouts.is_timing_out, rule="timeout_allows_cleanup", workload=LATE_SIGNAL)
+def timed_out_run_takes_the_next_signal(original: Original, live: Any, run: Any) -> bool:
+    """A signal with a start is lost in a run that is only cleaning up."""
     return False
