@@ -61,6 +61,7 @@ NEVER_STORED = frozenset(
         "library.pictures.Arrow",
         "library.pictures.Line",
         "library.timetables._Calendar",
+        "workflow.starting.calls.Call",  # its result type is a class, which cannot be stored
     }
 )
 """Released classes that have changed since, and whose objects exist only in memory."""
