@@ -111,6 +111,19 @@ async def test_another_order_is_no_edit(tmp_path, autojump_clock):
 
 
 @pytest.mark.long
+async def test_a_pause_outlasts_a_declaration_that_differs_at_each_start(tmp_path, autojump_clock):
+    """The schedule takes the new call, and starts nothing."""
+    async with cluster(tmp_path, app(attributes={"started": 1}, report=10), 1) as c:
+        await c.client(1).schedules.pause("report", "incident")
+        edited = app(attributes={"started": 2}, report=10)
+        await deploy(c, edited)
+        await trio.sleep(30)
+        view = await c.client(1).schedules.describe("report")
+        assert view.schedule.call.filing == edited.schedules[0].call.filing
+        assert (view.paused, view.note, view.started) == (True, "incident", 0)
+
+
+@pytest.mark.long
 async def test_a_rollback_brings_a_schedule_back_with_its_pause_and_its_count(
     tmp_path, autojump_clock
 ):
