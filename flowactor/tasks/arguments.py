@@ -19,7 +19,7 @@ from typing import Any, Final
 from flowactor._support.lazy_annotations import read_signature, set_annotations
 from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.guard import caller_role
+from flowactor.codec.payloads.guard import caller_role, refusing_all_code
 from flowactor.codec.payloads.validating_hints import with_value_types
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.tasks.jobs import JOB_INPUT
@@ -72,6 +72,17 @@ class TaskArguments:
                 values.update({key: extra.pop(key) for key in self._keywords & extra.keys()})
         bound = inspect.BoundArguments(self._declared, values)
         return bound.args, bound.kwargs
+
+    def surely_fit(self, data: bytes) -> bool:
+        """True if ``decode`` would accept the arguments, and if that shows without running any
+        converter or constructor of the user's.
+        """
+        try:
+            with refusing_all_code():
+                self._values(data, strict=True)
+        except (InvalidInput, ConfigurationError):
+            return False
+        return True
 
     def _values(self, data: bytes, *, strict: bool) -> dict[str, Any]:
         """Refuse to lose a field, even of a Pydantic model, which ``strict`` does not cover."""

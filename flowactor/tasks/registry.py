@@ -54,15 +54,14 @@ class Registry:
 
     def form_of(self, job: Job) -> str | None:
         """See ``TaskSource``. Values decide whether typed arguments fit, so they are checked here,
-        and their form is the declaration that has accepted them.
+        and their form is the declaration that has accepted them. ``enqueue`` waits for this check,
+        so arguments that need the user's code are left to the workflow, which has more time.
         """
         task = self.loaded(job.task)
         if job.backend or not isinstance(task, DeclaredTask):
             return None
-        try:
-            return _BoundTask(job, task).form()
-        except LookupError:
-            return None
+        data = _encoded_arguments(job)
+        return _form_of(task) if data is not None and task.arguments.surely_fit(data) else None
 
     def loaded(self, path: str) -> object:
         """The object that a path names at present, or None. It imports nothing."""
@@ -130,20 +129,28 @@ def before_its_queue(start: Call) -> Call:
     return attrs.evolve(start, arguments=arguments, place=None)
 
 
+def _encoded_arguments(job: Job) -> bytes | None:
+    data = job.args[0] if len(job.args) == 1 else None
+    return data if isinstance(data, bytes) else None
+
+
+def _form_of(task: DeclaredTask) -> str:
+    return task.arguments.plain_parameters or LOCAL_FORM
+
+
 class _BoundTask(BoundJob):
     def __init__(self, job: Job, task: DeclaredTask) -> None:
         super().__init__(job, task.function, task.options)
         self._task: Final = task
-        data = job.args[0] if len(job.args) == 1 else None
-        if not isinstance(data, bytes):
-            raise LookupError(f"the run of {job.task} has no encoded arguments")  # noqa: TRY004
+        if (data := _encoded_arguments(job)) is None:
+            raise LookupError(f"the run of {job.task} has no encoded arguments")
         try:
             self._args, self._kwargs = task.arguments.decode(data)
         except (InvalidInput, ConfigurationError) as error:
             raise LookupError(f"the stored arguments do not fit {job.task}: {error}") from error
 
     def form(self) -> str:
-        return self._task.arguments.plain_parameters or LOCAL_FORM
+        return _form_of(self._task)
 
     def call(self) -> object:
         returned = self.function(*self._args, **self._kwargs)

@@ -268,6 +268,61 @@ def test_only_plain_arguments_are_known_to_fit_in_another_process():
     assert first_call(_takes_a_number, "new") is None
 
 
+class Shape:
+    """Its converter might import a large library."""
+
+
+def _read_shape(_text: str) -> Shape:
+    CALLS.append("converter")
+    return Shape()
+
+
+fa.register_converter(Shape, encode=lambda _: "circle", decode=_read_shape)
+
+
+@dataclass
+class Drawing:
+    name: str
+
+    def __post_init__(self):
+        CALLS.append("constructor")
+        self.canvas = self.name.upper()
+
+
+def _takes_a_shape(value: Shape) -> None:
+    _echo(value)
+
+
+def _takes_a_drawing(value: Drawing) -> None:
+    _echo(value)
+
+
+@pytest.mark.parametrize(
+    ("function", "make"),
+    [
+        (_takes_a_shape, Shape),
+        (_echo, Shape),
+        (_takes_a_drawing, lambda: Drawing("a")),
+        (_echo, lambda: [Drawing("a")]),
+    ],
+    ids=["converter", "converter without a hint", "constructor", "constructor without a hint"],
+)
+def test_a_start_runs_no_code_of_its_arguments(function, make):
+    """Such code may be slow. ``enqueue`` would wait for it, and fail after five seconds."""
+    app, task = app_with(function)
+    definition, call = app.get("django_task", 1), enqueued(task, make())
+    CALLS.clear()
+    assert first_call_of(definition, call.arguments, LEVEL, "here") is None
+    assert not CALLS
+
+
+def test_an_object_without_code_can_begin_by_a_pattern():
+    """A plain dataclass is rebuilt from its fields."""
+    app, task = app_with()
+    call = enqueued(task, Receipt(1))
+    assert first_call_of(app.get("django_task", 1), call.arguments, LEVEL, "here")
+
+
 def _hook(call):
     return nullcontext()
 

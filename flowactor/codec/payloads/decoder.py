@@ -87,6 +87,7 @@ from flowactor.codec.payloads.forms import (
 from flowactor.codec.payloads.guard import (
     OBJECT_HOOKS,
     check_constructor,
+    check_converter,
     check_expansion,
     check_hashing,
     check_methods,
@@ -478,6 +479,7 @@ class Reader:
             raise TypeMismatch(f"expected {describe(hint)}, got an object {converter.name!r}")
         if CALL.source:
             declare(converter.stored_type)
+        check_converter(converter.cls)
         stored = check_expansion(self.decoder_of(converter.stored_type)(plain))
         try:
             made = call_converter(converter.decode, stored)

@@ -83,6 +83,7 @@ _EXPONENT: Final = re.compile(r"\s*[-+]?[\d_.]+[eE][-+]?([\d_]+)\s*")
 
 
 _IS_OPERATOR: Final = ContextVar("caller is an operator", default=False)
+_REFUSES_ALL_CODE: Final = ContextVar("no code of any class may run", default=False)
 
 
 @contextmanager
@@ -95,6 +96,18 @@ def caller_role(*, is_operator: bool) -> Iterator[None]:
         yield
     finally:
         _IS_OPERATOR.reset(token)
+
+
+@contextmanager
+def refusing_all_code() -> Iterator[None]:
+    """Let ``from_caller`` also refuse the code of declared classes and of converters, whoever has
+    sent the value. This is for checks that are optional, and must not take long.
+    """
+    token = _REFUSES_ALL_CODE.set(True)
+    try:
+        yield
+    finally:
+        _REFUSES_ALL_CODE.reset(token)
 
 
 def from_caller(source: str, decode: Callable[[*Ts], T], /, *args: *Ts) -> T:
@@ -155,7 +168,11 @@ def _permit(cls: type, code: str | None) -> None:
     ``code`` names that code for the error message, such as ``"__post_init__"``. It is None if no
     code would run. The functions below that look for code return such a name, or None.
     """
-    if code is None or _IS_OPERATOR.get():
+    if code is None:
+        return
+    if _REFUSES_ALL_CODE.get():
+        refuse(f"reading this {type_name(cls)} would run its {code}")
+    if _IS_OPERATOR.get():
         return
     # ``was_sent``: a client in this process has encoded the class, so the program uses it as a
     # value.
@@ -166,6 +183,12 @@ def _permit(cls: type, code: str | None) -> None:
         " class: name it in a type hint of a workflow, handler or step, or list it in"
         " fa.App(values=[...])"
     )
+
+
+def check_converter(cls: type) -> None:
+    """Call this before the converter of ``cls`` decodes a value. A converter declares its class."""
+    if CALL.source and _REFUSES_ALL_CODE.get():
+        _permit(cls, "converter")
 
 
 def check_methods(cls: type, *names: str) -> None:
@@ -207,7 +230,7 @@ def check_rebuild(cls: type, given: Collection[str]) -> None:
 
 def check_validation(cls: Any) -> None:
     """Call this before Pydantic validates a model, or fills in its defaults."""
-    if CALL.source and not is_declared(cls):
+    if CALL.source and (_REFUSES_ALL_CODE.get() or not is_declared(cls)):
         _permit(cls, _model_code(cls))
 
 
