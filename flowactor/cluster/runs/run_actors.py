@@ -65,6 +65,7 @@ from flowactor.limits import (
     INSTANCE_RESTARTS_MAX,
     INSTANCE_RESTARTS_SECONDS,
     INSTANCES_WOKEN_PER_TICK,
+    QUEUED_RUNS_WOKEN_PER_TICK,
     RESEND_SECONDS,
     TEXT_BYTES_MAX,
     TICK_SECONDS,
@@ -312,6 +313,9 @@ class RunActors:
         """
         replaying = [run_id for run_id in self._woken if any(self.replay_progress(run_id))]
         further = list(islice(self._sleeping, INSTANCES_WOKEN_PER_TICK - len(replaying)))
+        queued = list(filter(self._is_queued, further))
+        postponed = set(queued[QUEUED_RUNS_WOKEN_PER_TICK:])
+        further = [run_id for run_id in further if run_id not in postponed]
         self._woken = replaying + further
         for run_id in further:
             self._wake(run_id)

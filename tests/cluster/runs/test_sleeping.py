@@ -8,7 +8,7 @@ import trio
 import flowactor as fa
 from flowactor.cluster.runs import run_actors as instances
 from flowactor.cluster.runs.run_actor import RunActor
-from flowactor.limits import ACTIVATION_COMMANDS_MAX
+from flowactor.limits import ACTIVATION_COMMANDS_MAX, QUEUED_RUNS_WOKEN_PER_TICK, TICK_SECONDS
 from tests.cluster.harness import OUTSIDE, Cluster, cluster
 from tests.cluster.workflows import gated
 
@@ -190,3 +190,26 @@ async def test_slow_replays_do_not_pile_up(tmp_path, autojump_clock, monkeypatch
             await trio.sleep(1)
             assert len(LIVES) == woken
             finished.add(LIVES[-1])
+
+
+@fa.workflow
+async def waits_in_line(name: str) -> None:
+    LIVES.append(name)
+
+
+async def test_a_backlog_is_checked_at_a_slower_pace(tmp_path, autojump_clock):
+    """Thousands of queued runs are in memory. Trying their inputs at the pace of other replays
+    would leave a small machine no time for the queue itself.
+    """
+    app = fa.App([waits_in_line], queues=[fa.Queue("q", concurrency=1)])
+    count = 12 * QUEUED_RUNS_WOKEN_PER_TICK
+    async with cluster(tmp_path, app, size=1) as c:
+        await c.client(1).queues.pause("q")
+        for number in range(count):
+            await c.client(1).start(waits_in_line, str(number), queue="q")
+        await again(c)
+        portions = []
+        while (tried := len(LIVES)) < count:
+            await trio.sleep(TICK_SECONDS / 2)
+            portions.append(len(LIVES) - tried)
+        assert max(portions) == QUEUED_RUNS_WOKEN_PER_TICK
