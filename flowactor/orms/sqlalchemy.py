@@ -12,6 +12,10 @@ exceed the share. The relay of an outbox never waits.
 Steps may hold their connections while they wait for other steps. So a step that has waited long,
 and whose name no holder has, may exceed the share too, unless it would take the last connection.
 
+The holders may also be waiting for a lock of a step that has had a connection, and needs one again,
+as after a commit. So such steps exceed the share once no connection is being returned. They take
+the last connection only if the pool has no other beyond the share.
+
 SQLAlchemy has no event before a checkout, so ``Engine.raw_connection`` is wrapped. Nothing here
 imports SQLAlchemy.
 """
@@ -25,7 +29,7 @@ from contextlib import contextmanager, suppress
 from functools import partial, wraps
 from threading import Lock
 from typing import Any, Final
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from attrs import define, field
 
@@ -42,6 +46,9 @@ from flowactor.workflow.steps.calls import current_step
 
 _UNLIMITED_POOL_SHARE: Final = 40
 """For a pool without a limit. Django's steps get as many on an idle server with the usual limit."""
+_UNLIMITED_POOL_RESERVE: Final = 10
+_STALLED_SECONDS: Final = 1.0
+"""If no connection is returned for this long, one step that has had one may exceed the share."""
 _STARVED_SECONDS: Final = 10.0
 """A step that has waited this long may be what the holders of the connections are waiting for."""
 _POLL_SECONDS: Final = 0.5
@@ -60,6 +67,7 @@ class _Claim:
     Attributes:
         wake: tells the step that it has been admitted.
         may_cancel: False for the cleanup of an attempt that was over before it asked.
+        is_repeated: its step holds a connection, or has had one from this pool.
         is_extra: it was admitted without room, because other steps may be waiting for its step.
     """
 
@@ -68,12 +76,18 @@ class _Claim:
     may_cancel: bool
     since: float = field(factory=monotonic)
     is_admitted: bool = False
+    is_repeated: bool = False
     is_extra: bool = False
 
     @property
     def is_cancelled(self) -> bool:
         """True if the step should stop waiting, because its attempt has ended."""
         return self.may_cancel and self.job.is_given_up
+
+    @property
+    def name(self) -> str:
+        """The name of the step or task. All tasks share one step."""
+        return self.job.info.task or self.job.info.step[1]
 
 
 class _Share:
@@ -86,12 +100,13 @@ class _Share:
         lines: the waiting claims, by the name of their step or ``_FURTHER``. None is empty.
     """
 
-    def __init__(self, size: int, reserve: float) -> None:
+    def __init__(self, size: int, reserve: int) -> None:
         self.size: Final = size
         self.reserve: Final = reserve
         self.returned_at = -math.inf
         self.holders: Final[set[_Claim]] = set()
         self.lines: Final[dict[str, deque[_Claim]]] = {}
+        self._served: Final = WeakSet[ConnectionUser]()
         self._returned: Final[deque[_Claim]] = deque()
         self._lock: Final = Lock()
 
@@ -108,7 +123,8 @@ class _Share:
         with self._changing():
             holders = [each for share in _all_shares() for each in list(share.holders)]
             has_connection = any(each.job is claim.job for each in holders)
-            line = _FURTHER if has_connection else claim.job.info.step[1]
+            claim.is_repeated = has_connection or claim.job in self._served
+            line = _FURTHER if has_connection else claim.name
             self.lines.setdefault(line, deque()).append(claim)
 
     def admit_now(self, claim: _Claim) -> None:
@@ -138,6 +154,7 @@ class _Share:
                     claim = self._returned.popleft()
                     if claim.is_admitted:
                         self.holders.discard(claim)
+                        self._served.add(claim.job)
                         self.returned_at = monotonic()
                     else:
                         self._leave_line(claim)
@@ -169,11 +186,24 @@ class _Share:
             self._grant(line.popleft(), is_extra=False)
             if line:
                 self.lines[name] = line
+        self._admit_stalled()
         if self.reserve > 1 and len(self.holders) == self.size:
             self._admit_starved()
 
+    def _admit_stalled(self) -> None:
+        extra = len(self.holders) - self.size
+        patience = _STALLED_SECONDS if extra == 0 and self.reserve > 1 else _STARVED_SECONDS
+        due = monotonic() - patience
+        if self.returned_at > due or extra >= max(self.reserve - 1, min(self.reserve, 1)):
+            return
+        claims = [each for line in self.lines.values() for each in line if each.is_repeated]
+        claim = min(claims, key=lambda each: each.since, default=None)
+        if claim is not None and claim.since < due:
+            self._leave_line(claim)
+            self._grant(claim, is_extra=True)
+
     def _admit_starved(self) -> None:
-        holding = {each.job.info.step[1] for each in self.holders}
+        holding = {each.name for each in self.holders}
         claims = [line[0] for name, line in self.lines.items() if name not in holding]
         claim = min(claims, key=lambda each: each.since, default=None)
         if claim is not None and monotonic() - claim.since > _STARVED_SECONDS:
@@ -233,7 +263,7 @@ def _share_of(engine: Any) -> _Share | None:
             size = max(1, capacity - math.ceil(capacity * CONNECTIONS_RESERVED_SHARE))
             share = _Share(size, reserve=capacity - size)
         elif engine.dialect.name != "sqlite":
-            share = _Share(_UNLIMITED_POOL_SHARE, reserve=math.inf)
+            share = _Share(_UNLIMITED_POOL_SHARE, _UNLIMITED_POOL_RESERVE)
         _SHARES.setdefault(pool, share)
     return _SHARES[pool]
 

@@ -23,6 +23,7 @@ ONCE = fa.FAIL_ON_ERROR
 SMALL = {"pool_size": 3, "max_overflow": 2, "pool_timeout": 0.2}
 ENGINES, HOLDING, MAY_END = [], [], threading.Event()
 THREAD = ThreadPoolExecutor(1)
+LOCK = threading.Lock()
 
 
 @fa.step(retry=ONCE)
@@ -54,6 +55,31 @@ def nested() -> None:
     with ENGINES[0].connect():
         HOLDING.append(None)
         MAY_END.wait(120)
+        ENGINES[0].connect().close()
+
+
+@fa.step(retry=ONCE)
+def reconnect_under_lock() -> None:
+    connection = ENGINES[0].connect()
+    MAY_END.wait(120)
+    with LOCK:
+        connection.close()
+        ENGINES[0].connect().close()
+
+
+@fa.step(retry=ONCE)
+def nested_before_lock() -> None:
+    with ENGINES[0].connect(), ENGINES[0].connect():
+        HOLDING.append(None)
+        with LOCK:
+            pass
+
+
+@fa.step(retry=ONCE)
+def nested_under_lock() -> None:
+    with ENGINES[0].connect(), LOCK:
+        HOLDING.append(None)
+        until(lambda: len(HOLDING) == 12)
         ENGINES[0].connect().close()
 
 
@@ -164,6 +190,48 @@ def test_steps_that_use_two_engines_in_opposite_orders_do_not_deadlock(engine, t
         MAY_END.set()
         assert [each.result(20) for each in runs] == [None] * 8
     other.dispose()
+
+
+@pytest.mark.parametrize(("options", "share"), [({}, 12), (SMALL, 4)])
+def test_a_step_with_a_lock_gets_a_connection_again(tmp_path, monkeypatch, options, share):
+    """Its room has gone to another call of the same step, and now all holders wait for the lock."""
+    monkeypatch.setattr(engine_share, "_STARVED_SECONDS", 0.1)
+    engine = sql.create_engine(f"sqlite:///{tmp_path}/shop.db", **options)
+    with node_with(engine, tmp_path, reconnect_under_lock) as client:
+        runs = [client.start(reconnect_under_lock.run) for _ in range(share + 2)]
+        until(lambda: len(engine_waits()) == 2)
+        MAY_END.set()
+        assert [each.result(60) for each in runs] == [None] * len(runs)
+
+
+def test_the_step_beyond_the_share_may_wait_for_a_lock(tmp_path, monkeypatch):
+    """The step with that lock needs a second connection too."""
+    monkeypatch.setattr(engine_share, "_STARVED_SECONDS", 0.1)
+    engine = sql.create_engine(f"sqlite:///{tmp_path}/shop.db")
+    with node_with(engine, tmp_path, nested_before_lock, nested_under_lock) as client:
+        runs = [client.start(step.run) for step in (nested_under_lock, *[hold] * 10)]
+        until(lambda: len(HOLDING) == 11)
+        for each in (client.start(nested_before_lock.run), runs[0]):
+            each.result(60)
+
+
+def test_a_slow_task_does_not_block_other_tasks_forever(tmp_path, monkeypatch):
+    """All tasks are calls of one step, but each counts by its own name."""
+    monkeypatch.setattr(engine_share, "_STARVED_SECONDS", 0.1)
+    engine = sql.create_engine(f"sqlite:///{tmp_path}/shop.db")
+    app = fa.App(queues=[fa.Queue("default", concurrency=20)])
+    slow, quick = app.task(hold.function), app.task(execute.function)
+    ENGINES[:], HOLDING[:] = [engine], []
+    MAY_END.clear()
+    config = fa.NodeConfig(data=tmp_path / "node", listen="127.0.0.1:0", bootstrap=True)
+    with ExitStack() as stack:
+        stack.callback(engine.dispose)
+        stack.enter_context(fa.sync.Node(app, config))
+        stack.callback(MAY_END.set)
+        for _ in range(12):
+            slow.enqueue()
+        until(lambda: len(HOLDING) == 12)
+        quick.enqueue("SELECT 1").result(60)
 
 
 def test_slow_steps_do_not_block_other_steps_forever(tmp_path, monkeypatch):
