@@ -6,6 +6,7 @@ import sys
 from collections.abc import Awaitable, Mapping
 from dataclasses import replace
 from typing import Annotated, Any, Final
+from weakref import WeakValueDictionary
 
 import attrs
 
@@ -38,6 +39,12 @@ class DeclaredTask:
     function: Any
     options: TaskOptions
     arguments: TaskArguments
+
+
+DECLARED: Final = WeakValueDictionary[str, DeclaredTask]()
+"""The tasks of all apps in this process. A module's variable may have another name than its task,
+or hold a decorator's wrapper.
+"""
 
 
 class Registry:
@@ -89,6 +96,8 @@ class Registry:
             return task
         module = import_module_of(path)
         found = self._tasks.get(path) or vars(module).get(path.rpartition(".")[2])
+        if self is IMPORTED and not isinstance(found, DeclaredTask):
+            found = DECLARED.get(path)
         # A caller must not be able to run any function.
         if not isinstance(found, DeclaredTask):
             raise LookupError(f"there is no task {path} in this version of the code")  # noqa: TRY004

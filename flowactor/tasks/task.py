@@ -16,7 +16,7 @@ from flowactor.sync.handle import WorkflowHandle as BlockingHandle
 from flowactor.tasks.arguments import TaskArguments
 from flowactor.tasks.jobs import NOT_ENQUEUED, Job
 from flowactor.tasks.options import DEFAULT_QUEUE, RETENTION, TaskOptions
-from flowactor.tasks.registry import DeclaredTask, job_call
+from flowactor.tasks.registry import DECLARED, DeclaredTask, job_call
 from flowactor.tasks.submitting import Delay, Submission, asubmit, due_time, submit
 from flowactor.workflow import App, Queue, Retention, execute_child, now, start_child
 from flowactor.workflow.engine.context import ACTIVE
@@ -72,6 +72,7 @@ class Task(DeclaredTask, Generic[P, R]):
         # A run without a retention of its own gets the app's.
         self._retention = retention or (None if app.keep else RETENTION)
         self._choices = _Choices(options.queue or DEFAULT_QUEUE, priority)
+        DECLARED[name] = self
 
     def using(
         self,

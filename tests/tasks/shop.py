@@ -100,6 +100,13 @@ def perishable() -> None:
     EVENTS.append("perishable")
 
 
+def resize(width: int) -> int:
+    return width // 2
+
+
+resize_later = app.task(process=True)(resize)
+
+
 @app.task(process=True)
 def process_id(line: Line) -> tuple[int, Line]:
     return os.getpid(), line

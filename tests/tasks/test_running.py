@@ -87,6 +87,11 @@ def test_a_worker_runs_the_tasks_with_its_label(node):
 
 
 @pytest.mark.long
+def test_a_child_process_finds_a_task_under_another_name(node):
+    """The task's path names the plain function."""
+    assert shop.resize_later.enqueue(8).result(100) == 4
+
+
 def test_a_child_process_imports_its_task(node):
     """The process has no app to look it up in."""
     process_id, line = shop.process_id.enqueue(TEA).result()
