@@ -100,7 +100,7 @@ class Database:
             # An engine that does not exist yet may be async. A sync one works in both loops.
             None if source.is_async is False or self.hooks else "asyncio",
             lambda: waking.listen(source.access().engine),
-            call_tables=lambda function: source.access().call_before_founding(function),
+            call_tables=lambda function: source.access().call_before_connecting(function),
             connections=relay_loop.entered,
             may_have_own_loop=relay_loop.choose_own_loop,
         )

@@ -1,18 +1,28 @@
-"""Keeps a task without a session in the outbox, if its cluster cannot take it."""
+"""Keeps a task without a session in the outbox, if its cluster cannot take it.
+
+A later task must not overtake it in a queue that runs one task, or one for each key, at a time. So
+such a task looks into the outbox first, and follows any rows of its line. That is left out with
+SQLite, where the row would have to wait for the caller's own lock.
+"""
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 import attrs
 
 import flowactor as fa
-from flowactor.ext import databases, outbox
-from flowactor.ext.outbox import direct_starts
+from flowactor.ext import databases, outbox, system
+from flowactor.ext.outbox import direct_starts, keys, reading
 from flowactor.ext.sqlalchemy.engine_source import EngineSource
 
 _LOGGER: Final = logging.getLogger("flowactor")
+_TRUST_SECONDS: Final = 60
+"""For how long a process relies on what it has read about a queue."""
+_QUEUES: Final[dict[tuple[str, str], tuple[float, fa.Queue]]] = {}
+"""The limits of each queue and when they were read, by the cluster's addresses and its name."""
 
 
 def start_or_keep(
@@ -35,7 +45,10 @@ def start_or_keep(
 
     def send() -> bool:
         try:
-            row.send(connect(direct_starts.PATIENCE_SECONDS))
+            client = connect(direct_starts.PATIENCE_SECONDS)
+            if _must_follow(source, row, addresses, client):
+                return False
+            row.send(client)
         except (fa.NotFound, fa.UnknownWorkflowType):
             return False  # the nodes lack its queue, or all tasks, until they have been deployed
         except fa.WorldError as error:
@@ -58,6 +71,34 @@ def start_or_keep(
         )
         error.outcome_unknown = bool(unsent.attempted)
         raise error from cause
+
+
+def _must_follow(
+    source: EngineSource, row: outbox.Start, addresses: str, client: "fa.sync.Client"
+) -> bool:
+    """True if the order of the row's line matters, and the outbox has earlier rows of that line."""
+    if _is_serial(row.decoded(), addresses, client):
+        with suppress(Exception):  # a direct start needs no working database
+            access, line = source.access(), keys.line_in(row.key)
+            if access.engine.dialect.name != "sqlite":
+                return access.call_without_waiting(partial(reading.has_rows_in, line=line))
+    return False
+
+
+def _is_serial(call: fa.Call, addresses: str, client: "fa.sync.Client") -> bool:
+    """True if the queue runs the tasks with this call's key one at a time."""
+    assert call.place is not None, "every task has a queue"
+    name, has_key = call.place.queue, bool(call.place.key)
+    read_at, queue = _QUEUES.get((addresses, name), (0.0, None))
+    if queue is None or not 0 <= system.now() - read_at < _TRUST_SECONDS:
+        try:
+            queue = client.queues.describe(name).queue
+        except fa.WorldError:
+            raise
+        except fa.FlowactorError:  # an account with only some types cannot see queues, for example
+            queue = fa.Queue(name, per_key=1)
+        _QUEUES[addresses, name] = (system.now(), queue)
+    return queue.concurrency == 1 or (has_key and queue.per_key == 1)
 
 
 def _insert(tables: outbox.Tables, row: outbox.Start) -> None:

@@ -41,7 +41,7 @@ class TableAccess:
         """See ``engines.may_need_apps_loop``."""
         return engines.may_need_apps_loop(self._sync_engine)
 
-    def call_before_founding(self, function: Callable[[outbox.Tables], R]) -> R:
+    def call_before_connecting(self, function: Callable[[outbox.Tables], R]) -> R:
         """Like ``call_on_new_connection``, before the application may have connected.
 
         Raises:
@@ -51,6 +51,14 @@ class TableAccess:
         if self._sync_engine.dialect.is_async and engines.has_own_creator(self._sync_engine):
             raise fa.ConfigurationError("the engine's async_creator needs the app's event loop")
         return self.call_on_new_connection(function)
+
+    def call_without_waiting(self, function: Callable[[outbox.Tables], R]) -> R:
+        """Like ``call`` if the pool has room, and otherwise like ``call_before_connecting``."""
+        engine = self._sync_engine
+        has_room = pool_capacity(engine.pool) is not None and not _is_better_bypassed(engine)
+        if has_room and not engine.dialect.is_async:
+            return self.call(function)
+        return self.call_before_connecting(function)
 
     async def use(self, function: Callable[[outbox.Tables], R], /) -> R:
         """Implements ``outbox.UseTables``, for both kinds of engine. This waits neither for a

@@ -15,7 +15,7 @@ import flowactor as fa
 from flowactor._support.under_test import OUTSIDE_VARIABLE
 from flowactor.ext import system
 from flowactor.ext.outbox import direct_starts
-from flowactor.ext.sqlalchemy import Database
+from flowactor.ext.sqlalchemy import Database, fallback
 from flowactor.extending import decode_value
 from flowactor.tasks import clusters, submitting
 from flowactor.tasks.jobs import JOB_INPUT
@@ -52,6 +52,7 @@ def outage(monkeypatch):
         reserved.bind(("127.0.0.1", 0))
         monkeypatch.setenv("FLOWACTOR_CONNECT", f"127.0.0.1:{reserved.getsockname()[1]}")
         monkeypatch.setenv(OUTSIDE_VARIABLE, "")
+        monkeypatch.setattr(fallback, "_QUEUES", {})
         monkeypatch.setattr(direct_starts, "PATIENCE_SECONDS", 0.1)
         monkeypatch.setattr(submitting, "is_test_runner", lambda: False)
         yield
@@ -127,6 +128,25 @@ def test_the_clock_of_a_web_server_does_not_reorder_tasks(shop, outage, monkeypa
     with shop.engine.connect() as connection:
         ids = connection.scalars(sql.select(shop.db.starts.c.id).order_by("created")).all()
     assert ids == ["first", second.id]
+
+
+@pytest.mark.parametrize("url", ["postgres", "mysql"], indirect=True)
+def test_a_task_does_not_overtake_its_key_in_the_outbox(shop, outage, monkeypatch):
+    """Tasks with another key, or whose order does not matter, still go straight to the node."""
+    queues = [fa.Queue("default", per_key=1), fa.Queue("serial", concurrency=1)]
+    task = fa.App(databases=[shop.db], queues=queues).task(do_nothing)
+    variants = [task.using(key="ada"), task.using(queue="serial"), task]
+    waiting = [each.enqueue().id for each in variants]
+    without_relay = fa.App(queues=queues)
+    without_relay.task(do_nothing)
+    config = fa.NodeConfig(data=shop.folder / "data", listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(without_relay, config) as node:
+        monkeypatch.setattr(clusters, "HOSTS", [])
+        monkeypatch.setattr(direct_starts, "PATIENCE_SECONDS", 60)
+        monkeypatch.setenv("FLOWACTOR_CONNECT", node.address)
+        handles = [each.enqueue() for each in (*variants, task.using(key="bob"))]
+    expected = [*waiting, handles[0].id, handles[1].id]
+    assert sorted(shop.column(shop.db.starts.c.id)) == sorted(expected)
 
 
 def test_a_test_does_not_fall_back_to_the_outbox(site, outage, monkeypatch):
