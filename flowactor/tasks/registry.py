@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import sys
 from collections.abc import Awaitable, Mapping
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import replace
 from typing import Annotated, Any, Final
 from weakref import WeakValueDictionary
@@ -183,7 +184,8 @@ def _in_shared_loop(body: Awaitable[object]) -> object:
 
     async def outcome() -> tuple[object, BaseException | None]:
         try:
-            return await as_async_body(body), None
+            async with _own_thread_for_orm():
+                return await as_async_body(body), None
         except BaseException as error:  # noqa: BLE001  # ``SystemExit`` would stop the loop
             return None, error
 
@@ -195,3 +197,8 @@ def _in_shared_loop(body: Awaitable[object]) -> object:
     if error is not None:
         raise error
     return value
+
+
+def _own_thread_for_orm() -> AbstractAsyncContextManager[object]:
+    """Without this, the ``sync_to_async`` calls of all tasks would wait for one thread."""
+    return getattr(sys.modules.get("asgiref.sync"), "ThreadSensitiveContext", nullcontext)()

@@ -2,6 +2,7 @@
 
 import os
 import sys
+import threading
 from datetime import date
 from decimal import Decimal
 
@@ -128,3 +129,17 @@ def test_a_workflow_cannot_block_in_enqueue_or_forget_to_await_a_task(node):
         with pytest.raises(fa.WorkflowFailed, match=advice):
             node.client.execute(shop.careless, mistake)
     assert EVENTS == []
+
+
+def test_each_async_task_has_its_own_thread_for_sync_to_async(tmp_path):
+    """Otherwise one slow call of Django's ORM would hold up all other async tasks."""
+    sync_to_async = pytest.importorskip("asgiref.sync").sync_to_async
+    app, barrier = fa.App(), threading.Barrier(2)
+
+    @app.task
+    async def meet() -> int:
+        return await sync_to_async(barrier.wait)(30)
+
+    with running(app, tmp_path):
+        handles = [meet.enqueue(), meet.enqueue()]
+        assert {each.result() for each in handles} == {0, 1}
