@@ -136,10 +136,11 @@ def has_own_creator(engine: sql.Engine) -> bool:
 
 def may_need_apps_loop(engine: sql.Engine) -> bool:
     """True if an async engine connects through the application's code. That code may work only in
-    the application's event loop, as the connector for Google's Cloud SQL does.
+    the application's event loop, as the connector for Google's Cloud SQL does. Also True for a
+    private database in memory, because the relay must use the application's connection there.
     """
-    has_listeners = bool(engine.dialect.dispatch.do_connect)
-    return engine.dialect.is_async and (has_listeners or has_own_creator(engine))
+    runs_apps_code = bool(engine.dialect.dispatch.do_connect) or has_own_creator(engine)
+    return engine.dialect.is_async and (runs_apps_code or is_private(engine))
 
 
 def on_new_connection(

@@ -1,7 +1,8 @@
 """Chooses the event loop of a ``Database``'s relay.
 
 The relay normally has a loop of its own, which users' async code cannot block. But if an async
-engine connects through the application's code, the relay shares the loop of the app's steps.
+engine connects through the application's code, or has its database in memory, the relay shares the
+loop of the app's steps.
 """
 
 from collections.abc import AsyncIterator

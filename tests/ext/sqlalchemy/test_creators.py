@@ -1,4 +1,4 @@
-"""Engines that get their connections from the application's own code."""
+"""Engines that get their connections from the application's own code, or have only one."""
 
 import asyncio
 import functools
@@ -81,3 +81,32 @@ def test_a_connector_is_called_only_in_the_loop_of_the_app(postgres, tmp_path, m
     with fa.sync.Node(app, config) as node:
         node.client.execute(db.relay.run)
         assert node.client.get_handle("check").result(60)
+
+
+def test_a_database_in_memory_is_used_only_in_the_loop_of_the_app(tmp_path):
+    """The relay has to share its only connection, whose lock belongs to one event loop."""
+    engine = create_async_engine("sqlite+aiosqlite://")
+    db = Database(engine, metadata := sql.MetaData())
+    loops = set()
+
+    @sql.event.listens_for(engine.sync_engine, "before_cursor_execute")
+    def note_loop(*_):
+        loops.add(asyncio.get_running_loop())
+
+    @asynccontextmanager
+    async def lifespan():
+        async with engine.begin() as connection:
+            await connection.run_sync(metadata.create_all)
+            await db.start(connection, fa.call(is_only_loop.run), id="check")
+        yield
+        await engine.dispose()
+
+    @fa.step
+    async def is_only_loop() -> bool:
+        return loops == {asyncio.get_running_loop()}
+
+    app = fa.App([is_only_loop, db.relay], loop="asyncio", lifespan=lifespan)
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(app, config) as node:
+        node.client.execute(db.relay.run)
+        assert node.client.get_handle("check").result()
