@@ -17,6 +17,7 @@ from inspect import Parameter
 from typing import Any, Final
 
 from flowactor._support.lazy_annotations import read_signature, set_annotations
+from flowactor.codec.changes.classes import names_of
 from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.guard import caller_role, refusing_all_code
@@ -106,12 +107,12 @@ class TaskArguments:
         if not has_plain_types(self._stored):
             return ""
         hints = self._stored.hints
-        return repr(
-            [
-                (name, each.kind.name, each.default is Parameter.empty, hints.get(name))
-                for name, each in self._declared.parameters.items()
-            ]
-        )
+        parameters = [
+            (name, each.kind.name, each.default is Parameter.empty, hints.get(name))
+            for name, each in self._declared.parameters.items()
+        ]
+        changes = names_of(inspect.unwrap(self._function), self._declared.parameters)
+        return repr((parameters, changes.other, changes.removed))
 
     @functools.cached_property
     def compared_by(self) -> Signature:

@@ -268,6 +268,24 @@ def test_only_plain_arguments_are_known_to_fit_in_another_process():
     assert first_call(_takes_a_number, "new") is None
 
 
+def _takes_a_unit(value: int, unit: str) -> None:
+    _echo((value, unit))
+
+
+def test_a_declared_change_makes_another_kind():
+    """A node without the declaration has the same parameters, but cannot call an older task."""
+    older = enqueued(app_with(_takes_a_unit)[1], 1, unit="kg")
+    undeclared, task = app_with(_takes_a_number)
+    declared = fa.App()
+    declare(declared, fa.changed(removed=["unit"])(copy_of(_takes_a_number)))
+
+    def first_call(app, call):
+        return first_call_of(app.get("django_task", 1), call.arguments, LEVEL, "here")
+
+    assert first_call(undeclared, older) is None
+    assert first_call(declared, older).kind != first_call(undeclared, enqueued(task, 1)).kind
+
+
 class Shape:
     """Its converter might import a large library."""
 
